@@ -25,6 +25,7 @@ SYNCS = "etcd_disk_wal_fsync_duration_seconds"
 SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds"
 _ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds"
 _RETENTION = "etcdpy_auto_compaction_retention"
+_EARLY_COMPACTION = "etcdpy_early_compaction_enabled"
 _EARLY_COMPACTION_TIME = "etcdpy_early_compaction_timestamp_seconds"
 _COMPACTED = "etcd_debugging_mvcc_compact_revision"
 CONNECTIONS_LEFT = "etcdpy_client_connections_left"
@@ -268,6 +269,9 @@ def _make_room(cluster: Cluster, *then: str) -> str:
     defrag = " && ".join([f"etcd-pyctl defrag {where}", *then])
     if not any(_is_near_quota(each, "dbSizeInUse") for each in cluster.members):
         return defrag
+    if all(member.metrics.get(_EARLY_COMPACTION) for member, _ in cluster.running):
+        advice = "first raise --quota-backend-bytes or delete keys; the history is compacted as needed"
+        return f"{defrag}  # {advice}"
     revision = cluster.revision
     compacted = int(max([1, *(each.metrics.get(_COMPACTED, 0) for each in cluster.members)]))
     if compacted >= revision:

@@ -26,6 +26,7 @@ export interface Finding {
 export const SYNCS = "etcd_disk_wal_fsync_duration_seconds";
 const SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds";
 const ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds";
+const EARLY_COMPACTION = "etcdpy_early_compaction_enabled";
 const EARLY_COMPACTION_TIME = "etcdpy_early_compaction_timestamp_seconds";
 const RETENTION = "etcdpy_auto_compaction_retention";
 const COMPACTED = "etcd_debugging_mvcc_compact_revision";
@@ -245,6 +246,8 @@ function makeRoom({ members, running, revision, past }: Facts, then = ""): strin
   const where = running.length === members.length ? "--cluster" : `--endpoints ${quoted(urls)}`;
   const defrag = `etcd-pyctl defrag ${where}${then}`;
   if (!members.some((each) => isNearQuota(each, "dbSizeInUse"))) return defrag;
+  if (running.every((member) => metric(member, EARLY_COMPACTION)))
+    return `${defrag}  # first raise --quota-backend-bytes or delete keys; the history is compacted as needed`;
   const compacted = Math.max(1, ...members.map((each) => metric(each, COMPACTED)));
   if (compacted >= revision)
     return `${defrag}  # after deleting keys and compacting, or after raising --quota-backend-bytes`;

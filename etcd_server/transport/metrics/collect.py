@@ -133,6 +133,7 @@ class Collector:
             runtime_version="python" + ".".join(map(str, sys.version_info[:3])),
             unix_time_s=time.time(),
             auto_compaction_retention=settings.auto_compaction_retention,
+            compact_near_quota=settings.compact_near_quota,
             early_compaction_unix_s=self.engine.early_compaction.unix_time_s,
             features=self.features,
             known_members={(own_id, f"{member.ID:x}"): 1.0 for member in machine.members.all()},

@@ -45,6 +45,7 @@ ETCD_PY = [
     "etcdpy_disk_all_sound_timestamp_seconds",
     "etcdpy_disk_pages_checked_total",
     "etcdpy_disk_stalled",
+    "etcdpy_early_compaction_enabled",
     "etcdpy_early_compaction_timestamp_seconds",
     "etcdpy_failed_logins_total",
     "etcdpy_internal_errors_total",

@@ -38,6 +38,9 @@ class MemberMetrics:
             "The value of --auto-compaction-retention, in seconds or revisions; 0: off.",
         ),
     ]
+    compact_near_quota: Annotated[
+        bool, Gauge("etcdpy_early_compaction_enabled", "1 with --compact-near-quota, otherwise 0.")
+    ]
     early_compaction_unix_s: Annotated[
         float,
         Gauge(
