@@ -24,7 +24,7 @@ def list_changes(decision: Decision, asking: Sequence[str]) -> None:
 
     known = {change.revision for change in decision.progress.changes}
     decision.progress = decision.progress.with_changes(puts)
-    found = _date_keys(decision, undated)
+    found = _date_keys(decision, undated) + _withdrawals(decision)
     for change in decision.progress.changes:
         if change.revision not in known:
             write = decision.context.find_write(change.keys[0], change.revision)
@@ -52,6 +52,16 @@ def _date_keys(decision: Decision, undated: dict[str, int]) -> list[Change]:
             writes.append(Change(undated[key], (key,)))
     # For a deletion after the bound, the search finds an old write, which an undo must not take back.
     return [write for write in writes if not _is_in_last_good(decision, write)]
+
+
+def _withdrawals(decision: Decision) -> list[Change]:
+    """Return the writes that have given keys of the replaced rollout their last good values again."""
+    replaced, progress = decision.stored.progress, decision.progress
+    if not (decision.has_begun_rollout and replaced.is_open):
+        return []
+    keys = [key for key in replaced.keys if key not in progress.keys]
+    writes = (decision.context.find_write(key, progress.revision) for key in keys)
+    return [write for write in writes if write and write.revision > replaced.revision]
 
 
 def _is_in_last_good(decision: Decision, write: Change) -> bool:
