@@ -176,6 +176,8 @@ def copy(
             KeyChange.of(destination.prefix + name, _value(wanted, name), present.get(name))
             for name in planned
         ]
+        copied_keys = [destination.prefix + name for name in chosen if name in wanted]
+        delivery = delivery.covering([destination.prefix] if prune else copied_keys)
         if not changes:
             echo("nothing to copy")
             delivery.after(

@@ -102,6 +102,7 @@ def revert(
             _leave_out(undone, changed, "was changed since")
         wanted = {key: each.prev_kv.value for key, each in undone.items() if each.prev_kv}
         changes = plan({key: kv for key, kv in present.items() if key in undone}, wanted)
+        delivery = delivery.covering(undone)
         if not changes:
             echo("there is nothing to revert")
             delivery.after(client, (KeyChange(key, wanted.get(key)) for key in undone))

@@ -205,6 +205,7 @@ def apply(
             selection.tell_left_out(client, "deletes those that are in no file")
         elif nested:
             _warn_of_remaining(client, selection, wanted)
+        delivery = delivery.covering([*wanted, selection.prefix] if prune else wanted)
         if not changes:
             echo("the keys are as in the files")
             delivery.after(client, (KeyChange(key, value) for key, value in wanted.items()))

@@ -9,7 +9,7 @@ import functools
 import math
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -42,6 +42,11 @@ class Delivery:
     wait: bool = False
     timeout_s: float = math.inf
     agents_prefix: str = AGENTS
+    scope: tuple[str, ...] = ()
+
+    def covering(self, keys: Iterable[bytes]) -> Delivery:
+        """Let --wait cover these keys and folders too: what an earlier run has written may not run yet."""
+        return replace(self, scope=tuple(key.decode("utf-8", "surrogateescape").rstrip("/") for key in keys))
 
     def before(self, client: Client, changes: Iterable[KeyChange], proposal: Proposal | None = None) -> None:
         """Warn of undone values, and refuse the changes if the hosts do, or if they could not be followed."""
@@ -60,10 +65,11 @@ class Delivery:
         self, client: Client, changes: Iterable[KeyChange], revision: int = 0, *, is_proposal: bool = False
     ) -> None:
         """With --wait, follow the changes and exit. revision: of the write or proposal, if any."""
-        if self.wait and (values := _values(changes)):
+        values = _values(changes)
+        if self.wait and (values or self.scope):
             from etcd_ctl.fleet.wait import Waiter
 
-            waiter = Waiter(self.settings, client, self.agents_prefix, values, self.timeout_s)
+            waiter = Waiter(self.settings, client, self.agents_prefix, values, self.timeout_s, self.scope)
             waiter.end(waiter.for_proposal(revision) if is_proposal else waiter.for_hosts(revision))
 
     def warn_of_undone(self, client: Client, keys: Iterable[str], revision: int = 0) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import NoReturn
@@ -50,12 +50,19 @@ class Waiter:
     """Waits for one change. Each new step of it is a line on standard error, for a pipeline's log."""
 
     def __init__(
-        self, settings: Settings, client: Client, agents_prefix: str, values: Values, timeout_s: float
+        self,
+        settings: Settings,
+        client: Client,
+        agents_prefix: str,
+        values: Values,
+        timeout_s: float,
+        scope: Collection[str],
     ) -> None:
         self._settings = settings
         self._client = client
         self._agents_prefix = agents_prefix
         self._values = values
+        self._scope = scope
         self._folder = folder_of(list(map(to_bytes, values)))
         self._ends_at = time.monotonic() + timeout_s
         self._last_progress = ""
@@ -93,7 +100,9 @@ class Waiter:
     def _follow(self, revision: int) -> Outcome:
         prefix = self._agents_prefix
         groups = readable_groups(self._client, f"{prefix}/rollout", self._settings.user_name())
-        follower = ChangeFollower(self._client, groups, f"{prefix}/status", self._values, revision)
+        follower = ChangeFollower(
+            self._client, groups, f"{prefix}/status", self._values, revision, self._scope
+        )
         return follower.wait(self._ends_at, self._show_progress)
 
     def _look_at_proposal(self, number: int) -> Outcome | None:

@@ -76,7 +76,10 @@ def _doubts_from_records(
 ) -> Iterator[Doubt]:
     """Yield the doubts about a resource's open requests, and about each living member that has it."""
     state = group.resources[resource]
-    if state.promotion or (state.undo and not state.progress.is_undone):
+    is_resumed = (state.progress.is_undo_in_force and state.undo is None) or (
+        state.progress.reason_code == Reason.GROUP_HALTED and group.halt is None
+    )
+    if is_resumed or state.promotion or (state.undo and not state.progress.is_undone):
         yield Doubt(f"a request for {resource} has not been carried out yet", _MOMENT_S)
     for member, status in group.living(resource).items():
         if doubt := _doubt_about_member(status, stored, is_stopped=is_stopped):

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import StrEnum
+from shlex import quote
 from typing import NamedTuple
 
 from etcd_client import Client
@@ -17,8 +18,8 @@ from etcd_client._fleet.protocol.codes import RolloutPhase
 from etcd_client._fleet.protocol.paths import Paths
 from etcd_client._fleet.protocol.progress import Progress
 from etcd_client._fleet.protocol.records import MOST_NAMES
-from etcd_client._fleet.protocol.reports import HostReports, keys_read
-from etcd_client._fleet.protocol.subtrees import root_of, within
+from etcd_client._fleet.protocol.reports import HostReports, keys_read, roots_read
+from etcd_client._fleet.protocol.subtrees import overlap, root_of
 
 
 class Result(StrEnum):
@@ -42,15 +43,25 @@ class Outcome(NamedTuple):
 
 
 class ChangeFollower:
-    """Follows ``values``, which the store has had since ``revision``; 0 if it had them already."""
+    """Follows ``values``, which the store has had since ``revision``; 0 if it had them already.
+
+    ``scope`` has further keys and subtrees whose readers must be up to date too.
+    """
 
     def __init__(
-        self, client: Client, groups: Sequence[Paths], report_prefix: str, values: Values, revision: int
+        self,
+        client: Client,
+        groups: Sequence[Paths],
+        report_prefix: str,
+        values: Values,
+        revision: int,
+        scope: Iterable[str] = (),
     ) -> None:
         self._client = client
         self._report_prefix = report_prefix
         self._values = values
         self._revision = revision
+        self._scope = {*values, *scope}
         self._stored = {paths: StoredKeys(client, paths) for paths in groups}
         self._written_at = {key: entry.mod_revision for key, entry in read_entries(client, values).items()}
 
@@ -73,13 +84,17 @@ class ChangeFollower:
                 on_progress(text)
             patience.sleep()
 
+    def _is_in_scope(self, roots: Iterable[str]) -> bool:
+        """Whether a resource that follows these roots is waited for."""
+        return any(overlap(root, key) for root in roots for key in self._scope)
+
     def _views(self, hosts: Sequence[HostReports]) -> Iterator[GroupView]:
         """Yield each group that follows any of the keys, with only the resources that do."""
         for paths, stored in self._stored.items():
             group = read_group(self._client, paths)
             for resource in list(group.resources):
                 followed = {name for status in group.living(resource).values() for name in status.subtrees}
-                if not within(self._values, set(map(root_of, followed))):
+                if not self._is_in_scope(map(root_of, followed)):
                     del group.resources[resource]
             if group.resources:
                 stored.read(group)
@@ -96,9 +111,10 @@ class ChangeFollower:
         has_reader = bool(in_groups)
         for host in hosts:
             for resource, report in host.resources.items() if host.is_alive else ():
-                if (host.name, resource) not in in_groups and (keys := keys_read(report, self._values)):
+                if (host.name, resource) not in in_groups and self._is_in_scope(roots_read(report)):
                     has_reader = True
-                    revision = max(self._written_at.get(key, self._revision) for key in keys)
+                    keys = keys_read(report, self._values)
+                    revision = max((self._written_at.get(key, self._revision) for key in keys), default=0)
                     if doubt := doubt_about_report(host.name, resource, report, revision):
                         yield doubt
         if not has_reader:
@@ -138,14 +154,16 @@ def _outcome(views: Sequence[GroupView], doubts: Sequence[Doubt]) -> Outcome:
     unfinished = _unfinished(views)
     if not unfinished:
         return Outcome(Result.FAILED, doubts[0].reason)
-    _, rollout = unfinished[0]
+    group, rollout = unfinished[0]
+    reason = "; ".join(_describe(*pair) for pair in unfinished)
     advice = rollout.next
     if rollout.is_undone:
         result = Result.UNDONE
+        reason += f"; if the stored keys are right after all, `rollout resume {quote(group)}` sends them out"
     elif rollout.state == RolloutPhase.PAUSED:
         result = Result.PAUSED
         # An undo covers all resources of a change, but each needs its own promotion.
         advice = " && ".join(paused.next for _, paused in unfinished)
     else:
         result = Result.FAILED
-    return Outcome(result, "; ".join(_describe(*pair) for pair in unfinished), advice)
+    return Outcome(result, reason, advice)

@@ -39,8 +39,10 @@ def plan_restore(client: Client, group: Group, targets: UndoTargets) -> list[Key
     """Return the writes for all resources of an undo, one for each key. Raises KeysNotRestored."""
     changes = {}
     for resource, to in targets.items():
-        for change in keys_to_put_back(client, group, resource, to):
-            changes[change.key] = change
+        folders = ", ".join(f"{root}/" for root in _versions_to_restore(group, resource, to))
+        with needing(f"read and write {folders}"):
+            for change in keys_to_put_back(client, group, resource, to):
+                changes[change.key] = change
     return list(changes.values())
 
 

@@ -71,12 +71,16 @@ def is_well(report: ResourceReport) -> bool:
     return _is_loaded(report) and not report.get("drift")
 
 
+def roots_read(report: ResourceReport) -> list[str]:
+    """Return the roots of the subtrees that the reported resource follows."""
+    roots = report.get("keys")
+    return list(map(str, roots)) if isinstance(roots, list) else []
+
+
 def keys_read(report: ResourceReport, keys: Iterable[str]) -> list[str]:
     """Return those of the keys that the reported resource follows."""
-    roots = report.get("keys")
-    if not isinstance(roots, list):
-        return []
-    return [key for key in keys if any(in_subtree(key, str(root)) for root in roots)]
+    roots = roots_read(report)
+    return [key for key in keys if any(in_subtree(key, root) for root in roots)]
 
 
 def has_applied(report: ResourceReport, revision: int) -> bool:

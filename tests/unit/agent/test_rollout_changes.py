@@ -10,6 +10,7 @@ import pytest
 from etcd_agent.model.settings import Report
 from etcd_client import ops
 from etcd_client._fleet.operator.actions import check_is_latest, forget_exposures
+from etcd_client._fleet.operator.doubts import find_doubts
 from etcd_client._fleet.operator.errors import NotApplicable
 from etcd_client._fleet.operator.following import ChangeFollower
 from etcd_client._fleet.operator.queries import read_group
@@ -166,6 +167,17 @@ def test_a_deletion_without_effect_does_not_tie_an_undo_to_the_change_before():
     world.undo(keys=False)
     world.settle(6)
     assert len(world.running(value)) == 5
+
+
+@pytest.mark.parametrize("stop", [lambda world: world.undo(keys=False), lambda world: world.operator.halt()])
+def test_a_wait_gives_the_coordinator_time_to_resume(stop):
+    world = Team(1, ("app",))
+    written(world, SHARED)
+    stop(world)
+    world.settle(6)
+    assert not any(doubt.patience_s for doubt in find_doubts(*world.operator.look(), {}))
+    world.operator.resume()
+    assert any(doubt.patience_s for doubt in find_doubts(*world.operator.look(), {}))
 
 
 def test_a_wait_advises_to_promote_each_resource_of_its_change(monkeypatch):
