@@ -144,7 +144,9 @@ def measure(processes: dict[str, int], folders: list[Path]) -> dict[tuple[str, s
     for name, pid in processes.items():
         process = psutil.Process(pid)
         assert process.status() != psutil.STATUS_ZOMBIE, f"{name} has ended"
-        figures[name, "memory MiB"] = process.memory_info().rss / MIB
+        memory = process.memory_info()
+        # The kernel can drop the pages of files at any time, which would hide growth.
+        figures[name, "memory MiB"] = (memory.rss - memory.shared) / MIB
         figures[name, "descriptors"] = process.num_fds()
         figures[name, "threads"] = process.num_threads()
     return figures
