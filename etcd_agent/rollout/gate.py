@@ -37,6 +37,8 @@ _ANSWER_S = 0.5
 _RETRY = Retry(backoff_s=0.5, max_backoff_s=15.0)
 _CAMPAIGN_S = 3.0
 """The least time between two campaigns of a host without an assignment."""
+_CAMPAIGN_SPREAD_S = 0.02
+"""For each member. Each campaign rewrites the host's records, which must not flood a new coordinator."""
 _LONGEST_SLEEP_S = 60.0
 _NEVER = math.inf
 
@@ -71,6 +73,8 @@ class FleetGate:
         self._campaign_at = _NEVER
         self._has_campaigned = False
         """It has stood for election since the last news of its assignment."""
+        self._group_size = 0
+        """About how many members the group had at this host's latest assignment."""
 
     @property
     def rollouts(self) -> tuple[Progress, ...]:
@@ -198,7 +202,8 @@ class FleetGate:
 
     def _take_assignment(self, kv: KeyValue | None) -> None:
         """Give the member its assignment, wake the passes that wait, and plan a campaign if it has none."""
-        previous = self._member.assignment
+        if previous := self._member.assignment:
+            self._group_size = _members_of(previous)
         self._member.take_assignment(kv)
         if self._member.assignment is None:
             self._campaign_at = time.monotonic() + _campaign_delay_s(previous)
@@ -257,7 +262,13 @@ class FleetGate:
             # There is a coordinator, and still no assignment: someone may have deleted this host's records.
             member.distrust_store()
         self._has_campaigned = True
-        self._campaign_at = time.monotonic() + _CAMPAIGN_S * (1 + random.random())
+        spread_s = max(_CAMPAIGN_S, _CAMPAIGN_SPREAD_S * self._group_size)
+        self._campaign_at = time.monotonic() + _CAMPAIGN_S + spread_s * random.random()
+
+
+def _members_of(assignment: Assignment) -> int:
+    """Return the size of the group, rounded up to a power of two; at most 4,096."""
+    return 1 << min(assignment.size, 12)
 
 
 def _campaign_delay_s(lost: Assignment | None) -> float:
@@ -267,5 +278,4 @@ def _campaign_delay_s(lost: Assignment | None) -> float:
     """
     if lost is None:
         return 0.0
-    members = 1 << min(lost.size, 12)
-    return random.random() * min(5.0, 0.002 * members)
+    return random.random() * min(5.0, 0.002 * _members_of(lost))
