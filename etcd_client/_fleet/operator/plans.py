@@ -59,9 +59,9 @@ def ask_hosts(client: Client, agents_prefix: str, values: Values, request: Mappi
     """Send the request, and wait for each host that reports to read the keys and to answer requests."""
     hosts = read_hosts(client, f"{agents_prefix}/status")
     readers = {
-        host.name: bool(host.about.get("plans"))
+        host.name: bool(host.about and host.about.get("plans"))
         for host in hosts
-        if host.about and any(keys_read(report, values) for report in host.resources.values())
+        if any(keys_read(report, values) for report in host.resources.values())
     }
     awaited = {name for name, answers_plans in readers.items() if answers_plans}
     answers: dict[str, Answer] = {}
