@@ -174,6 +174,6 @@ def _with_health(
         summary = "the service fails its health check, as it did before the change"
         return outcome.with_findings(service=summary, unhealthy=str(unhealthy(failing)))
     state.note_due(Due.NOTHING)
-    if installer.resource.health.configured or not any(running.is_unit for running in states):
+    if not any(running.is_unit for running in states):
         installer.probations.end()
     return outcome

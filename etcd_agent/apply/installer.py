@@ -283,8 +283,12 @@ class Installer:
         self.retries.note_failed_content(target, message, attempt)
         have_others_failed = self.reloads.failures_of_others(self.resource) != self.memory.failures_of_others
         was_stopped = bool(baseline.stopped) and not baseline.running
-        # Without a health check a retry would look like a success, and then crash again.
-        is_final = attempt > 1 or (is_late and not self.resource.health.configured)
+        # After a late crash a retry would look like a success, and then crash again. Only a health check
+        # can show that the cause lies elsewhere.
+        is_retry_useful = self.resource.health.configured and (
+            isinstance(error, HealthError) or not old_files_work
+        )
+        is_final = attempt > 1 or (is_late and not is_retry_useful)
         facts = RollbackFacts(
             failed_before=was_stopped or bool(baseline.failing_checks),
             broke=(has_crashed or isinstance(error, HealthError)) and not was_stopped,

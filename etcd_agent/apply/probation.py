@@ -1,7 +1,7 @@
 """Files that are applied, but can still be rolled back: the service has not yet shown that they work.
 
-That is so after the restart of a unit without a health check, and if the service was starting during the
-apply, or was stopped before its end. The records are on disk, because that stop may be a reboot.
+That is so after the restart of a unit, and if the service was starting during the apply, or was stopped
+before its end. The records are on disk, because that stop may be a reboot.
 """
 
 from __future__ import annotations

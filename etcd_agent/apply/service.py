@@ -164,9 +164,9 @@ class ServiceControl:
 
     @property
     def probation_s(self) -> float:
-        """How long a crash counts against the last restart of a unit that has no health check."""
+        """How long a crash counts against the last restart of a unit."""
         reloading = self.reloading
-        if reloading is None or self._resource.health.configured or reloading.is_skipped:
+        if reloading is None or reloading.is_skipped:
             return 0.0
         if self._is_resumed:
             return max((state.start_timeout_s for state in reloading.before if state.is_young), default=0.0)
@@ -298,7 +298,7 @@ class ServiceControl:
             return detail
         self._is_loading = True
         try:
-            if self.probation_s:
+            if self.probation_s and not self._resource.health.configured:
                 self._pause(_SETTLE_S)
             self._await_health(reloading, content, self._checks.time_to_start_after(reloading))
             self._reloads.note_settled(self._resource)

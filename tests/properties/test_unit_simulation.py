@@ -26,11 +26,15 @@ def good_change(world, application):
     assert application.disturbances[world.value] == 1
 
 
-def bad_change(world, application):
+def bad_change(world, application, quality="bad"):
     before = application.answer
-    world.put("bad")
+    world.put(quality)
     world.run(2 * ENOUGH_S)
     assert (application.answer, world.text, world.status.state) == (before, before, State.ROLLED_BACK)
+
+
+def crash_after_a_healthy_start(world, application):
+    bad_change(world, application, "good at first")
 
 
 def change_and_restart_of_the_agent(world, application):
@@ -75,6 +79,16 @@ def change_during_an_outage(world, application):
     world.run(2 * ENOUGH_S)
     assert world.status.state is not State.APPLIED
     assert application.exits_on_trouble or world.text == application.value == world.value
+    application.has_database = True
+    world.run(ENOUGH_S)
+    assert (application.answer, world.status.state) == (world.value, State.APPLIED), world.status
+
+
+def outage_after_a_change(world, application):
+    world.put("good")
+    world.run(application.start_s + 6.0)
+    application.has_database, application.exits_at = False, world.now
+    world.run(ENOUGH_S)
     application.has_database = True
     world.run(ENOUGH_S)
     assert (application.answer, world.status.state) == (world.value, State.APPLIED), world.status
@@ -127,11 +141,13 @@ STORIES = (
     stop_during_a_change,
     good_change,
     bad_change,
+    crash_after_a_healthy_start,
     change_and_restart_of_the_agent,
     burst,
     change_while_stopped,
     bad_change_during_a_start,
     change_during_an_outage,
+    outage_after_a_change,
 )
 
 
@@ -145,7 +161,9 @@ def simulate(seed, monkeypatch):
     if not world.resource.health.configured:
         # Only a crash shows a bad value, and nothing tells it from an outage.
         application.exits_on_trouble = True
-        stories = [story for story in stories if story is not change_during_an_outage]
+        stories = [
+            story for story in stories if story not in (change_during_an_outage, outage_after_a_change)
+        ]
     if world.resource.reload.cmd == "systemctl restart app":  # it starts a stopped unit
         stories = [story for story in stories if story is not change_while_stopped]
         world.put("good")

@@ -77,6 +77,8 @@ class Application:
         self.recent_starts = [at for at in self.recent_starts if at > now - START_LIMIT_INTERVAL_S] + [now]
         self.is_stopped, self.pid, self.value, self.started_at = False, self.pid + 1, self.world.text, now
         self.exits_at = now + self.start_s if self.exits_on_trouble and not self._can_work else math.inf
+        if self.value.startswith("good at first"):
+            self.exits_at = now + self.start_s + 12.0
         if len(self.recent_starts) > START_LIMIT_BURST:
             self.refused_starts, self.exits_at = self.refused_starts + 1, now
             return False

@@ -28,6 +28,7 @@ STATUSES = {"Error: the change": 7, "Error": 1, "paused": 6}
 def configure(fleet, name, url):
     folder = fleet.folder / name
     agent, resource = (block.text for block in PAGE if block.language == "toml")
+    agent = re.sub("bake .*", "", agent)
     if name == "h00":
         agent = re.sub("waves.*", "", agent).replace("production", "staging")
     password = folder / "agent.login/password"
