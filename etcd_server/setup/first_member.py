@@ -81,7 +81,7 @@ def plan(unit: Unit) -> list[str]:
     if unit.has_data:
         steps.insert(0, f"keep the keys and users in {unit.data_dir}; clients will need TLS and a login")
         steps.insert(1, "replace the password of the store's user root, if it has one")
-        steps.insert(2, "lock out each running agent, also on this host, until `etcd-pyctl invite agent`")
+        steps.insert(2, "lock out agents without a login, also on this host, until `etcd-pyctl invite agent`")
     if not unit.zones:
         return [*steps, f"change no firewall: other hosts need the ports {CLIENT_PORT} and {PEER_PORT}"]
     steps.append(f"open the ports {CLIENT_PORT} and {PEER_PORT} in firewalld's zone {', '.join(unit.zones)}")
