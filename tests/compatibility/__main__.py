@@ -85,6 +85,7 @@ def main(arguments: list[str]) -> int:
     end = arguments.index("--") if "--" in arguments else len(arguments)
     with tempfile.TemporaryDirectory(prefix="etcd-py-release-") as temporary:
         folder = Path(temporary)
+        folder.chmod(0o755)  # Some tests run a program as another user.
         lay_out(RELEASES[-1], folder)
         suite = Suite(folder)
         paths = [path for pattern in FILES for path in sorted(folder.glob(pattern))]
