@@ -61,6 +61,8 @@ class UnitState:
                 return Activity.FAILED if awaits_restart else Activity.STARTING
             case "failed":
                 return Activity.STOPPED if self._was_stopped_on_request else Activity.FAILED
+            case "inactive" if self.is_in_transition:  # Its start is queued, so it needs no other one.
+                return Activity.STOPPED
             case "inactive" | "deactivating":
                 return Activity.FAILED if self._has_exited_by_itself else Activity.STOPPED
         return None

@@ -10,6 +10,7 @@ from etcd_agent.apply.applier import exit_status
 from etcd_agent.apply.startup import Startup
 from etcd_agent.errors import GuardError, StoreError
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING
+from etcd_agent.systemd.unit_state import UnitState
 from etcd_client import PermissionDenied
 from etcd_client._fleet.protocol.codes import WaitNotice, WaitReason
 from tests.unit.agent.live import MemoryStore, running
@@ -149,6 +150,13 @@ class Unit:
     @hookimpl
     def agent_observe(self):
         return self.state
+
+
+@pytest.mark.parametrize(("job", "activity"), [("", Activity.FAILED), ("71", Activity.STOPPED)])
+def test_an_exit_is_no_failure_once_a_start_is_queued(job, activity):
+    events = enumerate(("ActiveEnter", "ExecMainExit", "ActiveExit"), 1)
+    times = {f"{event}TimestampMonotonic": str(time) for time, event in events}
+    assert UnitState("app", {"ActiveState": "inactive", "Job": job, **times}).activity is activity
 
 
 def test_a_crash_loop_is_not_a_running_service(tmp_path):
