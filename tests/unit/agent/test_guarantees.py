@@ -156,7 +156,10 @@ class Unit:
 def test_an_exit_is_no_failure_once_a_start_is_queued(job, activity):
     events = enumerate(("ActiveEnter", "ExecMainExit", "ActiveExit"), 1)
     times = {f"{event}TimestampMonotonic": str(time) for time, event in events}
-    assert UnitState("app", {"ActiveState": "inactive", "Job": job, **times}).activity is activity
+    assert (
+        UnitState("app", {"ActiveState": "inactive", "ExecMainStatus": "0", "Job": job, **times}).activity
+        is activity
+    )
 
 
 def test_a_crash_loop_is_not_a_running_service(tmp_path):
