@@ -256,15 +256,20 @@ def _forms(part: str) -> set[str]:
     return written
 
 
+def current_secrets() -> Secrets | None:
+    """Return the secrets of the resource that this thread works on, if it has any."""
+    return getattr(_here, "secrets", None)
+
+
 def masked(text: str) -> str:
     """``text`` without the secrets of the resource that this thread works on."""
-    secrets: Secrets | None = getattr(_here, "secrets", None)
+    secrets = current_secrets()
     return text if secrets is None else secrets.masked(text)
 
 
 def cleaned(result: Result) -> Result:
     """The error or outcome, without the secrets of the resource that this thread works on."""
-    if getattr(_here, "secrets", None) is None:
+    if current_secrets() is None:
         return result
     if isinstance(result, AgentError):
         return type(result)(masked(str(result)))
@@ -278,7 +283,7 @@ def concealed(secrets: Secrets | None) -> Iterator[None]:
 
     Nested calls, which are for the same resource, have no effect.
     """
-    if secrets is None or getattr(_here, "secrets", None) is not None:
+    if secrets is None or current_secrets() is not None:
         yield
         return
     _here.secrets = secrets

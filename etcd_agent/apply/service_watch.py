@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from etcd_agent.apply.observer import Observer, States
+from etcd_agent.apply.redact import Secrets, concealed, current_secrets
 from etcd_agent.errors import AgentError
 from etcd_agent.model.results import Applied
 from etcd_agent.model.settings import Resource
@@ -27,6 +28,7 @@ class _Seen:
     applied: Applied
     states: States
     needs_pass: Callable[[], bool] | None
+    secrets: Secrets | None
     unasked_s: float = 0.0
 
 
@@ -52,7 +54,7 @@ class ServiceWatch:
         """
         with self._lock:
             if states or needs_pass:
-                self._seen[resource.name] = _Seen(resource, applied, states, needs_pass)
+                self._seen[resource.name] = _Seen(resource, applied, states, needs_pass, current_secrets())
             else:
                 self._seen.pop(resource.name, None)
 
@@ -79,6 +81,11 @@ class ServiceWatch:
         if seen.unasked_s < (_ASK_RUNNING_S if is_quiet else _ASK_NOT_RUNNING_S):
             return False
         seen.unasked_s = 0.0
+        with concealed(seen.secrets):  # A plugin may log what it reads.
+            return self._ask_plugins(seen)
+
+    def _ask_plugins(self, seen: _Seen) -> bool:
+        """Return whether the service has recovered, or is in another state."""
         if seen.needs_pass is not None and seen.needs_pass():
             return True
         try:

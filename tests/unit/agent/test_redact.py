@@ -14,7 +14,8 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from etcd_agent.apply.redact import MASK, Secrets
+from etcd_agent import Activity, ServiceState
+from etcd_agent.apply.redact import MASK, Secrets, masked
 from etcd_agent.daemon import logs
 from etcd_agent.errors import AgentError, CheckError, ReloadError
 from etcd_agent.hooks.specs import hookimpl
@@ -192,9 +193,7 @@ def test_no_output_of_the_agent_contains_a_value(tmp_path: Path, monkeypatch: py
                     store.put({KEY: json.dumps({"password": PASSWORD, "number": number})})
                     wanted = State.APPLIED if at in ("", "event") else (State.FAILED, State.ROLLED_BACK)
                     live.wait(state=lambda state, wanted=wanted: state in wanted)
-                    wait_until(
-                        lambda at=at: at in "".join(map(str, chatty.events)) or at in ("", "event"), at
-                    )
+                    wait_until(lambda at=at: not at or f"{at}: not" in (tmp_path / "log").read_text(), at)
                     with urllib.request.urlopen(f"http://127.0.0.1:{port}/status", timeout=WAIT_S) as page:
                         said.append(page.read().decode())
         finally:
@@ -206,6 +205,22 @@ def test_no_output_of_the_agent_contains_a_value(tmp_path: Path, monkeypatch: py
     assert all(f"{at}: not" in everything for at in OCCASIONS[1:]), "the messages themselves are there"
     assert "S3cret" not in everything and "/PW:" not in everything
     assert "S3cret" in (tmp_path / "a.conf").read_text()
+
+
+def test_a_check_between_passes_is_masked_too(tmp_path):
+    class Sick:
+        @hookimpl
+        def agent_observe(self):
+            said.append(masked(PASSWORD))
+            return ServiceState("app", Activity.STOPPED)
+
+    config, said = configure(tmp_path, template="sensitive = true"), []
+    applier, _ = make_applier(config, Sick())
+    applier.run(config.resources[0], snapshot({KEY: PASSWORD}, 5))
+    said.clear()
+    for _ in range(2):
+        applier.changed_services()
+    assert said == [MASK]
 
 
 def test_the_name_of_the_program_stays_readable(tmp_path: Path) -> None:
