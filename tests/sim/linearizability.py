@@ -3,7 +3,7 @@
 The algorithm is that of Wing and Gong (1993): choose an operation that no other must precede, apply it to the
 state, continue with the rest, and backtrack if nothing fits. Lowe (2017) adds a cache, so that no pair of
 completed operations and state is tried twice. The state includes the revision, which responses contain, so
-most operations fit in only one place and the search rarely backtracks.
+only the operations of this revision and the next are tried, and the search rarely backtracks.
 
 The plain model of tests/properties/store_model.py defines the effect of an operation. An operation with an
 unknown result may take effect at any time between its start and its known end, or never.
@@ -11,7 +11,8 @@ unknown result may take effect at any time between its start and its known end, 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import Any
@@ -132,11 +133,17 @@ class _Search:
         self._calls = sorted(calls, key=lambda call: (call.invoked_s, call.completed_s))
         self._start = start
         self._steps_left = most_steps
-        # The known ends of operations: none may be placed after one that began later.
-        self._by_end = sorted(
-            (n for n, call in enumerate(self._calls) if call.response is not None),
-            key=lambda n: self._calls[n].completed_s,
-        )
+        self._unknown = [number for number, call in enumerate(self._calls) if call.response is None]
+        self._by_revision: dict[int, list[int]] = defaultdict(list)
+        for number, call in enumerate(self._calls):
+            if call.response is not None:
+                self._by_revision[call.response.header.revision].append(number)
+        # For each revision that the calls can reach: the first end of a call that has seen a later one.
+        self._first_end_after: dict[int, float] = {}
+        first_end = inf
+        for revision in reversed(range(start.revision, start.revision + len(calls) + 1)):
+            self._first_end_after[revision] = first_end
+            first_end = min([first_end, *(self._calls[n].completed_s for n in self._by_revision[revision])])
 
     def run(self) -> list[Call] | None:
         calls = self._calls
@@ -144,8 +151,8 @@ class _Search:
         done, state = 0, self._start
         seen: set[tuple[int, object]] = set()
         stack: list[tuple[int, State, list[int]]] = []
-        candidates = self._candidates(done)
-        furthest, stuck = -1, self._start
+        candidates = self._candidates(done, state)
+        furthest = 0
         while True:
             if done & must == must:
                 return None
@@ -165,23 +172,17 @@ class _Search:
                 seen.add(name)
                 stack.append((done, state, candidates))
                 done, state = then, after
-                candidates = self._candidates(done)
+                candidates = self._candidates(done, state)
                 moved = True
                 break
             if moved:
-                if (done & must).bit_count() > furthest:
-                    furthest, stuck_done, stuck = (done & must).bit_count(), done, state
+                furthest = max(furthest, done & must, key=int.bit_count)
                 continue
             if not stack:
-                return self._explain(stuck_done if furthest >= 0 else 0, stuck)
+                return self._explain(furthest)
             done, state, candidates = stack.pop()
 
     def _attempt(self, state: State, call: Call) -> State | None:
-        if (
-            call.response is not None
-            and not state.revision <= call.response.header.revision <= state.revision + 1
-        ):
-            return None
         try:
             after, expected = perform(state, call)
         except EtcdError:
@@ -191,32 +192,24 @@ class _Search:
             return after if after.revision != state.revision else None
         return after if agrees(call, expected) else None
 
-    def _candidates(self, done: int) -> list[int]:
+    def _candidates(self, done: int, state: State) -> list[int]:
         """The operations that may come next: not done, and started before any other remaining one ended.
 
         The best candidate is the last one: operations with a known result are tried before uncertain ones.
         """
-        first_end = inf
-        for number in self._by_end:
-            if not done >> number & 1:
-                first_end = self._calls[number].completed_s
-                break
-        latest_begin = self._calls[done.bit_length() - 1].invoked_s if done else -inf
-        known, unknown = [], []
-        for number, call in enumerate(self._calls):
-            if call.invoked_s > first_end:
-                break
-            if done >> number & 1:
-                continue
-            if call.response is not None:
-                known.append(number)
-            elif call.completed_s >= latest_begin:
-                unknown.append(number)
-        known.reverse()
-        return unknown + known
+        calls = self._calls
+        if current := [n for n in self._by_revision[state.revision] if not done >> n & 1]:
+            # They change nothing and fit at no later revision, so they come now, the earliest first.
+            possible = current[:1]
+        else:
+            latest_begin = calls[done.bit_length() - 1].invoked_s if done else -inf
+            possible = [
+                n for n in self._unknown if calls[n].completed_s >= latest_begin and not done >> n & 1
+            ]
+            possible += reversed(self._by_revision[state.revision + 1])
+        return [n for n in possible if calls[n].invoked_s <= self._first_end_after[state.revision]]
 
-    def _explain(self, done: int, state: State) -> list[Call]:
-        return [self._calls[number] for number in self._candidates(done)]
-
-
-Checker = Callable[[Sequence[Call]], "list[Call] | None"]
+    def _explain(self, done: int) -> list[Call]:
+        """The first operations, by revision, for which the longest order has no place."""
+        left = [call for n, call in enumerate(self._calls) if call.response is not None and not done >> n & 1]
+        return sorted(left, key=lambda call: call.response.header.revision)[:8]

@@ -158,6 +158,19 @@ def test_the_end_of_a_lease_deletes_its_keys_in_one_revision() -> None:
     assert check([*writes, got(6, 7, 5)])
 
 
+def test_calls_that_overlap_a_long_history_do_not_multiply_the_steps() -> None:
+    """With real members, the time of the end of a lease is unknown."""
+    calls = [put(b"a", b"x", revision, revision + 0.5, revision) for revision in range(2, 1002)]
+    for revision in range(2, 1002, 10):
+        ended = rpc_pb2.LeaseRevokeResponse(header=rpc_pb2.ResponseHeader(revision=revision))
+        calls.append(Call(None, 0, 2000, ended, revoked=revision))
+    assert check(calls, most_steps=2 * len(calls)) is None
+    stale = got(900, 901, 800, value(b"x", 2, 800, 799))
+    contradiction = check([*calls, stale], most_steps=2 * len(calls))
+    assert contradiction is not None
+    assert stale in contradiction
+
+
 def test_the_log_shows_unknown_results() -> None:
     batch = command_pb2.Batch(commands=[command_pb2.Command(put=Put(key=b"a", value=b"seen"))])
     entry = Entry(1, 1, EntryKind.NORMAL, batch.SerializeToString())

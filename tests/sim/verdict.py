@@ -297,7 +297,7 @@ def check_linearizability(world: World, invariants: Invariants, history: History
         return
     world.counts["operation checked"] += len(calls)
     if contradiction is not None:
-        raise Violation("linearizable", "no order explains\n" + "\n".join(c.label for c in contradiction[:8]))
+        raise Violation("linearizable", "no order explains\n" + "\n".join(c.label for c in contradiction))
 
 
 def _is_read(request: rpc_pb2.TxnRequest) -> bool:
