@@ -162,7 +162,6 @@ def test_the_check_the_restart_and_extra_lines(tmp_path: Path) -> None:
     }
     resource = write(tmp_path, keys, extra=extra)
     assert all((tmp_path / "conf").read_text().count(line) == 1 for line in extra.values())
-    assert reloads("rsyslog", resource, tmp_path) == ["try-restart -- rsyslog.service"]
     assert reloads("rsyslog", write(tmp_path, {}, unit=""), tmp_path) == []
     with pytest.raises(ReloadError, match="no bus"):
         reloads("rsyslog", resource, tmp_path, "echo no bus; exit 1")

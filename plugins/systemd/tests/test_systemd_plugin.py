@@ -152,10 +152,7 @@ def unit(tmp_path: Path) -> Unit:
 
 
 def test_reload_and_restart(unit: Unit) -> None:
-    assert unit.reload("/d/app.service.d/50.conf") == "app.service: try-reload-or-restart"
-    assert unit.asked == [
-        "--no-ask-password daemon-reload", "--no-ask-password try-reload-or-restart -- app.service",
-    ]  # fmt: skip
+    """The usual case, a changed drop-in, is in tests/packages/booted/test_plugin_contract.py."""
     assert unit.reload("/etc/app.conf") and len(unit.asked) == 1, "no unit file, no daemon-reload"
     settings = dict(unit.resource.plugins["systemd"])
     unit.resource = dataclasses.replace(unit.resource, plugins={"systemd": {**settings, "action": "restart"}})

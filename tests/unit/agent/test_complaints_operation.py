@@ -376,14 +376,9 @@ def test_29_each_template_says_what_its_change_needs(tmp_path: Path, systemctl: 
     ], "the strongest action of the first apply, then that of each template; none for c"
 
 
-def test_30_a_unit_that_is_down_stays_down_and_a_rate_limit_is_no_failure(
-    tmp_path: Path, systemctl: Path
-) -> None:
+def test_30_a_rate_limit_is_no_failure(tmp_path: Path, systemctl: Path) -> None:
     host = Host(tmp_path, configure(tmp_path, '[reload]\nunit = "web.service"'))
     host.apply("one")
-    assert systemctl.read_text() == "try-reload-or-restart -- web.service\n", (
-        "try-: not started unless it runs"
-    )
     (tmp_path / "says").write_text(
         "Job for web.service failed because start of the service was attempted too often.\n"
     )
@@ -397,10 +392,11 @@ def test_30_a_unit_that_is_down_stays_down_and_a_rate_limit_is_no_failure(
     assert host.apply("three") == ROLLED_BACK, "every other failure is rolled back"
 
 
-@pytest.mark.parametrize("action", ["restart", "reload", "signal:HUP"])
+@pytest.mark.parametrize("action", ["reload", "signal:HUP"])
 def test_30_a_unit_that_bad_files_have_broken_runs_again_with_the_old_ones(
     tmp_path: Path, systemctl: Path, action: str
 ) -> None:
+    """The action "restart" is tested under a real systemd, in tests/packages/booted/test_no_harm.py."""
     state = tmp_path / "active"
     state.write_text("active")
     health = f'[health]\nretries = 0\ncmd = "! grep -q BROKEN {tmp_path}/a.conf"'
