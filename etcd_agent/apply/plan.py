@@ -114,7 +114,7 @@ def make_plan(
             cluster_id=snapshot.cluster_id,
             revision=snapshot.revision,
             data_revision=snapshot.data_revision,
-            hash=content_hash(records),
+            hash=content_hash(records | _records_of_own_parts(files, records)),
             files=records,
             keys=snapshot.revisions(),
         ),
@@ -351,6 +351,17 @@ def sha256(content: bytes) -> str:
 
 def record_of(state: FileState, template: int) -> FileRecord:
     return FileRecord(sha256(state.content), state.mode, state.uid, state.gid, template)
+
+
+def _records_of_own_parts(
+    files: Sequence[RenderedFile], records: Mapping[str, FileRecord]
+) -> dict[str, FileRecord]:
+    """The records of shared files without the lines of others, whose changes must not end a hold."""
+    return {
+        file.dest: replace(records[file.dest], sha256=sha256(file.own_part))
+        for file in files
+        if file.own_part is not None
+    }
 
 
 def content_hash(records: Mapping[str, FileRecord]) -> str:

@@ -272,6 +272,7 @@ class PluginSet:
         previous = {dest: state.content for dest, state in disk.items() if state is not None}
         arguments = {"resource": resource, "files": contents, "previous": previous, "snapshot": snapshot}
         warnings: list[str] = []
+        own_parts: dict[str, bytes] = {}
         for record, call in self._each("agent_adapt", arguments):
             try:
                 with collected() as omitted:
@@ -283,12 +284,15 @@ class PluginSet:
                             raise ValueError(f"{dest}: expected bytes for a destination of the resource")
                         contents[dest] = content
                     warnings += map(str, answer.warnings)
+                    own_parts |= getattr(answer, "own_parts", {})  # a plugin may have a class of its own
             except Exception as error:  # policy of the class: fail closed
                 raise RenderError(
                     f"plugin {record.name} failed in agent_adapt: {_one_line(error)}"
                 ) from error
         adapted = (
-            file if contents[file.dest] is file.content else replace(file, content=contents[file.dest])
+            file
+            if contents[file.dest] is file.content
+            else replace(file, content=contents[file.dest], own_part=own_parts.get(file.dest))
             for file in files
         )
         return tuple(adapted), tuple(warnings)

@@ -16,7 +16,7 @@ The effect of an exception in a plugin depends on the class of the hook, which i
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import pluggy
@@ -37,10 +37,14 @@ hookimpl = pluggy.HookimplMarker(PROJECT)
 
 @dataclass(frozen=True, slots=True)
 class Adapted:
-    """The answer of ``agent_adapt``: new contents by destination, and a line for each part that fails."""
+    """The answer of ``agent_adapt``: new contents by destination, and a line for each part that fails.
+
+    ``own_parts``: for each file that others write too, the part that comes from the keys.
+    """
 
     files: Mapping[str, bytes]
     warnings: tuple[str, ...] = ()
+    own_parts: Mapping[str, bytes] = field(default_factory=dict)
 
 
 class AgentSpecs:

@@ -73,6 +73,7 @@ class RenderedFile:
     """A file as it should be.
 
     None for mode, uid or gid: keep the file's value (0644 and the agent's user for a new file).
+    ``own_part``: if others write the file too, the part of its content that comes from the keys.
     """
 
     dest: str
@@ -83,6 +84,7 @@ class RenderedFile:
     sensitive: bool = False
     template: int = 0
     warnings: tuple[str, ...] = ()
+    own_part: bytes | None = None
 
 
 @dataclass(frozen=True, slots=True)

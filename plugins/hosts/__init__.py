@@ -119,14 +119,13 @@ def agent_adapt(
         return None
     conf = {template.dest for template in resource.templates if template.src == _CONF}
     resolved = names.adapt(files, previous, conf, resource.check.timeout_s)
-    contents = dict(resolved.files)
+    contents, blocks = dict(resolved.files), {}
     for template in resource.templates:
         if settings.managed_block and template.src == _HOSTS:
             dest = template.dest
-            contents[dest] = block.inserted(
-                resource.name, dest, contents.get(dest, files[dest]), previous.get(dest, b"")
-            )
-    return Adapted(contents, (*resolved.warnings, *_unsignalled_dnsmasq(resource)))
+            blocks[dest] = contents.get(dest, files[dest])
+            contents[dest] = block.inserted(resource.name, dest, blocks[dest], previous.get(dest, b""))
+    return Adapted(contents, (*resolved.warnings, *_unsignalled_dnsmasq(resource)), blocks)
 
 
 def _unsignalled_dnsmasq(resource: Resource) -> Iterator[str]:
