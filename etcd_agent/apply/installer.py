@@ -156,10 +156,13 @@ class Installer:
         return self.bring_into_force(self._replace_files(plan, held, then=Phase.RELOADING), APPLIED)
 
     def end_probation_if_passed(self, content: Content) -> None:
-        """End a probation whose time is over, unless the service has crashed while no agent was watching."""
-        is_unwatched = not self.memory.has_watched and self.probations.of(content) is not None
-        if not (is_unwatched and self.service.is_crashing(content)):
-            self.probations.end_if_passed(content)
+        """End a probation whose time is over, unless the service has crashed in it while no agent watched."""
+        probation = self.probations.of(content)
+        if probation is not None and probation.until is not None and not self.memory.has_watched:
+            overdue_s = self.clock() - probation.until
+            if self.service.has_crashed_early(content, overdue_s):
+                return
+        self.probations.end_if_passed(content)
 
     # Before and during the swap.
 

@@ -29,7 +29,7 @@ from etcd_agent.model.service import (
     was_stopped_or_restarted,
 )
 from etcd_agent.model.settings import Resource
-from etcd_agent.systemd.units import Unit
+from etcd_agent.systemd.units import Unit, full_name
 
 # A reload command may return before the service has begun to reload.
 _IDLE_LIMIT_S = 5.0
@@ -123,6 +123,13 @@ class Reloading:
         """Whether no service ran, so that neither a success nor a failure says anything about the files."""
         return are_left_alone(self.before, self.applied.was_running)
 
+    @property
+    def may_fail(self) -> bool:
+        """Whether a stopped service can explain a failure. It cannot in ``make && systemctl try-restart``."""
+        units = Unit.within(self.resource.reload.cmd, self.resource)
+        skipped = {full_name(unit.name) for unit in units if unit.is_skipped_if_stopped}
+        return self.is_skipped and any(state.name not in skipped for state in self.before)
+
     def due(self, now: States) -> Due:
         """What is left after the health check, which says nothing if a service did not run all the time."""
         # A unit that hung in its start was restarted, so it has not read older files.
@@ -166,7 +173,7 @@ class Reloading:
     def is_opaque(self) -> bool:
         """Whether the reload is a command that may itself stop or restart the service."""
         command = self.resource.reload.cmd
-        return command is not None and Unit.within(command, self.resource) is None
+        return command is not None and not Unit.within(command, self.resource)
 
     def _has_stopped_or_restarted(self, states: States) -> bool:
         now = {each.name: each for each in states}

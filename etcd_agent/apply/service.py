@@ -119,6 +119,12 @@ class ServiceControl:
         was_running = self._state.baseline().running
         return any(state.is_crashing and state.name in was_running for state in self._states(content))
 
+    def has_crashed_early(self, content: Content, overdue_s: float) -> bool:
+        """Whether a service is crashing, and may have begun that in a probation that ended so long ago."""
+        was_running = self._state.baseline().running
+        states = (state for state in self._states(content) if state.name in was_running)
+        return any(state.is_crashing and not state.has_worked_within(overdue_s) for state in states)
+
     def is_broken_by(self, content: Content) -> bool:
         """Whether the service fails with the files of an interrupted apply. Safe from any thread."""
         if self.is_crashing(content):
@@ -359,7 +365,7 @@ class ServiceControl:
                 self._state.reloaded.write(b"yes")  # systemd completes the restart
             raise
         except ReloadError as error:
-            if not reloading.is_skipped:
+            if not reloading.may_fail:
                 raise reloading.explained(with_remedy(error)) from error
             done = f"not reloaded: {error}"
         reloading.confirm()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping
-from contextlib import nullcontext
+from contextlib import ExitStack
 from dataclasses import replace
 
 from etcd_agent.errors import ReloadError
@@ -50,8 +50,11 @@ class BuiltinPlugin:
 
     @hookimpl
     def agent_observe(self, resource: Resource) -> list[ServiceState]:
-        unit = _unit_of(resource) or units.Unit.within(resource.reload.cmd, resource)
-        return unit.observe() if unit else []
+        if unit := _unit_of(resource):
+            return unit.observe()
+        return [
+            state for unit in units.Unit.within(resource.reload.cmd, resource) for state in unit.observe()
+        ]
 
     @hookimpl(tryfirst=True)
     def agent_reload(self, resource: Resource, applied: Applied) -> str | None:
@@ -67,14 +70,13 @@ class BuiltinPlugin:
         if unit := _unit_of(resource):
             return unit.reload(applied, *_systemctl_arguments(action), environment=variables)
         assert reload.cmd is not None
-        unit = units.Unit.within(reload.cmd, resource)
-        states = unit.observe() if unit and reload.observe else []
+        states = self.agent_observe(resource) if reload.observe else []
         if due_after(states) is Due.RELOAD and are_left_alone(states, applied.was_running):
             return f"{states[0].name} is starting, so the command is run later"
-        with (
-            commands.expanded(reload.cmd, {"dest": dest, "src": dest}) as command,
-            unit.around_command(applied) if unit else nullcontext(reload.timeout_s) as timeout_s,
-        ):
+        with commands.expanded(reload.cmd, {"dest": dest, "src": dest}) as command, ExitStack() as stack:
+            timeout_s = reload.timeout_s
+            for unit in units.Unit.within(reload.cmd, resource):
+                timeout_s = max(timeout_s, stack.enter_context(unit.around_command(applied)))
             result = commands.run(command, timeout_s=timeout_s, env=variables)
             if not result.ok:
                 result = replace(result, output="") if resource.sensitive else result

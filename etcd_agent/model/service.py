@@ -36,8 +36,9 @@ class ServiceState:
     since this observation. ``drift``: what someone has changed in the running service; it is only reported.
 
     ``is_required``: the resource demands that it runs, so it gets reload and health check even if it is
-    stopped. The last three fields are for units. ``age_s``: the time since its start began.
-    ``is_in_transition``: it is being stopped, or its start is queued.
+    stopped. The last four fields are for units. ``age_s``: the time since its start began.
+    ``is_in_transition``: it is being stopped, or its start is queued. ``ran_s``: the time from that start
+    to the end of its process, if it has ended.
     """
 
     name: str
@@ -54,6 +55,7 @@ class ServiceState:
     start_timeout_s: float = 0.0
     age_s: float | None = field(default=None, compare=False)
     is_in_transition: bool = False
+    ran_s: float = field(default=0.0, compare=False)
 
     @property
     def is_unit(self) -> bool:
@@ -68,6 +70,14 @@ class ServiceState:
     def is_crashing(self) -> bool:
         """Whether it has failed, or systemd has restarted it a moment ago."""
         return self.activity is Activity.FAILED or (self.restarts > 0 and self.is_young)
+
+    def has_worked_within(self, last_s: float) -> bool:
+        """Whether a crashing unit is known to have run without a crash until less than ``last_s`` ago."""
+        if self.age_s is None:
+            return False
+        if self.is_running:
+            return self.restarts == 1 and self.age_s < last_s
+        return self.ran_s > self.start_timeout_s and self.age_s - self.ran_s < last_s
 
     @property
     def is_running(self) -> bool:

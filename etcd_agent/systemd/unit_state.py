@@ -27,8 +27,12 @@ PROPERTIES = (
     "InactiveExitTimestampMonotonic",
     "ActiveEnterTimestampMonotonic",
     "ActiveExitTimestampMonotonic",
+    "ExecMainStartTimestampMonotonic",
     "ExecMainExitTimestampMonotonic",
 )
+TIMER_PROPERTIES = ("TimersMonotonic", "TimersCalendar")
+# A program that exits with 0 sooner than this has probably refused its files.
+_SHORTEST_RUN_S = 5.0
 _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86400, "w": 604800}
 _TIME_SPAN_PART = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({'|'.join(_SECONDS)})\b")
 
@@ -53,6 +57,8 @@ class UnitState:
         FAILED means that it has ended by itself, STOPPED that someone has asked for that. systemd's own words
         differ: Java exits with 143 when it is stopped, and some programs exit with 0 on a bad file.
         """
+        if self._is_between_runs:
+            return Activity.STOPPED
         match self.text("ActiveState"):
             case "active" | "reloading" | "refreshing":
                 return Activity.RUNNING
@@ -75,7 +81,15 @@ class UnitState:
             # One that stays active, such as a firewall's, stands for a state that a reload renews.
             return self.text("RemainAfterExit") != "yes" and self.activity is not Activity.RUNNING
         is_daemon = self.text("Restart") == "always" or self.text("Type") not in ("simple", "exec", "idle")
-        return is_scheduled and not is_daemon
+        return is_scheduled and not is_daemon and not self._is_delayed_daemon
+
+    @property
+    def is_restarted_after_a_failure(self) -> bool:
+        return self.text("Restart") not in ("", "no", "on-success")
+
+    @property
+    def is_restarted_after_success(self) -> bool:
+        return self.text("Restart") in ("always", "on-success")
 
     @property
     def is_idle(self) -> bool:
@@ -95,13 +109,20 @@ class UnitState:
 
     @property
     def is_in_transition(self) -> bool:
-        """Whether systemd is stopping the unit, or has queued its start."""
-        return self.text("ActiveState") == "deactivating" or self.text("Job") not in ("", "0")
+        """Whether systemd is stopping the unit, or is about to start it."""
+        has_job = self.text("Job") not in ("", "0")
+        return self.text("ActiveState") == "deactivating" or has_job or self._is_between_runs
 
     @property
     def started_at_s(self) -> float:
         """When its last start began, by the monotonic clock; 0 if that is not known."""
         return self.number("InactiveExitTimestampMonotonic") / 1e6
+
+    @property
+    def ran_s(self) -> float:
+        """The time from its last start to the end of that process; 0 if it runs, or if that is not known."""
+        started, exited = (self.number(f"ExecMain{event}TimestampMonotonic") for event in ("Start", "Exit"))
+        return (exited - started) / 1e6 if 0 < started < exited else 0.0
 
     @property
     def start_timeout_s(self) -> float:
@@ -110,6 +131,22 @@ class UnitState:
     @property
     def restart_timeout_s(self) -> float:
         return timeout_s(self.text("TimeoutStopUSec")) + self.start_timeout_s
+
+    @property
+    def _is_delayed_daemon(self) -> bool:
+        """Whether its timer starts it only once, as with OnBootSec= alone, and systemd then keeps it up."""
+        delays = self.text("TimersMonotonic")
+        is_repeated = "OnUnit" in delays or bool(self.text("TimersCalendar"))
+        return bool(delays) and not is_repeated and self.is_restarted_after_a_failure
+
+    @property
+    def _is_between_runs(self) -> bool:
+        """Whether it is a worker that has exited by design, and that systemd will start again."""
+        has_ended = (
+            self.text("SubState").startswith("auto-restart") or self.text("ActiveState") == "deactivating"
+        )
+        has_worked = self.text("Result") == "success" and self.ran_s >= _SHORTEST_RUN_S
+        return has_ended and has_worked and self.is_restarted_after_success
 
     @property
     def _was_stopped_on_request(self) -> bool:

@@ -23,7 +23,7 @@ from etcd_agent.model.results import Applied
 from etcd_agent.model.service import Activity, ServiceState
 from etcd_agent.model.settings import Command, Resource
 from etcd_agent.process import commands, workers
-from etcd_agent.systemd.unit_state import PROPERTIES, UnitState
+from etcd_agent.systemd.unit_state import PROPERTIES, TIMER_PROPERTIES, UnitState
 
 RELOAD, RESTART = "try-reload-or-restart", "try-restart"
 _STARTING_VERBS = ("restart", "reload-or-restart")
@@ -35,6 +35,8 @@ _MAY_HIDE_A_CALL = re.compile(r"""['"].*systemctl.*['"]|<<""", re.DOTALL)
 _UNIT_TYPE = re.compile(r"\.(service|socket|timer|path|mount|automount|swap|slice|scope|target|device)\Z")
 # systemctl's words for the start limit. The unit's result may name an earlier failure instead.
 _TOO_OFTEN = ("attempted too often", "repeated too quickly", "start-limit-hit")
+# The IDs of systemd's messages at the end of a unit: `journalctl --list-catalog`.
+_UNIT_SUCCEEDED, _UNIT_FAILED = "7ad2d189f7e94e70a38c781354912448", "d9b373ed55a64feb8242e02dbe79a49c"
 _JOURNAL_LINES = 12
 _JOURNAL_LIMIT_S = 3.0
 
@@ -64,12 +66,18 @@ class Unit:
         return None
 
     @classmethod
-    def within(cls, command: Command | None, resource: Resource) -> Unit | None:
-        """The unit of a command, or of the last plain call of systemctl in a list such as ``A && B; C``."""
-        if not isinstance(command, str) or _MAY_HIDE_A_CALL.search(command):
-            return cls.of_command(command, resource)
-        parts = reversed(re.split(r"&&|;|\n", command))
-        return next(filter(None, (cls.of_command(part, resource) for part in parts)), None)
+    def within(cls, command: Command | None, resource: Resource) -> list[Unit]:
+        """The units of a command such as ``A && B; C``, each with its last plain call of systemctl."""
+        parts: Sequence[Command | None] = [command]
+        if isinstance(command, str) and not _MAY_HIDE_A_CALL.search(command):
+            parts = re.split(r"&&|;|\n", command)
+        calls = filter(None, (cls.of_command(part, resource) for part in parts))
+        return list({full_name(unit.name): unit for unit in calls}.values())
+
+    @property
+    def is_skipped_if_stopped(self) -> bool:
+        """Whether the administrator's call succeeds for a stopped unit, as ``try-restart`` does."""
+        return bool(self.command) and self.command[1] not in ("reload", *_STARTING_VERBS)
 
     @contextlib.contextmanager
     def around_command(self, applied: Applied) -> Iterator[float]:
@@ -97,9 +105,7 @@ class Unit:
         """The state of the unit, or of each instance of a template. Raises ReloadError."""
         timeout_s = self.resource.reload.timeout_s
         properties = (*PROPERTIES, *more_properties)
-        return [
-            UnitState(name, show(self.systemctl, name, properties, timeout_s)) for name in self._instances()
-        ]
+        return [_state(self.systemctl, name, properties, timeout_s) for name in self._instances()]
 
     def observe(self, *, is_required: bool = False) -> list[ServiceState]:
         """The answer of ``agent_observe``. It is empty without systemd, and for a unit that need not run."""
@@ -239,6 +245,29 @@ def full_name(unit: str) -> str:
     return unit if _UNIT_TYPE.search(unit) else f"{unit}.service"
 
 
+def _state(systemctl: str, unit: str, properties: Sequence[str], timeout_s: float) -> UnitState:
+    """Ask systemd about the unit, and about its timer if that decides whether it is a job."""
+    state = UnitState(unit, show(systemctl, unit, properties, timeout_s))
+    match state.text("TriggeredBy").split():
+        case [timer] if timer.endswith(".timer") and state.is_job and state.is_restarted_after_a_failure:
+            return UnitState(
+                unit, {**show(systemctl, timer, TIMER_PROPERTIES, timeout_s), **state.properties}
+            )
+    return state
+
+
+def _restarts_after_failures(state: UnitState) -> int:
+    """How often systemd has restarted the unit; 0 if its last process has ended by design."""
+    restarts = state.number("NRestarts")
+    if not restarts or not state.is_restarted_after_success or state.activity is Activity.FAILED:
+        return restarts
+    # Each start resets the result, so only the journal knows how the process before has ended.
+    ends = (f"UNIT={full_name(state.name)}", f"MESSAGE_ID={_UNIT_SUCCEEDED}", f"MESSAGE_ID={_UNIT_FAILED}")
+    options = ("--quiet", "--no-pager", "--lines=1", "--output=json", "--output-fields=MESSAGE_ID")
+    last_end = commands.run(("journalctl", *options, *ends), timeout_s=_JOURNAL_LIMIT_S)
+    return 0 if last_end.ok and _UNIT_SUCCEEDED in last_end.output else restarts
+
+
 def _service(state: UnitState, *, is_sensitive: bool) -> ServiceState | None:
     if state.activity is None or state.is_job or state.is_idle:
         return None
@@ -246,12 +275,13 @@ def _service(state: UnitState, *, is_sensitive: bool) -> ServiceState | None:
         full_name(state.name),
         state.activity,
         pid=state.number("MainPID"),
-        restarts=state.number("NRestarts"),
+        restarts=_restarts_after_failures(state),
         detail=state.cause,
         new_errors=str if is_sensitive else partial(_excerpt, f"--unit={state.name}", time.time()),
         start_timeout_s=state.start_timeout_s,
         age_s=time.monotonic() - state.started_at_s if state.started_at_s else None,
         is_in_transition=state.is_in_transition,
+        ran_s=state.ran_s,
     )
 
 
@@ -287,9 +317,7 @@ def observe(
     None if there is no systemd, or if the unit need not run: a job, or a service that starts on demand.
     """
     try:
-        return _service(
-            UnitState(unit, show(systemctl, unit, PROPERTIES, timeout_s)), is_sensitive=is_sensitive
-        )
+        return _service(_state(systemctl, unit, PROPERTIES, timeout_s), is_sensitive=is_sensitive)
     except ReloadError:
         return None
 

@@ -192,8 +192,8 @@ PLANTED = {
     "an old failure counts": (service, "new_failures", lambda failing, failed_before: failing),
     "a crash without an agent is missed": (
         service.ServiceControl,
-        "is_crashing",
-        lambda self, content: False,
+        "has_crashed_early",
+        lambda self, content, overdue_s: False,
     ),
     "retries do not wait": (retries.Retries, "refusal", lambda self, target, current: None),
 }

@@ -233,6 +233,47 @@ def test_a_socket_is_opened_again_after_a_bad_change(judge):
     assert host.shell("curl -fs 127.0.0.1:8008") == "good"
 
 
+@contextmanager
+def one_more_service(judge, name, settings, start):
+    """A unit with the key /NAME, which has just been changed to "new"."""
+    host, kind = judge.host, Kind(name, settings=settings, has_health_check=False)
+    resource = f"/etc/etcd-py-agent/conf.d/{name}.toml"
+    host.write(f"/etc/systemd/system/{name}.service", kind.unit)
+    host.write(resource, kind.resource.replace(KEY, f"/{name}"))
+    judge.store.shell(f"etcdctl put /{name} old")
+    host.shell("systemctl reload etcd-py-agent")
+    host.wait_for(f"grep old {kind.dest}")
+    host.shell(start)
+    host.wait_for(f"systemctl is-active {name}")
+    judge.store.shell(f"etcdctl put /{name} new")
+    yield kind
+    host.shell(f"rm {resource} && systemctl reload etcd-py-agent && systemctl stop {name}")
+
+
+@whole_table
+def test_a_daemon_that_a_timer_starts_once_is_no_job(judge):
+    judge.host.write("/etc/systemd/system/delayed.timer", TIMER)
+    settings = "ExecStart=/usr/bin/python3 /srv/application.py 8009 0 1\nRestart=on-failure"
+    with one_more_service(judge, "delayed", settings, "systemctl start delayed.timer"):
+        wait_until(lambda: judge.host.run("curl", "-s", "127.0.0.1:8009").stdout == "new")
+
+
+@whole_table
+@pytest.mark.parametrize("pause", ["100ms", "3s"])
+def test_a_worker_that_exits_by_design_has_not_crashed(judge, pause):
+    name = f"worker{pause}"
+    settings = f"ExecStart=/bin/sh -c 'sleep 6; test $$VALUE != bad'\nRestart=always\nRestartSec={pause}"
+    with one_more_service(judge, name, settings, f"systemctl start {name}") as worker:
+        wait_until(lambda: judge.starts(worker) >= 5)
+        assert judge.lines(worker.dest) == ["VALUE=new"]
+        judge.host.wait_for(f"etcd-py-agent status | grep '{name} .*APPLIED'")
+        starts = judge.starts(worker)
+        wait_until(lambda: judge.starts(worker) > starts)
+        judge.store.shell(f"etcdctl put /{name} bad")
+        judge.host.wait_for(f"journalctl -u etcd-py-agent | grep '{name}: rolled back'")
+        assert judge.lines(worker.dest) == ["VALUE=new"]
+
+
 @whole_table
 def test_a_new_host_of_a_rollout_group(judge):
     """Its many resources ask for the slot at once. A crash after the bake time counts for the group."""

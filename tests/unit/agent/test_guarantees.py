@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -185,3 +186,53 @@ def test_an_interrupted_change_is_rolled_back_without_a_slot(tmp_path):
     unit.state = replace(unit.state, activity=Activity.FAILED)
     assert host.resource in [resource for _ in range(2) for resource in host.applier.changed_services()]
     assert (installer.settle().kind, host.text) == (ROLLED_BACK, "old\n")
+
+
+class Systemd:
+    """A systemctl whose units have the states that the test sets. Its reload refuses the value "bad"."""
+
+    def __init__(self, folder, monkeypatch):
+        self.folder = folder
+        script = f'#!/bin/sh\ncd {folder}\ncase $1 in show) cat "$4" ;; reload) ! grep -q bad a.conf ;;\n'
+        write_tree(folder, {"systemctl": script + '*restart) sed -i s/PID=/PID=1/ "$2" ;; esac\n'})
+        (folder / "systemctl").chmod(0o755)
+        monkeypatch.setenv("PATH", str(folder), prepend=":")
+
+    def set(self, unit, properties):
+        (self.folder / unit).write_text(properties.replace(" ", "\n"))
+
+
+@pytest.mark.parametrize("first", ["systemctl reload web", "! grep -q bad {{dest}}"])
+def test_a_stopped_unit_does_not_excuse_the_other_parts_of_a_command(tmp_path, monkeypatch, first):
+    systemd = Systemd(tmp_path, monkeypatch)
+    systemd.set("web", "ActiveState=active")
+    systemd.set("exporter", "ActiveState=inactive")
+    host = Host(tmp_path, configure(tmp_path, f'[reload]\ncmd = "{first} && systemctl try-restart exporter"'))
+    assert (host.apply("good"), host.apply("bad"), host.text) == (APPLIED, ROLLED_BACK, "good\n")
+
+
+def test_each_unit_of_a_command_is_observed(tmp_path, monkeypatch):
+    systemd = Systemd(tmp_path, monkeypatch)
+    systemd.set("web", "ActiveState=active")
+    systemd.set("exporter", "ActiveState=inactive")
+    command = "systemctl reload web; systemctl try-restart exporter"
+    health = f'cmd = "! grep -q SICK {tmp_path}/a.conf"'
+    host = Host(tmp_path, configure(tmp_path, f'{health}\n[reload]\ncmd = "{command}"'))
+    assert (host.apply("good"), host.apply("SICK"), host.text) == (APPLIED, ROLLED_BACK, "good\n")
+
+
+@pytest.mark.parametrize(("ran_s", "text"), [(30, "old\n"), (3000, "new\n")])
+def test_only_an_early_crash_counts_although_no_agent_has_watched(tmp_path, monkeypatch, ran_s, text):
+    systemd = Systemd(tmp_path, monkeypatch)
+    systemd.set("app", "ActiveState=active MainPID=1")
+    host = Host(tmp_path, configure(tmp_path, 'cmd = "true"\n[reload]\ncmd = "systemctl try-restart app"'))
+    assert (host.apply("old"), host.apply("new")) == (APPLIED, APPLIED)
+    events = {"InactiveExit": 1, "ExecMainStart": 1, "ExecMainExit": ran_s}
+    times = " ".join(f"{event}TimestampMonotonic={at_s}000000" for event, at_s in events.items())
+    systemd.set("app", f"ActiveState=failed Result=oom-kill {times}")
+    an_hour_later = host.executor._clock() + 3600
+    monkeypatch.setattr("etcd_agent.systemd.units.time", SimpleNamespace(time=int, monotonic=lambda: 3600))
+    host.applier, context = make_applier(host.config, host.service)
+    context._clock = lambda: an_hour_later
+    host.again("new")
+    assert host.text == text
