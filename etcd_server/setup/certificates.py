@@ -74,7 +74,14 @@ def create_missing_cas(now: datetime) -> None:
 
 
 def install(member: Member, owner: str, now: datetime) -> None:
-    """Give the member its keys and certificates. Those that still fit are kept."""
+    """Give the member its keys and certificates. Those that still fit are kept.
+
+    Unless its address is another one, the member also keeps the further names that it has.
+    """
+    given = [_as_in_certificates(host) for host in member.hosts]
+    earlier = [host for name in CA_OF for host in _hosts_in(name) if host not in issue.LOOPBACK]
+    if given[0] in earlier:
+        member = Member(member.name, tuple(dict.fromkeys(given + earlier)))
     for name, wanted in wanted_by(member).items():
         ca, path = read_ca(CA_FOLDER, CA_OF[name]), FOLDER / f"{name}.crt"
         if not (_has_its_key(name) and _is_current(path, ca, now) and _hosts_in(name) == wanted.hosts):

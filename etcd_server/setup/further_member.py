@@ -24,6 +24,7 @@ from etcd_client.types import Member
 from etcd_common.display.streams import echo
 from etcd_server.setup import certificates
 from etcd_server.setup.unit import USER, Unit
+from etcd_server.storage.directory.datadir import HARMLESS
 from etcd_server.storage.directory.identity import IDENTITY_FILE, Identity
 
 _POLL_S = 0.3
@@ -126,6 +127,8 @@ def _become_voter(unit: Unit, client: Client, login: Login, own: Member, patienc
     echo(f"Starting {unit.member.name} as a learner.")
     # Other files than a member's may lie in the directory, such as a snapshot.
     kept = set(unit.data_dir.glob("*"))
+    if unit.has_data:  # An interrupted run has started this learner, which tolerates no other files.
+        kept = {path for path in kept if path.name in HARMLESS}
     try:
         unit.control("stop")
         _install(unit, login)

@@ -7,6 +7,7 @@ which overrides it.
 from __future__ import annotations
 
 import errno
+import ipaddress
 import json
 import re
 import shutil
@@ -90,7 +91,10 @@ class Unit:
 
     def flags(self) -> dict[str, cluster.Setting]:
         """Return the flags of a member whose clients have passwords, and whose peers have certificates."""
-        flags = cluster.settings(self.member, [self.member], str(certificates.FOLDER))
+        # A further address may be only for the certificates, such as that of a load balancer.
+        first, *further = self.member.hosts
+        member = cluster.Member(self.member.name, (first, *filter(_is_own_address, further)))
+        flags = cluster.settings(member, [member], str(certificates.FOLDER))
         for name in ("client-cert-auth", "trusted-ca-file", "client-crl-file", "peer-crl-file"):
             del flags[name]
         # With "new", an emptied data directory would become a cluster without users.
@@ -107,6 +111,8 @@ class Unit:
         backup = f"{_HEAD} etcd-py.conf overrides Environment=.\n[Service]\n"
         backup += f"Environment=ETCD_ARCHIVE_DIR={ARCHIVE}\n"
         metrics = host.metrics_address(self.metrics_sources, METRICS_PORT)
+        if not self.metrics_sources:
+            metrics = _written_metrics_address() or metrics
         _write_drop_in(f"{NAME}-backup", backup)
         has_changed = _write_drop_in(
             NAME,
@@ -194,6 +200,14 @@ def _own_address(name: str) -> str:
     return address
 
 
+def _is_own_address(name: str) -> bool:
+    try:
+        _try_to_listen(str(ipaddress.ip_address(name.strip("[]"))), 0)
+    except (ValueError, SetupError):
+        return False
+    return True
+
+
 def _try_to_listen(address: str, port: int) -> None:
     try:
         socket.create_server(
@@ -207,6 +221,12 @@ def _try_to_listen(address: str, port: int) -> None:
 
 def _drop_in(unit: str) -> Path:
     return _UNITS / f"{unit}.service.d/setup.conf"
+
+
+def _written_metrics_address() -> str | None:
+    text = _drop_in(NAME).read_text() if _drop_in(NAME).exists() else ""
+    found = re.search(r"^Environment=ETCD_LISTEN_METRICS_URLS=http://(.+)$", text, re.MULTILINE)
+    return found[1] if found else None
 
 
 def _write_drop_in(unit: str, text: str) -> bool:
