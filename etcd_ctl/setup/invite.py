@@ -17,7 +17,7 @@ import click
 from cryptography.fernet import Fernet
 
 from etcd_client._fleet.protocol.paths import host_key
-from etcd_client._setup.accounts import METRICS_SOURCES, Accounts, new_password, own_role
+from etcd_client._setup.accounts import METRICS_SOURCES, Accounts, new_password, own_role, ticket_of
 from etcd_client._setup.authorities import CA_OF, try_ca, wanted_by
 from etcd_client._setup.invitation import Invitation, Kind
 from etcd_client._setup.places import CA_FILES, CA_FOLDER
@@ -313,3 +313,10 @@ def _issue(
         if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
             os.fchmod(sys.stdout.fileno(), 0o600)
     echo(invitation.encode())
+    has_timers = any(user.startswith(f"{Kind.MEMBER}-") for user in Users(client).users())
+    if not has_timers and not invitation.is_shared:
+        echo(
+            "This cluster was secured by hand, so no timer ends the invitation. After the join, run "
+            f"`etcd-pyctl user delete {ticket_of(invitation.user)}`; until then, it can yield the password.",
+            err=True,
+        )

@@ -68,6 +68,15 @@ def test_an_operator_from_invitation_to_revocation(admin):
     assert "revoked" in person("join", text).stderr
 
 
+def test_without_timers_the_advised_command_ends_an_invitation(admin):
+    invited = admin("invite operator bea --write /nginx/")
+    person("join", invited.stdout)
+    assert admin(invited.stderr.split("`")[1].removeprefix("etcd-pyctl ")).returncode == 0
+    assert "invitation-operator-bea" not in admin("user list").stdout
+    assert person("put /nginx/a 1").stdout == "OK\n"
+    assert "is in use" in admin("invite operator bea").stderr
+
+
 def test_a_person_is_told_what_to_grant(admin, monkeypatch):
     monkeypatch.setattr("etcd_client._fleet.operator.plans._ANSWER_S", 1)
     person("join", admin("invite operator emil --write /shop/").stdout)
@@ -221,7 +230,7 @@ def test_an_agent_follows_exactly_the_granted_keys(admin, tmp_path):
 
 def test_a_new_group_without_keys_is_pointed_out(admin):
     assert "group shpo is new" in admin("invite agent typo --group shpo").stderr
-    assert admin("invite agent typo --group shpo").stderr == ""
+    assert "shpo" not in admin("invite agent typo --group shpo").stderr
 
 
 def test_profiles_are_saved_chosen_and_removed(admin):
