@@ -48,6 +48,7 @@ tc iproute2 iproute-tc test-all
 nft nftables nftables test-all
 promtool prometheus golang-github-prometheus test-all
 chromium chromium chromium test-all,packages
+chromium-headless-shell chromium-headless-shell chromium-headless test-all
 certutil libnss3-tools nss-tools test-all,packages
 apt-ftparchive apt-utils apt-utils packages
 rpmbuild rpm rpm-build packages
@@ -70,6 +71,7 @@ esac
 has() {
     case $1 in
         ngx_*.so) [ -e "/usr/lib/nginx/modules/$1" ] || [ -e "/usr/lib64/nginx/modules/$1" ] ;;
+        chromium-headless-shell) command -v "$1" || [ -x /usr/lib64/chromium-browser/headless_shell ] ;;
         gem:*) ruby -e "gem '${1#gem:}'" ;;
         php:*) php --ri "${1#php:}" ;;
         Python.h) [ -e "$("$(python_path)" -c 'import sysconfig; print(sysconfig.get_path("include"))')/$1" ] ;;

@@ -23,7 +23,7 @@ case $tier in
     rest)
         # shellcheck disable=SC2086
         tests=$(printf -- '--ignore=%s ' $quick tests/integration/fleet/test_fleet_agents.py)
-        workers=$((workers + 4)) # many of these wait for servers
+        workers=$((workers + 2)) # many of these wait for servers
         ;;
     long)
         export SIM_SEEDS=1000 AGENT_SEEDS=2100 FLEET_SEEDS=5000 FLEET_HOSTS=50 RAFT_SEEDS=5000 ARCHIVE_SEEDS=200 KILL_ROUNDS=200 ARCHIVE_ROUNDS=20 FLIPS=200 EVERY_STORE=1 EVERY_PAIR=1

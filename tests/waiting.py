@@ -16,12 +16,12 @@ FOREVER_S = 3600.0
 _LONGEST_LOOK_S = 5.0
 
 
-def wait_until(reached, what="the condition", limit_s=WAIT_S):
+def wait_until(reached, what="the condition", limit_s=WAIT_S, longest_pause_s=0.05):
     """Poll until `reached` returns a true value, and return it.
 
     `what` is a text, or a function that gives one. Time in which the whole machine was paused does not count.
     """
-    left_s, looked_s, pause_s = limit_s, time.monotonic(), 0.002
+    left_s, looked_s, pause_s = limit_s, time.monotonic(), longest_pause_s / 25
     while not (found := reached()):
         now_s = time.monotonic()
         left_s -= min(now_s - looked_s, _LONGEST_LOOK_S)
@@ -29,7 +29,7 @@ def wait_until(reached, what="the condition", limit_s=WAIT_S):
         assert left_s > 0, f"not in {limit_s} s: {what() if callable(what) else what}"
         time.sleep(pause_s)
         # A long wait leaves the processor to what it waits for.
-        pause_s = min(pause_s * 1.2, 0.05)
+        pause_s = min(pause_s * 1.2, longest_pause_s)
     return found
 
 

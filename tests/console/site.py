@@ -24,6 +24,10 @@ from tests.waiting import WAIT_S
 
 ROOT = Path(__file__).resolve().parents[2]
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
+# The same engine without the user interface, which Chromium builds anew for each context.
+HEADLESS_SHELL = shutil.which("chromium-headless-shell") or shutil.which(
+    "/usr/lib64/chromium-browser/headless_shell"
+)
 AXE = ROOT / "console/node_modules/axe-core/axe.min.js"
 LIMIT_MS = 60_000
 REPORT_VIOLATIONS = """
@@ -38,7 +42,7 @@ def chromium(*arguments: str) -> Iterator[Browser]:
     """Not for a whole session: while it runs, its thread cannot start an event loop of asyncio."""
     assert CHROMIUM, "chromium is missing; scripts/setup.sh names its package"
     with sync_playwright() as driver:
-        yield driver.chromium.launch(executable_path=CHROMIUM, args=list(arguments))
+        yield driver.chromium.launch(executable_path=HEADLESS_SHELL or CHROMIUM, args=list(arguments))
 
 
 @contextmanager

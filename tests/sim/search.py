@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache
 
 from tests.markdown import ROOT, rows, section
 from tests.sim.mutants import MUTANTS, Mutant
@@ -41,9 +42,14 @@ def find(mutant: Mutant, seeds: Iterable[int]) -> Report | None:
         with mutant.plant():
             report = run_seed(seed)
         assert report.check not in MISFITS, f"{mutant.name} does not fit: {report.failure}"
-        if report.failed and not run_seed(seed).failed:
+        if report.failed and _passes_without_a_bug(seed):
             return report
     return None
+
+
+@cache
+def _passes_without_a_bug(seed: int) -> bool:
+    return not run_seed(seed).failed
 
 
 def recorded() -> dict[str, Found]:

@@ -25,8 +25,8 @@ ENVIRONMENT = (
     "env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/tmp", "LANG=C.UTF-8", "TERM=dumb",
     "SYSTEMD_PAGER=", "SYSTEMD_COLORS=0", "ETCDCTL_API=3",
 )  # fmt: skip
-"""For a command, or for a wait: only an emergency exit, because the tests also run on machines with much
-to do."""
+LONGEST_PAUSE_S = 1.0
+"""Between the attempts of a wait. Each starts programs, which take the processor from what it waits for."""
 POWER_OFF = signal.SIGRTMIN + 4
 """What systemd takes as an order to shut down."""
 
@@ -184,6 +184,7 @@ class Computer:
             lambda: self._leader() and self.run("sh", "-c", script).returncode == 0,
             lambda: f"{self.name}: {script}\n{self._journal()}",
             SCENARIO_S,
+            LONGEST_PAUSE_S,
         )
 
     def write(self, path: str, text: str, mode: int = 0o644) -> None:

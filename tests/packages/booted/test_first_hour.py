@@ -7,7 +7,7 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 
 from tests import markdown
-from tests.packages.booted.computer import Computer
+from tests.packages.booted.computer import LONGEST_PAUSE_S, Computer
 from tests.waiting import SCENARIO_S, wait_until
 
 PAGE = markdown.read("docs/tutorials/first-hour.md").replace(
@@ -43,6 +43,7 @@ def wait_for_output(computer: Computer, script: str, expected: str) -> None:
         lambda: doctest.OutputChecker().check_output(expected, printed(), doctest.ELLIPSIS),
         lambda: f"{computer.name}: {script}\n{printed()}",
         SCENARIO_S,
+        LONGEST_PAUSE_S,
     )
 
 
