@@ -7,6 +7,7 @@ the rollback of files with which it has failed during their probation.
 from __future__ import annotations
 
 import itertools
+from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
 
@@ -59,6 +60,8 @@ def follow_up(installer: Installer, outcome: PassOutcome) -> PassOutcome:
     try:
         return _with_health(installer, manifest, states, _with_states(installer, states, outcome))
     except HealthError as error:
+        if name := installer.service.interrupted_since(states, manifest.current):
+            return outcome.with_findings(service=f"{name} was stopped or restarted during its health check")
         if reopened := _reopened(installer, manifest):
             return _watched(installer, installer.roll_back_failed(reopened, error, is_late=True))
         raise
@@ -92,9 +95,15 @@ def _time_probation(installer: Installer, manifest: Manifest, states: States) ->
         return
     if installer.service.awaits_boot(manifest.current):
         installer.probations.renew(manifest.current, None)
-    elif probation.until is None and all(service.is_running for service in states):
+    elif probation.until is None and _have_started(states, installer.state.baseline().stopped):
         # The health check has its result only at the end of the time to start.
         installer.probations.renew(manifest.current, 2 * installer.memory.start_timeout_s)
+
+
+def _have_started(states: States, were_stopped: Collection[str]) -> bool:
+    """Whether the services run. Beside one that runs, those that were stopped before the change need not."""
+    expected = [service for service in states if service.is_running or service.name not in were_stopped]
+    return all(service.is_running for service in expected or states)
 
 
 def _roll_back_after_crash(installer: Installer, manifest: Manifest, states: States) -> PassOutcome | None:

@@ -328,7 +328,9 @@ class Installer:
         except (ReloadError, HealthError, CheckError, FilesError) as again:
             return False, f"{error}; with the old files: {'the same' if str(again) == error else again}"
         reloading = self.service.reloading
-        is_tested = reloading is None or all(state.is_running for state in reloading.after or ())
+        is_tested = reloading is None or (
+            not reloading.is_skipped and all(state.is_running for state in reloading.after or ())
+        )
         return (True if is_tested else None), error
 
     def _end_rollback(

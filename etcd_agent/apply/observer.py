@@ -125,10 +125,9 @@ class Reloading:
 
     @property
     def may_fail(self) -> bool:
-        """Whether a stopped service can explain a failure. It cannot in ``make && systemctl try-restart``."""
-        units = Unit.within(self.resource.reload.cmd, self.resource)
-        skipped = {full_name(unit.name) for unit in units if unit.is_skipped_if_stopped}
-        return self.is_skipped and any(state.name not in skipped for state in self.before)
+        """Whether a stopped service can explain a failure. A command's units have been considered already."""
+        units = {full_name(unit.name) for unit in Unit.within(self.resource.reload.cmd, self.resource)}
+        return self.is_skipped and any(state.name not in units for state in self.before)
 
     def due(self, now: States) -> Due:
         """What is left after the health check, which says nothing if a service did not run all the time."""

@@ -57,10 +57,12 @@ class Retries:
             if attempts.count >= MOST_ATTEMPTS:
                 return replace(waiting, error=self._given_up(attempts), verdict=None)
             reloads = self.state.failed_attempts().get(_PENDING_RELOAD)
-            if reloads is not None and (not reloads.count or self._age_s(reloads) < self._pause_s):
+            if reloads is not None and not reloads.count:
+                return replace(waiting, error=self._postponed(attempts, "a reload succeeds"))
+            if reloads is not None and self._age_s(reloads) < self._pause_s:
                 return replace(waiting, error=attempts.error)
         if not self.service.works(current):
-            return replace(waiting, error=f"{attempts.error}; it is tried again when the service is healthy")
+            return replace(waiting, error=self._postponed(attempts, "the service is healthy"))
         return None
 
     def admit_pending_reload(self, on_disk: Content) -> None:
@@ -118,6 +120,11 @@ class Retries:
         self.memory.is_retry_requested = False
         others = [entry for entry in self.state.failed_attempts().items() if entry[0] != name]
         self.state.save_failed_attempts(dict([*others, (name, attempts)][-_MOST_ENTRIES:]))
+
+    def _postponed(self, attempts: FailedAttempts, until: str) -> str:
+        """The error with the way out, because the service may not recover with its old files."""
+        command = f"etcd-py-agent apply --force {self.resource.name}"
+        return f"{attempts.error}; it is tried again when {until}, or with: {command}"
 
     def _given_up(self, attempts: FailedAttempts) -> str:
         return (

@@ -25,7 +25,14 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.blame import Baseline
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.results import Applied
-from etcd_agent.model.service import Activity, Due, ServiceState, are_left_alone, is_left_alone
+from etcd_agent.model.service import (
+    Activity,
+    Due,
+    ServiceState,
+    are_left_alone,
+    is_left_alone,
+    was_stopped_or_restarted,
+)
 from etcd_agent.model.settings import Resource
 from etcd_agent.systemd.units import Unit
 
@@ -163,6 +170,14 @@ class ServiceControl:
         if new_failures(failing, failed_before):
             raise unhealthy(failing)
         return failing
+
+    def interrupted_since(self, before: States, content: Content) -> str:
+        """The name of a service that someone has stopped or restarted since ``before``, or ""."""
+        running = {state.name: state for state in before if state.is_running}
+        for state in self._states(content) if running else ():
+            if state.name in running and was_stopped_or_restarted(running[state.name], state):
+                return state.name
+        return ""
 
     def rest_of_start_s(self, content: Content) -> float:
         """How long a unit that someone has just started may still take to become healthy."""

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Mapping
-from contextlib import ExitStack
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 from etcd_agent.errors import ReloadError
 from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Applied, Event, Problem
-from etcd_agent.model.service import Due, ServiceState, are_left_alone, due_after
-from etcd_agent.model.settings import Resource
+from etcd_agent.model.service import Activity, Due, ServiceState, are_left_alone, due_after
+from etcd_agent.model.settings import Command, Resource
 from etcd_agent.process import commands, workers
 from etcd_agent.systemd import units
 
@@ -52,9 +52,15 @@ class BuiltinPlugin:
     def agent_observe(self, resource: Resource) -> list[ServiceState]:
         if unit := _unit_of(resource):
             return unit.observe()
-        return [
-            state for unit in units.Unit.within(resource.reload.cmd, resource) for state in unit.observe()
-        ]
+        states, needed = [], []
+        for unit in units.Unit.within(resource.reload.cmd, resource):
+            for state in unit.observe():
+                states.append(state)
+                is_off = state.activity is Activity.STOPPED and not state.is_in_transition
+                if not (is_off and unit.is_skipped_if_stopped):
+                    needed.append(state)
+        # Beside a unit that runs, `try-restart` is the way to name one that only some hosts have.
+        return needed if any(state.is_running for state in states) else states
 
     @hookimpl(tryfirst=True)
     def agent_reload(self, resource: Resource, applied: Applied) -> str | None:
@@ -71,17 +77,12 @@ class BuiltinPlugin:
             return unit.reload(applied, *_systemctl_arguments(action), environment=variables)
         assert reload.cmd is not None
         states = self.agent_observe(resource) if reload.observe else []
-        if due_after(states) is Due.RELOAD and are_left_alone(states, applied.was_running):
-            return f"{states[0].name} is starting, so the command is run later"
-        with commands.expanded(reload.cmd, {"dest": dest, "src": dest}) as command, ExitStack() as stack:
-            timeout_s = reload.timeout_s
-            for unit in units.Unit.within(reload.cmd, resource):
-                timeout_s = max(timeout_s, stack.enter_context(unit.around_command(applied)))
-            result = commands.run(command, timeout_s=timeout_s, env=variables)
-            if not result.ok:
-                result = replace(result, output="") if resource.sensitive else result
-                raise ReloadError(f"reload: {result.reason(command, timeout_s)}")
-        return f"reloaded by {commands.shown(command)}"
+        stopped = [state.name for state in states] if are_left_alone(states, applied.was_running) else []
+        if stopped and due_after(states) is Due.RELOAD:
+            return f"{stopped[0]} is starting, so the command is run later"
+        with commands.expanded(reload.cmd, {"dest": dest, "src": dest}) as command:
+            run = partial(_run_reload, resource, command, variables, stopped)
+            return units.Unit.run_longer_command(resource, applied, run)
 
     @hookimpl
     def agent_health(self, resource: Resource, applied: Applied) -> Problem | None:
@@ -125,6 +126,26 @@ def _unit_of(resource: Resource) -> units.Unit | None:
     if resource.reload.unit is not None:
         return units.Unit(resource.reload.unit, resource, options=())
     return units.Unit.of_command(resource.reload.cmd, resource)
+
+
+def _run_reload(
+    resource: Resource,
+    command: Command,
+    variables: Mapping[str, str],
+    stopped: Sequence[str],
+    timeout_s: float,
+) -> str:
+    """Run a reload command. Raises ReloadError, unless it has failed at one of the ``stopped`` units."""
+    result = commands.run(command, timeout_s=timeout_s, env=variables)
+    if result.ok:
+        return f"reloaded by {commands.shown(command)}"
+    # systemctl's words differ between its versions, but they always name the unit.
+    last_line = result.output.strip().rpartition("\n")[2]
+    for name in stopped:
+        if name in last_line:
+            return f"{name}: not running, so it is not reloaded"
+    result = replace(result, output="") if resource.sensitive else result
+    raise ReloadError(f"reload: {result.reason(command, timeout_s)}")
 
 
 def _systemctl_arguments(action: str) -> tuple[str, ...]:

@@ -32,7 +32,7 @@ PROPERTIES = (
 )
 TIMER_PROPERTIES = ("TimersMonotonic", "TimersCalendar")
 # A program that exits with 0 sooner than this has probably refused its files.
-_SHORTEST_RUN_S = 5.0
+SHORTEST_RUN_S = 5.0
 _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86400, "w": 604800}
 _TIME_SPAN_PART = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({'|'.join(_SECONDS)})\b")
 
@@ -145,7 +145,7 @@ class UnitState:
         has_ended = (
             self.text("SubState").startswith("auto-restart") or self.text("ActiveState") == "deactivating"
         )
-        has_worked = self.text("Result") == "success" and self.ran_s >= _SHORTEST_RUN_S
+        has_worked = self.text("Result") == "success" and self.ran_s >= SHORTEST_RUN_S
         return has_ended and has_worked and self.is_restarted_after_success
 
     @property

@@ -14,7 +14,7 @@ import contextlib
 import os
 import re
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -23,7 +23,8 @@ from etcd_agent.model.results import Applied
 from etcd_agent.model.service import Activity, ServiceState
 from etcd_agent.model.settings import Command, Resource
 from etcd_agent.process import commands, workers
-from etcd_agent.systemd.unit_state import PROPERTIES, TIMER_PROPERTIES, UnitState
+from etcd_agent.systemd.last_run import last_successful_run_s
+from etcd_agent.systemd.unit_state import PROPERTIES, SHORTEST_RUN_S, TIMER_PROPERTIES, UnitState
 
 RELOAD, RESTART = "try-reload-or-restart", "try-restart"
 _STARTING_VERBS = ("restart", "reload-or-restart")
@@ -35,8 +36,6 @@ _MAY_HIDE_A_CALL = re.compile(r"""['"].*systemctl.*['"]|<<""", re.DOTALL)
 _UNIT_TYPE = re.compile(r"\.(service|socket|timer|path|mount|automount|swap|slice|scope|target|device)\Z")
 # systemctl's words for the start limit. The unit's result may name an earlier failure instead.
 _TOO_OFTEN = ("attempted too often", "repeated too quickly", "start-limit-hit")
-# The IDs of systemd's messages at the end of a unit: `journalctl --list-catalog`.
-_UNIT_SUCCEEDED, _UNIT_FAILED = "7ad2d189f7e94e70a38c781354912448", "d9b373ed55a64feb8242e02dbe79a49c"
 _JOURNAL_LINES = 12
 _JOURNAL_LIMIT_S = 3.0
 
@@ -79,27 +78,38 @@ class Unit:
         """Whether the administrator's call succeeds for a stopped unit, as ``try-restart`` does."""
         return bool(self.command) and self.command[1] not in ("reload", *_STARTING_VERBS)
 
-    @contextlib.contextmanager
-    def around_command(self, applied: Applied) -> Iterator[float]:
-        """Keep the rules for units around a longer command of the administrator, which the caller runs.
+    @classmethod
+    def run_longer_command(cls, resource: Resource, applied: Applied, run: Callable[[float], str]) -> str:
+        """Keep the rules for the units within the resource's reload command. Raises ReloadError.
 
-        Yields the time limit for it.
+        ``run`` runs the command with a time limit, and returns a line for the log.
         """
-        down, timeout_s = None, self.resource.reload.timeout_s
-        with contextlib.suppress(ReloadError):  # the command reports what is wrong
-            state, *_ = self.states() or [UnitState(self.name, {})]
-            timeout_s = self._timeout_s(state)
-            has_crashed = state.activity is Activity.FAILED and _is_broken_by_change(state, applied)
-            if has_crashed and not state.is_job and not self._is_started_by_command(state):
-                down = state
-            elif has_crashed or state.activity is Activity.RUNNING:
-                self._act(state, "reset-failed")
-        if down is None:
-            yield timeout_s
-            return
-        with contextlib.suppress(ReloadError):  # its reload of a failed unit cannot succeed
-            yield timeout_s
-        self._start_again(down)
+        crashed: list[tuple[Unit, UnitState]] = []
+        timeout_s = resource.reload.timeout_s
+        for unit in cls.within(resource.reload.cmd, resource):
+            with contextlib.suppress(ReloadError):  # the command reports what is wrong
+                state, *_ = unit.states() or [UnitState(unit.name, {})]
+                timeout_s = max(timeout_s, unit._timeout_s(state))
+                has_crashed = state.activity is Activity.FAILED and _is_broken_by_change(state, applied)
+                if has_crashed and not state.is_job and not unit._is_started_by_command(state):
+                    crashed.append((unit, state))
+                elif has_crashed or state.activity is Activity.RUNNING:
+                    unit._act(state, "reset-failed")
+        if not crashed:
+            return run(timeout_s)
+        try:
+            run(timeout_s)
+            is_complete = True
+        except ReloadError:  # its reload of a failed unit cannot succeed, and has ended it
+            is_complete = all(unit._ends_the_command for unit, _ in crashed)
+        lines = [f"{state.name}: {unit._start_again(state)}" for unit, state in crashed]
+        if not is_complete:
+            lines.append(run(timeout_s))
+        return "; ".join(lines)
+
+    @property
+    def _ends_the_command(self) -> bool:
+        return str(self.resource.reload.cmd).rstrip().endswith(" ".join(self.command))
 
     def states(self, more_properties: Sequence[str] = ()) -> list[UnitState]:
         """The state of the unit, or of each instance of a template. Raises ReloadError."""
@@ -261,11 +271,7 @@ def _restarts_after_failures(state: UnitState) -> int:
     restarts = state.number("NRestarts")
     if not restarts or not state.is_restarted_after_success or state.activity is Activity.FAILED:
         return restarts
-    # Each start resets the result, so only the journal knows how the process before has ended.
-    ends = (f"UNIT={full_name(state.name)}", f"MESSAGE_ID={_UNIT_SUCCEEDED}", f"MESSAGE_ID={_UNIT_FAILED}")
-    options = ("--quiet", "--no-pager", "--lines=1", "--output=json", "--output-fields=MESSAGE_ID")
-    last_end = commands.run(("journalctl", *options, *ends), timeout_s=_JOURNAL_LIMIT_S)
-    return 0 if last_end.ok and _UNIT_SUCCEEDED in last_end.output else restarts
+    return 0 if last_successful_run_s(full_name(state.name)) >= SHORTEST_RUN_S else restarts
 
 
 def _service(state: UnitState, *, is_sensitive: bool) -> ServiceState | None:

@@ -28,6 +28,7 @@ from etcd_agent.fleet.report import document_of
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.results import PassOutcome, ResourceStatus, State
 from etcd_agent.model.service import Due
+from etcd_agent.model.settings import Resource
 from etcd_agent.render import render_cache
 from etcd_agent.render.renderer import Renderer
 from etcd_agent.store.watch_groups import WatchGroups
@@ -107,8 +108,34 @@ def test_after_all_faults_the_newest_keys_are_applied(
             raise AssertionError(f"seed {seed}: {error}") from error
 
 
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(1697, id="someone restarts the service during a late health check"),
+        pytest.param(1849, id="someone stops it during a rollback"),
+        pytest.param(1361, id="it is unhealthy with the old files"),
+        pytest.param(1801, id="it refuses the old files"),
+    ],
+)
+def test_rare_orders_of_events(seed: int, renderer: Renderer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("etcd_agent.hooks.loader._entry_points", list)
+    check_end(simulate(seed, renderer))
+
+
+def waits_for_a_person(world: World, resource: Resource) -> bool:
+    """Whether the bound on disturbance forbids another attempt with the keys.
+
+    They have had both attempts. Or they have had one, the service cannot recover with its old files, and the
+    status names the command.
+    """
+    attempts = world.host.attempts[resource.name, expected(resource.name, texts(world.store.keys))]
+    if attempts == 1 and any(mark in world.text(resource) for mark in MARKS):
+        return "etcd-py-agent apply" in world.agent.scheduler.statuses[resource.name].error
+    return attempts >= 2
+
+
 def check_converged(world: World) -> None:
-    """Valid keys are in force, unless an operator holds them, or they have had both of their attempts."""
+    """Valid keys are in force, unless an operator holds them, or they must not be tried again."""
     keys = texts(world.store.keys)
     for resource in world.config.resources:
         wanted = expected(resource.name, keys)
@@ -116,7 +143,7 @@ def check_converged(world: World) -> None:
         if any(mark in wanted for mark in MARKS) or wanted in held:
             continue
         tried = (resource, *(other for other in world.config.resources if other.name in resource.requires))
-        if any(world.host.attempts[other.name, expected(other.name, keys)] >= 2 for other in tried):
+        if any(waits_for_a_person(world, other) for other in tried):
             continue
         status = world.agent.scheduler.statuses[resource.name]
         found = (status.state, world.text(resource), world.host.running.get(resource.name))

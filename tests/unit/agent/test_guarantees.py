@@ -189,13 +189,31 @@ def test_an_interrupted_change_is_rolled_back_without_a_slot(tmp_path):
 
 
 class Systemd:
-    """A systemctl whose units have the states that the test sets. Its reload refuses the value "bad"."""
+    """A systemctl whose units have the states that the test sets.
+
+    A reload refuses the value "bad", and `web` crashes with "fatal". UNIT.loaded has what a unit has read.
+    """
+
+    SCRIPT = """
+        test $1 = --no-ask-password && shift
+        for unit; do :; done
+        case $1 in
+            show) cat $unit ;;
+            reload)
+                grep -q =active $unit || { echo $unit.service is not active, cannot reload.; exit 1; }
+                grep -q bad a.conf && exit 1
+                grep -q fatal a.conf && test $unit = web && echo ActiveState=failed >web
+                cp a.conf $unit.loaded ;;
+            restart) echo ActiveState=active >$unit ;;
+            try-restart) sed -i s/PID=/PID=1/ $unit ;;
+        esac
+    """
 
     def __init__(self, folder, monkeypatch):
         self.folder = folder
-        script = f'#!/bin/sh\ncd {folder}\ncase $1 in show) cat "$4" ;; reload) ! grep -q bad a.conf ;;\n'
-        write_tree(folder, {"systemctl": script + '*restart) sed -i s/PID=/PID=1/ "$2" ;; esac\n'})
-        (folder / "systemctl").chmod(0o755)
+        for name, script in (("systemctl", self.SCRIPT), ("journalctl", "cat journal")):
+            (folder / name).write_text(f"#!/bin/sh\ncd {folder}\n{script}")
+            (folder / name).chmod(0o755)
         monkeypatch.setenv("PATH", str(folder), prepend=":")
 
     def set(self, unit, properties):
@@ -234,5 +252,58 @@ def test_only_an_early_crash_counts_although_no_agent_has_watched(tmp_path, monk
     monkeypatch.setattr("etcd_agent.systemd.units.time", SimpleNamespace(time=int, monotonic=lambda: 3600))
     host.applier, context = make_applier(host.config, host.service)
     context._clock = lambda: an_hour_later
+    host.again("new")
+    assert host.text == text
+
+
+def test_a_stopped_unit_excuses_only_its_own_reload(tmp_path, monkeypatch):
+    Systemd(tmp_path, monkeypatch).set("app", "ActiveState=inactive")
+    command = "! grep -q bad {{dest}} && systemctl reload app"
+    host = Host(tmp_path, configure(tmp_path, f'[reload]\ncmd = "{command}"'))
+    assert (host.apply("good"), host.apply("bad"), host.text) == (APPLIED, ROLLED_BACK, "good\n")
+
+
+def test_a_rollback_reaches_the_units_behind_one_that_has_crashed(tmp_path, monkeypatch):
+    systemd = Systemd(tmp_path, monkeypatch)
+    for unit in ("web", "app"):
+        systemd.set(unit, "ActiveState=active")
+    host = Host(
+        tmp_path, configure(tmp_path, '[reload]\ncmd = "systemctl reload web && systemctl reload app"')
+    )
+    assert (host.apply("good"), host.apply("fatal")) == (APPLIED, ROLLED_BACK)
+    assert (tmp_path / "app.loaded").read_text() == "good\n"
+
+
+@pytest.mark.parametrize("exporter", ["inactive", "failed"])
+def test_a_probation_ends_although_a_second_unit_never_runs(tmp_path, monkeypatch, exporter):
+    systemd = Systemd(tmp_path, monkeypatch)
+    systemd.set("web", "ActiveState=active")
+    systemd.set("exporter", f"ActiveState={exporter}")
+    command = "systemctl try-restart exporter; systemctl reload web"
+    host = Host(tmp_path, configure(tmp_path, f'[reload]\ncmd = "{command}"'))
+    assert (host.apply("old"), host.apply("new")) == (APPLIED, APPLIED)
+    a_day_later = host.executor._clock() + 86400
+    host.executor._clock = lambda: a_day_later
+    outcome = host.applier.run(host.resource, snapshot({KEY: "new"}, host.revision))
+    assert ("exporter" in outcome.findings.service) == (exporter == "failed")
+    systemd.set("web", "ActiveState=failed Result=oom-kill")
+    host.again("new")
+    assert host.text == "new\n"
+
+
+@pytest.mark.parametrize(("ran_s", "text"), [(3, "old\n"), (6, "new\n")])
+def test_a_quick_exit_with_status_0_is_a_crash(tmp_path, monkeypatch, ran_s, text):
+    systemd = Systemd(tmp_path, monkeypatch)
+    systemd.set("app", "ActiveState=active MainPID=1 Restart=always")
+    host = Host(tmp_path, configure(tmp_path, 'cmd = "true"\n[reload]\ncmd = "systemctl try-restart app"'))
+    assert (host.apply("old"), host.apply("new")) == (APPLIED, APPLIED)
+    systemd.set("app", "ActiveState=active MainPID=7 Restart=always NRestarts=4")
+    started, succeeded = "39f53479d3a045ac8e11786248231fbf", "7ad2d189f7e94e70a38c781354912448"
+    (tmp_path / "journal").write_text(
+        "".join(
+            f'{{"MESSAGE_ID": "{event}", "__MONOTONIC_TIMESTAMP": "{at_s}000000"}}\n'
+            for event, at_s in ((started, 10), (succeeded, 10 + ran_s), (started, 20))
+        )
+    )
     host.again("new")
     assert host.text == text
