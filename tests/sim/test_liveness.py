@@ -6,14 +6,16 @@ import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from math import inf
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
+from etcd_server.api.proto import rpc_pb2
 from etcd_server.services.member.handover import Handover
 from etcd_server.services.rpc.lease import Lease
-from tests.sim.liveness import LivenessRun, draw_liveness_plan
+from tests.sim.liveness import PUT, LivenessRun, draw_liveness_plan
 from tests.sim.node import Host
 from tests.sim.run import run_many, show_failure
 from tests.sim.sickness import SICKNESSES
@@ -106,3 +108,25 @@ def test_a_leader_that_hears_only_a_minority_of_sound_disks_hands_over(tmp_path:
         run.world.after(3, run.network.cut_for_good, paths)
         run.stay_sick({leader: [], followers[0]: ["hanging log"]})
         assert run.leader() is not leader
+
+
+def test_a_lost_link_is_not_taken_for_a_slow_disk(tmp_path: Path) -> None:
+    """Entries stay unconfirmed from the loss of the link until the follower counts as silent."""
+    with settled(tmp_path) as (run, leader, followers):
+        assert leader.process is not None
+        run.network.cut_for_good([(followers[0].member_id, leader.member_id)])
+        leader.write_delay_s = (inf, inf)
+        leader.process.call(10_000, PUT, rpc_pb2.PutRequest(key=b"a"), lambda answer: None)
+        run.world.run_until(run.world.now + 3)
+        assert run.leader() is followers[1]
+
+
+def test_short_stalls_do_not_put_off_the_handover_for_a_lost_link(tmp_path: Path) -> None:
+    """The other disks are sound, but not so much faster that the stalls alone would be a reason."""
+    with settled(tmp_path) as (run, leader, followers):
+        followers[1].write_delay_s = (0.3, 0.3)
+        run.world.run_until(run.world.now + 5)
+        run.network.cut_for_good([(followers[0].member_id, leader.member_id)])
+        leader.write_delay_s = (2.4, 2.4)
+        run.world.run_until(run.world.now + 11)
+        assert run.leader() is followers[1]

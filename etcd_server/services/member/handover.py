@@ -146,34 +146,38 @@ class Handover(Service):
 
     def _hand_over(self, status: Status, silent: set[int]) -> None:
         state, now = self._state, self._state.turn.now
-        successor = self._successor(status, silent)
+        for_disk = self._successor(status, silent, for_disk=True) if self._cannot_write else None
+        # A lost link stays a reason during a stall. Otherwise each stall would restart the wait below,
+        # and let the leases expire that are renewed at the voter that is cut off.
+        successor = for_disk or self._successor(status, silent, for_disk=False)
         if successor is None:
             self._better_since_s = inf
             return
         self._better_since_s = min(self._better_since_s, now)
         # The links to a member that has just started come up seconds apart.
-        is_due = self._cannot_write or now - self._better_since_s >= state.settings.request_timeout_s
+        is_due = for_disk is not None or now - self._better_since_s >= state.settings.request_timeout_s
         if is_due and not status.transfer_target and now - self._transferred_s >= RETRY * self._timeout_s:
             self._transferred_s = now
             self.total += 1
-            if state.refuses_everything:
-                self.reason = "the disk is full"
-            elif state.disk_stalled:
-                self.reason = "the disk is stalled"
-            else:
+            if for_disk is None:
                 self.reason = f"member {successor:x} reaches more members"
+            elif state.refuses_everything:
+                self.reason = "the disk is full"
+            else:
+                self.reason = "the disk is stalled"
             self._node.transfer_leadership(successor)
 
-    def _successor(self, status: Status, silent: set[int]) -> int | None:
-        """The voter that would lead better than this member, or None."""
+    def _successor(self, status: Status, silent: set[int], *, for_disk: bool) -> int | None:
+        """The voter that would lead better than this member, by its disk or else by its links; or None."""
         voters, reached = set(status.configuration.voters), self._reached()
         since_s = self._state.turn.now - SLOW_REMEMBERED * self._timeout_s
         unfit = {voter for voter, slow_s in self._slow_s.items() if slow_s > since_s}
         unfit |= {voter for voter, answer in reached.items() if answer is not None and answer.cannot_write}
-        if self._state.disk_stalled and not self._state.refuses_everything:
+        if for_disk and not self._state.refuses_everything:
+            # The last delays of a silent voter measure the lost link, and no later ones replace them.
             unfit |= {
                 voter for voter, delays in self._delays.items() if FASTER * max(delays) > self._waited_s
-            }
+            } - silent
         own_reach = voters & {status.member_id, *reached}
         if self._cannot_write:
             unfit.add(status.member_id)
@@ -183,7 +187,7 @@ class Handover(Service):
                 continue
             answer = reached[peer.member_id]
             reach = own_reach if answer is None else voters & {peer.member_id, *answer.reached}
-            is_better = self._cannot_write or len(reach) > len(own_reach)
+            is_better = for_disk or len(reach) > len(own_reach)
             if is_better and len(reach - unfit) >= majority(len(voters)):
                 candidates.append((len(reach), peer.match_index, peer.member_id))
         return max(candidates)[2] if candidates else None
