@@ -270,10 +270,18 @@ def test_a_violation_of_each_of_the_nine_properties_is_found(name: str) -> None:
 def test_only_a_compaction_excuses_the_first_of_two_changes_in_a_revision() -> None:
     gone = changed(b"a", 2, 0, deleted=True)
     for deliveries in (sent(FIRST, gone), sent(gone)):
-        check_watch([session(deliveries)], Truth([FIRST, gone], 2, {2}))
-    for deliveries, compactions in ((sent(gone), {1}), (sent(FIRST), {2})):
+        check_watch([session(deliveries)], Truth([FIRST, gone], 2, {2: 0.0}))
+    for deliveries, compactions in ((sent(gone), {1: 0.0}), (sent(FIRST), {2: 0.0})):
         with pytest.raises(Violation):
             check_watch([session(deliveries)], Truth([FIRST, gone], 2, compactions))
+
+
+def test_a_compaction_excuses_only_a_watch_that_had_not_reached_its_revision() -> None:
+    gone = changed(b"a", 3, 0, deleted=True)
+    watch = session(sent(FIRST), replace(sent(gone), at_s=2.0))
+    check_watch([watch], Truth([FIRST, SECOND, gone], 3, {3: 1.0}))
+    with pytest.raises(Violation, match="watch reliable"):
+        check_watch([watch], Truth([FIRST, SECOND, gone], 3, {3: 3.0}))
 
 
 def test_a_watch_that_ends_early_is_not_reliable() -> None:

@@ -49,7 +49,8 @@ class Replay:
     roles: Roles = field(default_factory=Roles)
     index_of: dict[int, int] = field(default_factory=dict)
     """Main revision -> index of its entry."""
-    compactions: set[int] = field(default_factory=set)
+    compactions: dict[int, float] = field(default_factory=dict)
+    """Revision -> when the compaction at it was committed."""
 
 
 def check_run(world: World, invariants: Invariants, history: History, hosts: Sequence[Host]) -> None:
@@ -142,7 +143,7 @@ def _perform(replay: Replay, record: Record, kind: str, request: Any) -> Any:
                 return model.txn(request)
             case "compaction":
                 model.compact(request.revision)
-                return replay.compactions.add(request.revision)
+                replay.compactions.setdefault(request.revision, record.committed_s)
             case "lease_grant":
                 return model.grant(request.ID, request.TTL)
             case "lease_revoke":

@@ -17,8 +17,9 @@ events are those of the plain model after it has applied the log.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from math import inf
 
 from etcd_server.api.proto import kv_pb2, rpc_pb2
 from tests.properties.store_model import Event
@@ -28,11 +29,11 @@ from tests.sim.world import Violation
 
 @dataclass(frozen=True, slots=True)
 class Truth:
-    """All events of the log, in order, the last revision, and the revisions of all compactions."""
+    """All events of the log, in order, the last revision, and the compactions: revision -> commit time."""
 
     events: Sequence[Event]
     revision: int
-    compactions: Collection[int] = ()
+    compactions: Mapping[int, float] = field(default_factory=dict)
 
 
 def check_watch(sessions: Sequence[WatchSession], truth: Truth) -> None:
@@ -83,9 +84,10 @@ def check_session(session: WatchSession, truth: Truth) -> None:
         for event in truth.events
         if event.revision >= start and wanted(request, event.kv.key, is_deletion=event.is_deletion)
     ]
-    if start in truth.compactions:
-        gone = _superseded_within(start, truth, received)
-        expected = [event for event in expected if event not in gone]
+    for revision, committed_s in truth.compactions.items():
+        if revision >= start and committed_s <= _reached_s(session, revision):
+            gone = _superseded_within(revision, truth, received)
+            expected = [event for event in expected if event not in gone]
     _compare(session, received, expected, bookmark)
     if session.is_current and not compacted and start and len(received) < len(expected):
         raise Violation(
@@ -95,9 +97,20 @@ def check_session(session: WatchSession, truth: Truth) -> None:
         )
 
 
+def _reached_s(session: WatchSession, revision: int) -> float:
+    """When the watch first got an event or a progress notification at or after `revision`."""
+    for delivery in session.deliveries:
+        response = delivery.response
+        reached = response.events[-1].kv.mod_revision if response.events else response.header.revision
+        if reached >= revision and not response.created and not response.canceled:
+            return delivery.at_s
+    return inf
+
+
 def _superseded_within(revision: int, truth: Truth, received: Sequence[kv_pb2.Event]) -> list[Event]:
     """The events that a compaction at `revision` has removed: it keeps only the last change of a key that
-    one txn changes twice."""
+    one txn changes twice. A watch that starts at this revision, or is behind and needs it next, goes on
+    without them (etcd: mvcc/key_index.go doCompact, mvcc/watcher_group.go chooseAll)."""
     events = [event for event in truth.events if event.revision == revision]
     last = {event.kv.key: event for event in events}
     came = [event.kv for event in received]
