@@ -15,6 +15,7 @@ import h2.settings
 
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import Wire
+from tests.servers import free_ports
 from tests.waiting import WAIT_S, wait_until
 
 Event = tuple[Any, ...]
@@ -352,8 +353,7 @@ def link_frame(kind: int, payload: bytes = b"") -> bytes:
 
 def free_url() -> str:
     """An address without a listener."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"http://127.0.0.1:{listener.getsockname()[1]}"
+    return f"http://127.0.0.1:{free_ports(1)[0]}"
 
 
 def _wait_for_value(read, reached, name):

@@ -165,8 +165,8 @@ def test_a_lease_is_kept_alive_while_it_is_used(client: Client, prefix: str) -> 
 
 def test_a_lease_without_keepalives_expires(client: Client, prefix: str) -> None:
     lease = client.lease(1)
-    client.put(f"{prefix}k", lease=lease.lease_id)
-    with client.watch(f"{prefix}k", idle_timeout_s=WAIT_S) as watch:
+    revision = client.put(f"{prefix}k", lease=lease.lease_id).revision
+    with client.watch(f"{prefix}k", start_revision=revision + 1, idle_timeout_s=WAIT_S) as watch:
         assert next(watch).events[0].kind is EventKind.DELETE
     with pytest.raises(NotFound):
         lease.keep_alive_once()

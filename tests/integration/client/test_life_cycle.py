@@ -136,6 +136,8 @@ class Lease(Lock):
     async def make(self):
         lease = await done(self.client.lease(int(WAIT_S)))
         await done(self.client.put(f"{self.name}/a", lease=lease))
+        # With the TTL that `start` pretends, a renewal that takes a second would count as a loss.
+        lease._keep_alive_once = lambda timeout_s: BaseLease._keep_alive_once(lease)
         return lease
 
     async def start(self):

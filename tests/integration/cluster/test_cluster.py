@@ -75,10 +75,11 @@ def test_leases_and_watches_through_a_follower(cluster: LiveCluster) -> None:
         question = rpc_pb2.LeaseTimeToLiveRequest(ID=lease.ID, keys=True)
         answer = calls.call(TIME_TO_LIVE, question)
         assert (answer.grantedTTL, list(answer.keys)) == (5, [b"leased"])
-        for _ in range(4):
+        ends_at_s = time.monotonic() + 6.8  # well beyond the TTL
+        while time.monotonic() < ends_at_s:
             [kept] = calls.stream(KEEP_ALIVE, iter([rpc_pb2.LeaseKeepAliveRequest(ID=lease.ID)]))
             assert (kept.ID, kept.TTL) == (lease.ID, 5)
-            time.sleep(1.7)
+            time.sleep(0.2)
         assert [event.type for event in watch.events] == [0]
         watch.wait(lambda seen: len(seen.events) == 2)
         assert [event.type for event in watch.events] == [0, 1]

@@ -31,12 +31,14 @@ from tests.waiting import wait_until
 
 OTHER_VERSION = "import etcd_server.version as v; v.VERSION = '0.9.0'"
 IMPATIENT = ("--command-timeout", "2s")
+NO_SYNCS = "--unsafe-no-fsync"
+"""After three slow syncs on a busy machine, the finding `disk` would stay."""
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Patient]:
     """Three members with users and a backup."""
-    with Patient(tmp_path, 3, "--quota-backend-bytes", "2000000") as cluster:
+    with Patient(tmp_path, 3, NO_SYNCS, "--quota-backend-bytes", "2000000") as cluster:
         cluster.start()
         cluster.protect()
         with cluster.client() as client:
@@ -49,7 +51,7 @@ def cluster(tmp_path: Path) -> Iterator[Patient]:
 @pytest.fixture
 def single(tmp_path: Path) -> Iterator[Patient]:
     """One member with users and a backup."""
-    with Patient(tmp_path, 1) as cluster:
+    with Patient(tmp_path, 1, NO_SYNCS) as cluster:
         cluster.start()
         cluster.protect()
         cluster.back_up()

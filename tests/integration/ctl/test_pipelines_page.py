@@ -92,6 +92,7 @@ def test_each_command_of_the_page(tmp_path, monkeypatch):
         wait_until(lambda: ctl("fleet", None).endswith("3 APPLIED\n"), "the reports")
         first = json.loads(ctl("rollout status shop-production --wait --json"))["rollouts"][0]["number"]
 
+        wait_until(lambda: "plans_error" in ctl("get /_agents/status/h00"), "the report of the denial")
         with monkeypatch.context() as patch:
             patch.setattr("etcd_client._fleet.operator.plans._ANSWER_S", 1)
             refusal = ctl("put /shop/staging/pool 1 --check", 7)

@@ -43,11 +43,11 @@ def config(server: Server, tmp_path: Path) -> Path:
     return written(tmp_path, server.url)
 
 
-def written(folder: Path, url: str) -> Path:
+def written(folder: Path, url: str, timeout_s: float = WAIT_S) -> Path:
     path = folder / "agent.toml"
     path.write_text(
         f'state_dir = "{folder}"\nnodes = ["{url}"]\n[rollout]\ngroup = "web"\n[report]\nenabled = true\n'
-        '[backend]\nrequest_timeout = "1s"\n'
+        f'[backend]\nrequest_timeout = "{timeout_s:g}s"\n'
     )
     return path
 
@@ -150,7 +150,7 @@ def test_rollout(client: Client, config: Path) -> None:
 
 
 def test_without_a_store(tmp_path: Path) -> None:
-    config = written(tmp_path, f"http://127.0.0.1:{free_ports(1)[0]}")
+    config = written(tmp_path, f"http://127.0.0.1:{free_ports(1)[0]}", timeout_s=1)
     for arguments in (("fleet",), ("rollout", "status"), ("rollout", "halt"), ("rollout", "resume")):
         done = run(config, *arguments)
         assert done.returncode == 4, arguments

@@ -6,10 +6,11 @@ from __future__ import annotations
 import json
 import logging
 import socket
+import threading
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
-from itertools import count
+from itertools import count, repeat
 from pathlib import Path
 
 import pytest
@@ -19,10 +20,12 @@ from etcd_agent.model.settings import ServiceCheck, ServiceConfig
 from etcd_client import Client, NotNow
 from etcd_client.registry import Endpoint, NoEndpoint, Registration, Service, find
 from tests.ctl import run_ctl
-from tests.servers import Server, available_servers, start_server
-from tests.waiting import WAIT_S, wait_until
+from tests.servers import Server, available_servers, free_ports, start_server
+from tests.waiting import FOREVER_S, WAIT_S, wait_until
 
 STORES = [kind for kind in available_servers() if kind != "3.5"]
+LONG_TTL_S = int(FOREVER_S)
+"""For a lease that must not expire, even if its process stalls."""
 _numbers = count()
 
 
@@ -53,22 +56,23 @@ def test_a_service_is_registered_followed_and_removed(client: Client, prefix: st
     with Service(client, prefix, changes.append) as service:
         with pytest.raises(NoEndpoint):
             service.pick()
-        with Registration(client, f"{prefix}a", "10.0.0.1:80", {"weight": 3}, ttl_s=5) as first:
+        with Registration(client, f"{prefix}a", "10.0.0.1:80", {"weight": 3}, ttl_s=LONG_TTL_S) as first:
             assert first.wait(WAIT_S) and first.registered
             assert service.wait_for(lambda found: len(found) == 1, WAIT_S)
             assert service.pick() == Endpoint("a", "10.0.0.1:80", {"weight": 3})
-            with Registration(client, f"{prefix}b", "10.0.0.2:80", ttl_s=5):
+            with Registration(client, f"{prefix}b", "10.0.0.2:80", ttl_s=LONG_TTL_S):
                 assert service.wait_for(lambda found: len(found) == 2, WAIT_S)
                 assert {service.pick().address for _ in range(2)} == {"10.0.0.1:80", "10.0.0.2:80"}
             assert service.wait_for(lambda found: len(found) == 1, WAIT_S)
         assert service.wait_for(lambda found: not found, WAIT_S)
+        wait_until(lambda: len(changes) >= 4, "on_change, which follows the new endpoints")
         assert [len(each) for each in changes] == [1, 2, 1, 0]
     stored = client.get_prefix(prefix)
     assert stored.kvs == ()
 
 
 def test_the_key_can_be_read_by_others(client: Client, prefix: str) -> None:
-    with Registration(client, f"{prefix}a", "10.0.0.1:80", {"zone": "ö"}, ttl_s=5) as registration:
+    with Registration(client, f"{prefix}a", "10.0.0.1:80", {"zone": "ö"}, ttl_s=LONG_TTL_S) as registration:
         assert registration.wait(WAIT_S)
         found = client.get(f"{prefix}a")
         assert found is not None and found.lease
@@ -77,14 +81,14 @@ def test_the_key_can_be_read_by_others(client: Client, prefix: str) -> None:
 
 
 def test_a_lost_lease_and_a_deleted_key_are_restored(client: Client, prefix: str) -> None:
-    with Registration(client, f"{prefix}a", "10.0.0.1:80", ttl_s=1) as registration:
+    with Registration(client, f"{prefix}a", "10.0.0.1:80", ttl_s=LONG_TTL_S) as registration:
         assert registration.wait(WAIT_S)
         found = client.get(f"{prefix}a")
         assert found is not None
         client.existing_lease(found.lease).revoke()
-        assert client.get(f"{prefix}a") is None
         again = wait_until(lambda: client.get(f"{prefix}a"), "the key, under a new lease")
         assert again.lease != found.lease
+        assert again.create_revision > found.create_revision, "it was deleted with the lease"
         client.delete(f"{prefix}a")
         wait_until(lambda: client.get(f"{prefix}a"), "the key, once it is missed")
 
@@ -92,9 +96,9 @@ def test_a_lost_lease_and_a_deleted_key_are_restored(client: Client, prefix: str
 def test_a_key_of_another_host_is_not_changed(
     client: Client, prefix: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with Registration(client, f"{prefix}a", "10.0.0.1:80", ttl_s=1) as first:
+    with Registration(client, f"{prefix}a", "10.0.0.1:80", ttl_s=LONG_TTL_S) as first:
         assert first.wait(WAIT_S)
-        with Registration(client, f"{prefix}a", "10.0.0.2:80", ttl_s=1) as second:
+        with Registration(client, f"{prefix}a", "10.0.0.2:80", ttl_s=LONG_TTL_S) as second:
             assert second.wait(WAIT_S)
             wait_until(lambda: "another program holds this key" in caplog.text, "it is noticed")
             assert find(client, prefix)[0].address == "10.0.0.2:80"
@@ -105,16 +109,18 @@ def test_a_key_of_another_host_is_not_changed(
 def test_a_store_that_is_replaced(tmp_path: Path) -> None:
     """The store is stopped for longer than the TTL, then started with an empty folder: followers keep their
     data, and the service is registered again."""
-    with start_server(STORES[-1], tmp_path) as server, Client(server.url, timeout_s=1.0) as client:
+    with start_server(STORES[-1], tmp_path) as server, Client(server.url, timeout_s=WAIT_S) as client:
         registration = Registration(client, "/services/web/a", "10.0.0.1:80", ttl_s=1)
         registration.start()
         assert registration.wait(WAIT_S)
         with Service(client, "/services/web/", idle_timeout_s=2.0) as service:
             assert service.wait_for(bool, WAIT_S)
+            client._session.timeout_s = 1.0  # Only the calls during the outage are to time out.
             server.stop()
             wait_until(lambda: not registration.registered, "the loss is noticed")
             assert names(service) == ["a"] and not service.healthy
             wait_until(lambda: isinstance(registration.last_error, NotNow), "the reason")
+            client._session.timeout_s = WAIT_S
             server.start()
             wait_until(lambda: registration.registered, "registered again")
             server.stop()
@@ -131,13 +137,14 @@ def test_a_store_that_is_replaced(tmp_path: Path) -> None:
 
 def entry(prefix: str, name: str, **check: object) -> ServiceConfig:
     return ServiceConfig(
-        name, f"{name}.toml", "10.0.0.1:80", f"{prefix}{name}", {}, 5,
+        name, f"{name}.toml", "10.0.0.1:80", f"{prefix}{name}", {}, LONG_TTL_S,
         ServiceCheck(**{"interval_s": 0.05, "timeout_s": 0.5, **check}),  # type: ignore[arg-type]
     )  # fmt: skip
 
 
 def test_in_the_store_while_the_check_passes(client: Client, prefix: str) -> None:
-    listener = socket.create_server(("127.0.0.1", 0))
+    # The port must stay free while it is closed. Nothing accepts the connections of the checks.
+    listener = socket.create_server(("127.0.0.1", *free_ports(1)), backlog=socket.SOMAXCONN)
     address = f"127.0.0.1:{listener.getsockname()[1]}"
     registrar = Registrar(client)
     registrar.set_services([entry(prefix, "web", tcp=address), entry(prefix, "always")])
@@ -149,7 +156,7 @@ def test_in_the_store_while_the_check_passes(client: Client, prefix: str) -> Non
             assert service.wait_for(lambda found: len(found) == 1, WAIT_S)
             assert registrar.states()["web"] == f"{address}: Connection refused"
             host, _, port = address.partition(":")
-            listener = socket.create_server((host, int(port)))
+            listener = socket.create_server((host, int(port)), backlog=socket.SOMAXCONN)
             assert service.wait_for(lambda found: len(found) == 2, WAIT_S)
             registrar.set_services([entry(prefix, "web", tcp=address, rise=1)])
             assert service.wait_for(lambda found: [each.name for each in found] == ["web"], WAIT_S)
@@ -161,11 +168,20 @@ def test_in_the_store_while_the_check_passes(client: Client, prefix: str) -> Non
 
 
 def test_one_bad_result_changes_nothing(client: Client, prefix: str) -> None:
-    results = iter([None, None, "sick", None, "sick", "sick", None, *["sick"] * 200])
+    def script() -> Iterator[str | None]:
+        yield from (None, None, "sick", None)
+        checked.set()
+        seen.wait(WAIT_S)
+        yield from ("sick", "sick", None)
+        yield from repeat("sick")
+
+    results, checked, seen = script(), threading.Event(), threading.Event()
     watcher = Watcher(entry(prefix, "web", tcp="h:1"), client, run_check=lambda check: next(results))
     watcher.start()
+    assert checked.wait(WAIT_S)
     with Service(client, prefix) as service:
         assert service.wait_for(bool, WAIT_S)
+        seen.set()
         assert service.wait_for(lambda found: not found, WAIT_S)
     watcher.stop()
     watcher.join(WAIT_S)

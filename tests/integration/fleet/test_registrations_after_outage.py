@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from etcd_client import Client
+from etcd_client._discovery.grace import MAX_SILENCE_S
 from etcd_client.registry import Registration, Service, find
 from tests.servers import start_server
 from tests.waiting import WAIT_S, wait_until
@@ -103,7 +104,10 @@ def test_readers_keep_an_instance_until_it_has_registered_again(tmp_path):
 
         readers_link.clear()
         owner_link.clear()
+        noticed_at_s = time.monotonic() + MAX_SILENCE_S + 1
         wait_until(lambda: len(find(client, PREFIX)) == 1, "the registration expires")
+        # After a late renewal, it expires before the silence counts as an outage.
+        time.sleep(max(0, noticed_at_s - time.monotonic()))
         client.put("/site/title", "starts a pass")
         readers_link.set()
         time.sleep(2)  # The owner is back later than the readers.

@@ -16,7 +16,7 @@ from tests.integration.fleet_support import AgentFleet
 from tests.live_cluster import LiveMember
 from tests.markdown import blocks, read
 from tests.tls import Issuer
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import SCENARIO_S, WAIT_S, wait_until
 
 PAGE = blocks(read("docs/tutorials/second-day.md"))
 HOSTS = {"h00": ("web1", "staging"), "h01": ("web2", "staging"), "h02": ("web3", "production")}
@@ -73,6 +73,8 @@ def assert_printed(command: str, expected: list[str], output: str) -> None:
 def test_each_command_of_the_page(tmp_path: Path) -> None:
     issuer = Issuer(tmp_path)
     members = [member(tmp_path / f"host{n}", f"m{min(n, 3)}", issuer) for n in (1, 2, 3, 4)]
+    for each in members:
+        each.add_flags("--unsafe-no-fsync")  # After three slow syncs, `doctor` would warn of the disk.
     *first, new = members
     urls = ",".join(each.url for each in first)
     environment = {
@@ -124,7 +126,7 @@ def test_each_command_of_the_page(tmp_path: Path) -> None:
         steps = [step.splitlines() for step in re.split(r"(?m)^\$ ", text)[1:]]
         script = "\necho =====\n".join(step[0] for step in steps)
         with shell(script, ETCDCTL_USER="alice") as process:
-            outputs = process.communicate(timeout=WAIT_S)[0].split("=====\n")
+            outputs = process.communicate(timeout=SCENARIO_S)[0].split("=====\n")
         assert process.returncode == 0, (steps[len(outputs) - 1], outputs[-1])
         for (command, *expected), output in zip(steps, outputs, strict=True):
             assert_printed(command, expected, output)

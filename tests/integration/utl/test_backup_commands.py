@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from etcd_server.api.proto import rpc_pb2
 from etcd_server.storage.archive import folder as archive
 from tests.archives import Member, flip, keys_of, last_entry, restored
 from tests.integration.utl.test_restore_etcd import run
-from tests.live import LiveServer
+from tests.live import STATUS, LiveServer
 from tests.live_cluster import LiveCluster
 from tests.markdown import blocks, code, read, rows, section
 from tests.waiting import wait_until
@@ -50,7 +51,8 @@ def test_the_commands_of_the_chapter(tmp_path: Path, monkeypatch: pytest.MonkeyP
         wait_until(lambda: archive.bases(str(archived)), "a base copy")
         for value in (b"1", b"2", b"3"):
             revision = calls.put(b"/app/config", value).header.revision
-        wait_until(lambda: last_entry(str(archived))[0] is not None, "the archive has entries")
+        index = calls.call(STATUS, rpc_pb2.StatusRequest()).raftIndex
+        wait_until(lambda: (last := last_entry(str(archived))[0]) and last.index >= index, "the last put")
         done = {}
         for words in with_each_option():
             name = words[1]

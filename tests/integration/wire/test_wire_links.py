@@ -18,17 +18,25 @@ from tests.waiting import FOREVER_S, WAIT_S, result_of
 LINK = 0xFFFF_FFFF_FFFF_FFF7
 HELLO = [("x-etcd-cluster-id", "cdf818194e3a8c32"), ("x-etcd-member-id", "8e9e05c52164694d"), ("x-name", "é")]
 QUICK = {"link_ping_s": 0.05, "link_timeout_s": 0.8}
+PATIENT = {**QUICK, "link_timeout_s": WAIT_S}
+quick = pytest.mark.parametrize("limits", [QUICK], ids=["quick"])
+"""For the tests of the time limit. In all others, a process that stalls must not count as silent."""
 
 
 @pytest.fixture
-def near() -> Iterator[Owner]:
-    with owner(**QUICK) as near:
+def limits() -> dict[str, float]:
+    return PATIENT
+
+
+@pytest.fixture
+def near(limits: dict[str, float]) -> Iterator[Owner]:
+    with owner(**limits) as near:
         yield near
 
 
 @pytest.fixture
-def far() -> Iterator[Owner]:
-    with owner(**QUICK) as far:
+def far(limits: dict[str, float]) -> Iterator[Owner]:
+    with owner(**limits) as far:
         yield far
 
 
@@ -83,7 +91,7 @@ def test_many_frames_arrive_in_order(near: Owner, far: Owner, link_id: int) -> N
 def test_frames_arrive_complete_when_the_connection_is_full(near: Owner) -> None:
     """The owner writes single frames itself. If the connection accepts only a part of one, the rest follows,
     without a ping in between."""
-    with owner(max_inbox_bytes=65_536, **QUICK) as far:
+    with owner(max_inbox_bytes=65_536, **PATIENT) as far:
         near.wire.open_link(LINK, [far.url], HELLO)
         near.wait_kind(_wire.LINK_UP)
         link_id = int(far.wait_kind(_wire.LINK_ASKED)[1])
@@ -279,7 +287,6 @@ def test_a_rejection_is_reported_once_and_the_link_retried(near: Owner, far: Own
     assert down == (_wire.LINK_DOWN, LINK, f"refused by {far.url} with status 412: {refusal}", 412)
     near.wait_link(LINK, lambda line: line[4] >= 3)
     assert not near.wire.link_statistics()[LINK][0]
-    del far.rules[_wire.LINK_ASKED]
     far.rules[_wire.LINK_ASKED] = lambda event: [(_wire.LINK_ACCEPT, event[1])]
     near.wait_kind(_wire.LINK_UP)
     assert [event for event in near.events if event[0] == _wire.LINK_DOWN] == [down]
@@ -321,6 +328,7 @@ def test_the_addresses_are_tried_in_turn(near: Owner, far: Owner) -> None:
     assert [reason.split(": ")[0] for reason in downs] == [f"cannot connect to {url}" for url in dead]
 
 
+@quick
 def test_an_unknown_host_name_is_reported(near: Owner) -> None:
     near.wire.open_link(LINK, ["http://host.invalid:1"], [])
     reason = near.wait_kind(_wire.LINK_DOWN)[2]
@@ -386,6 +394,7 @@ def test_a_queue_of_frames_that_must_not_be_dropped_is_limited(near: Owner) -> N
     assert 80 <= dropped <= 85
 
 
+@quick
 def test_droppable_frames_expire_while_the_link_is_down(near: Owner) -> None:
     url = free_url()
     near.wire.open_link(LINK, [url], [])
@@ -402,6 +411,7 @@ def test_droppable_frames_expire_while_the_link_is_down(near: Owner) -> None:
         far.close()
 
 
+@quick
 def test_a_peer_whose_inbox_is_full_is_not_silent(near: Owner) -> None:
     with owner(max_inbox_bytes=1_000_000, **QUICK) as far:
         near.wire.open_link(LINK, [far.url], [])
@@ -418,6 +428,7 @@ def test_a_peer_whose_inbox_is_full_is_not_silent(near: Owner) -> None:
         assert not [event for event in near.events if event[0] == _wire.LINK_DOWN]
 
 
+@quick
 def test_an_owner_that_does_not_poll_keeps_its_links(near: Owner, far: Owner, link_id: int) -> None:
     far.pause()
     time.sleep(3 * QUICK["link_timeout_s"])

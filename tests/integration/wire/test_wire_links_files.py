@@ -21,6 +21,9 @@ from tests.waiting import FOREVER_S, WAIT_S, result_of, wait_until
 FILE = 42
 TIMEOUT_S = 0.9
 QUICK = {"link_ping_s": 0.05, "link_timeout_s": TIMEOUT_S}
+PATIENT = {**QUICK, "link_timeout_s": WAIT_S}
+quick = pytest.mark.parametrize("limits", [QUICK], ids=["quick"])
+"""For the tests of the time limit. In all others, a process that stalls must not count as silent."""
 HEADERS = [("x-etcd-member-id", "8e9e05c52164694d"), ("x-index", "12345")]
 
 
@@ -35,15 +38,20 @@ class Receiver(Owner):
 
 
 @pytest.fixture
-def near() -> Iterator[Owner]:
-    with owner(**QUICK) as near:
+def limits() -> dict[str, float]:
+    return PATIENT
+
+
+@pytest.fixture
+def near(limits: dict[str, float]) -> Iterator[Owner]:
+    with owner(**limits) as near:
         yield near
 
 
 @pytest.fixture
-def far(tmp_path: Path) -> Iterator[Receiver]:
+def far(tmp_path: Path, limits: dict[str, float]) -> Iterator[Receiver]:
     (tmp_path / "far").mkdir()
-    far = Receiver(tmp_path / "far" / "target", **QUICK)
+    far = Receiver(tmp_path / "far" / "target", **limits)
     try:
         yield far
     finally:
@@ -120,6 +128,7 @@ def test_the_next_address_is_used_if_one_fails(near: Owner, far: Receiver, sourc
     assert sent(near) == ""
 
 
+@quick
 def test_an_owner_may_answer_late(near: Owner, far: Receiver, source: Path) -> None:
     """Much later than the limit for a silent peer: meanwhile the wire reports that it is alive."""
     kinds = (_wire.FILE_ASKED, _wire.FILE_RECEIVED)
@@ -216,6 +225,7 @@ def test_an_address_without_a_listener(near: Owner, source: Path) -> None:
 @pytest.mark.parametrize(
     "answer", [b"", b"HTTP/1.1 100 Continue\r\n\r\n", b"HTTP/1.1 102 Processing\r\n\r\n"]
 )
+@quick
 def test_a_receiver_that_becomes_silent(near: Owner, tmp_path: Path, answer: bytes) -> None:
     with (tmp_path / "large").open("wb") as large:
         large.truncate(100_000_000)
@@ -296,6 +306,7 @@ def test_an_incomplete_file_is_removed(far: Receiver, part: int, reset: bool) ->
     assert not far.file.exists()
 
 
+@quick
 def test_a_sender_that_becomes_silent(far: Receiver) -> None:
     client, file_id = begin(far)
     with client:
@@ -306,6 +317,7 @@ def test_a_sender_that_becomes_silent(far: Receiver) -> None:
         assert read_to_end(client).endswith(text.encode())
 
 
+@quick
 def test_a_slow_sender_may_finish(far: Receiver) -> None:
     client, file_id = begin(far, 12)
     with client:
