@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from etcd_client import Client, EtcdError
+from etcd_client.errors import OutcomeUnknown
 from tests import markdown
 from tests.certificates.make import LOOPBACK, authority, make
 from tests.ctl import run_ctl
@@ -75,8 +76,16 @@ def agents_of(folder: Path, members: list[SecureEtcd]) -> Iterator[AgentFleet]:
 
 def change_arrives(fleet: AgentFleet, member: Server) -> None:
     value = f"value {next(_values)} "
-    with client_with(fleet.folder / "hosts", member) as client:
-        client.put("/app/value", value)
+
+    def is_written() -> bool:
+        with client_with(fleet.folder / "hosts", member) as client:
+            try:
+                client.put("/app/value", value)
+            except OutcomeUnknown:  # during an election
+                return False
+        return True
+
+    wait_until(is_written, f"{value}is written")
     wait_until(lambda: all(value in fleet.content(name) for name in fleet.names), f"{value}has arrived")
 
 

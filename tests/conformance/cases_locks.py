@@ -92,6 +92,10 @@ def a_lock_without_a_lease(t: Target) -> None:
 
 def clients_that_give_up(t: Target) -> None:
     """One by its time limit, the others by cancelling the call."""
+
+    def revision() -> int:
+        return t._send("KV/Range", rpc_pb2.RangeRequest(key=b"q")).header.revision
+
     leases(t)
     t.call(LOCK, lock(10))
     for method, request, limit_s in (
@@ -99,10 +103,14 @@ def clients_that_give_up(t: Target) -> None:
         (LOCK, lock(), WAIT_S),
         (ELECTION + "Campaign", campaign(11, b"v"), WAIT_S),
     ):
+        before = revision()
         under_way = t.stub(method).future(request, timeout=limit_s)
-        await_queue(t, 2)
         if limit_s == WAIT_S:
+            await_queue(t, 2)
             under_way.cancel()
+        else:
+            # Its key may come and go between two looks at the queue.
+            wait_until(lambda before=before: revision() > before, "the key of the call")
         await_queue(t, 1)
         t.range(b"q/", b"q0")
 

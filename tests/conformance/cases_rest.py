@@ -88,9 +88,9 @@ def lease_keep_alive(t: Target) -> None:
         t.revoke(7)
         stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=7))
         stream.receive(1)
-        stream.half_close()
+        stream.half_close(WAIT_S)
     with t.keep_alive_stream() as stream:
-        stream.half_close()
+        stream.half_close(WAIT_S)
 
 
 def lease_that_runs_out(t: Target) -> None:

@@ -64,7 +64,11 @@ class Target:
             )
             self._send("Maintenance/Alarm", off)
         for lease in self._send("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest()).leases:
-            self._send("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease.ID))
+            try:
+                self._send("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease.ID))
+            except grpc.RpcError as error:
+                if error.code() != grpc.StatusCode.NOT_FOUND:  # A short lease may have expired meanwhile.
+                    raise
         self._send("KV/Put", rpc_pb2.PutRequest(key=b"begin"))
         emptied = self._send("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0"))
         self.base = emptied.header.revision

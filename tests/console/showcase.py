@@ -48,7 +48,8 @@ def showcase(browser: Browser, folder: Path) -> Iterator[tuple[Site, AgentFleet]
         _fill(Site(browser, urls))
         with site, _fleet(folder, urls) as fleet:
             fleet.start(*fleet.names)
-            wait_until(lambda: all(map(fleet.content, fleet.names)), "all hosts have their file")
+            # A file is there before its reload, which the holds below must not catch.
+            wait_until(lambda: all(("stop", name) in fleet.events for name in fleet.names), "the reloads")
             wait_until(lambda: not site.stored("/_agents/rollout/web/slot/"), "all slots are free")
             for name in fleet.names[1:]:
                 (fleet.hold / name).touch()

@@ -69,6 +69,8 @@ def run_round(server: LiveServer, number: int, draw: random.Random) -> dict[byte
     for thread in threads:
         thread.start()
     time.sleep(draw.uniform(0.3, 1.5))
+    # The last write of each client may be unanswered.
+    wait_until(lambda: sum(map(len, ledgers)) > 10 + CLIENTS, "enough writes")
     server.signal(signal.SIGKILL)
     server.wait_for_exit()
     for thread in threads:

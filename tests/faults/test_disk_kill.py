@@ -26,6 +26,8 @@ from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
 from etcd_server.storage.verify import verify
 
 ROUNDS = 8
+LEAST_WRITES = 7
+"""In each round, however slow the disk is."""
 ALL = 1 << 40
 
 
@@ -89,10 +91,10 @@ def test_a_killed_process_loses_nothing(tmp_path: Path) -> None:
         ]
         with subprocess.Popen([*arguments, str(tmp_path)], stdout=subprocess.PIPE, text=True) as child:
             assert child.stdout is not None
-            first = child.stdout.readline()
+            first = [child.stdout.readline() for _ in range(LEAST_WRITES)]
             time.sleep(chance.uniform(0.01, 0.3))  # a random time until the kill is what the test needs
             child.kill()
-            lines = [first, *child.stdout.read().splitlines(keepends=True)]
+            lines = [*first, *child.stdout.read().splitlines(keepends=True)]
         complete = [int(line) for line in lines if line.endswith("\n")]
         assert complete[0] == acknowledged + 1
         acknowledged = complete[-1]

@@ -45,7 +45,7 @@ from tests.live import (
     assert_no_traceback,
     watch_request,
 )
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, wait_until
 
 ROUNDS = int(os.environ.get("KILL_ROUNDS", "20"))
 SEED = int(os.environ.get("KILL_SEED", "1"))
@@ -220,6 +220,7 @@ class World:
         if self.random.random() < 0.5:
             channels[0].call(COMPACT, rpc_pb2.CompactionRequest(revision=self.revision))
         time.sleep(self.random.uniform(0.0, 0.7))
+        wait_until(lambda: responses.writes > 20 or responses.surprises, "enough writes")
         self.server.kill()
         for client in clients:
             client.join()

@@ -70,6 +70,7 @@ def scenario_started_where_no_byte_is_left(kind: str, folder: str) -> None:
                     ledger.put(calls, 1_000_000, timeout_s=2)
 
             threads = [threading.Thread(target=write, args=each) for each in enumerate(ledgers, 1)]
+            junk.take(16_000_000)  # The clients may fill all the rest, and its removal must make room.
             for thread in threads:
                 thread.start()
             junk.fill()

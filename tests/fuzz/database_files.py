@@ -70,9 +70,9 @@ class DatabaseFiles:
                     break
             changes.append((position, new))
         self._path.write_bytes(data)
-        begun_s = time.monotonic()
+        begun_s = time.process_time()  # Other load of the machine does not count.
         self._read()
-        self._longest_s = max(self._longest_s, time.monotonic() - begun_s)
+        self._longest_s = max(self._longest_s, time.process_time() - begun_s)
         return kind, changes
 
     def _read(self) -> None:

@@ -22,7 +22,7 @@ from tests.namespaces.scenario import QUICK, Scenario
 from tests.namespaces.traffic import Traffic
 from tests.namespaces.transfers import receiver_killed, sender_killed
 from tests.tls import Issuer
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 NO_SPACE = "etcdserver: no space left on device"
 
@@ -61,6 +61,8 @@ def paused(scenario: Scenario) -> None:
             scenario.goes_on()
             # The pause must be longer than the election of a new leader.
             time.sleep(max(0.0, begun_s + scenario.draw.uniform(1.5, 4.0) - time.monotonic()))
+            if kind == "leader":
+                cluster.head(victim)
             victim.resume()
             scenario.recovered()
             if kind == "leader":
@@ -132,7 +134,7 @@ def refuses(machine: Machine, *, serializable: bool = False) -> bool:
     """Whether the member refuses a read; a linearizable one must be refused without a quorum."""
     with machine.calls() as calls:
         try:
-            calls.range(key=b"k", timeout_s=1.0, serializable=serializable)
+            calls.range(key=b"k", timeout_s=WAIT_S if serializable else 1.0, serializable=serializable)
         except grpc.RpcError:
             return True
     return False

@@ -9,7 +9,11 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
+from collections.abc import Callable
 from pathlib import Path
+
+import grpc
 
 from etcd_server.api.proto import rpc_pb2
 from tests.namespaces.machines import Machine, Machines
@@ -47,9 +51,10 @@ def sender_killed(scenario: Scenario) -> None:
         sender, receiver, _ = cluster.machines
         total = half_sent(scenario, cluster, traffic)
         [file] = incoming(receiver)
-        sender.kill()
-        scenario.counts["bytes at the kill"] = file.stat().st_size
-        assert 0 < file.stat().st_size < total
+        with file.open("rb") as half:  # The receiver removes it when the connection ends.
+            sender.kill()
+            scenario.counts["bytes at the kill"] = size = os.fstat(half.fileno()).st_size
+        assert 0 < size < total
         wait_until(lambda: "could not use a snapshot" in receiver.output, "the receiver knows")
         wait_until(lambda: not incoming(receiver), "the half is removed")
         assert receiver.metric("etcd_network_snapshot_receive_success") == 0
@@ -71,17 +76,33 @@ def half_sent(scenario: Scenario, cluster: Machines, traffic: Traffic) -> int:
     scenario.network.slow(receiver.number, RATE_KILOBITS_PER_S)
     share = scenario.draw.uniform(0.2, 0.7)
     receiver.launch()
-    total = int(wait_until(lambda: announced_bytes(receiver), "a snapshot is on its way"))
+    total = wait_for_sender(cluster, lambda: announced_bytes(receiver), "a snapshot is on its way")
     scenario.counts["bytes of the snapshot"] = total
     assert total > VALUES * VALUE_BYTES
-    wait_until(lambda: received_bytes(receiver) > share * total, "half of it")
+    wait_until(
+        lambda: wait_for_sender(cluster, lambda: received_bytes(receiver), "a part of it") > share * total,
+        "half of it",
+    )
     return total
+
+
+def wait_for_sender(cluster: Machines, progress: Callable[[], int], what: str) -> int:
+    """Wait until `progress` is not 0, and return it. Member 1 is kept in the lead meanwhile: a loaded machine
+    causes elections, and member 3 cannot reach member 2."""
+    sender, receiver, _ = cluster.machines
+
+    def look() -> int:
+        if not (found := progress()):
+            lead(cluster, sender, receiver)
+        return found
+
+    return wait_until(look, what)
 
 
 def whole_at_last(scenario: Scenario, receiver: Machine) -> None:
     """Wait until the receiver has installed a snapshot, then connect it with all members."""
     name = "etcd_network_snapshot_receive_success"
-    wait_until(lambda: receiver.metric(name) == 1, "a snapshot was taken in")
+    wait_for_sender(scenario.cluster, lambda: int(receiver.metric(name)), "a snapshot was taken in")
     scenario.counts["snapshot taken in"] += 1
     scenario.counts["packets dropped"] = scenario.network.heal()
     scenario.recovered()
@@ -111,7 +132,7 @@ def lead(cluster: Machines, wanted: Machine, *besides: Machine) -> None:
     def leads() -> bool:
         leader = cluster.head(*besides)
         if leader is not wanted:
-            with leader.calls() as calls:
+            with leader.calls() as calls, contextlib.suppress(grpc.RpcError):  # during an election
                 calls.call(MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=target))
         return leader is wanted
 

@@ -23,4 +23,5 @@ def test_nginx_follows_a_put(make):
             host.wait_for(f'test "$({command}\n)" = {expected}')
         else:
             host.shell(command)
-    assert host.shell("curl localhost") == "green\n"
+    # After a reload, nginx's old workers accept connections beside the new ones for a moment.
+    host.wait_for('test "$(curl localhost)" = green')
