@@ -6,6 +6,7 @@ import dataclasses
 import json
 import re
 import shutil
+import subprocess
 import sys
 import threading
 from pathlib import Path
@@ -182,13 +183,13 @@ def test_a_program_that_fails_fails_its_hook(text: str, message: str) -> None:
 
 
 def test_a_program_that_hangs_is_killed_with_its_children(tmp_path: Path) -> None:
-    resource = program(f"(sleep 3; touch {tmp_path}/late) & sleep 3600", timeout="200ms")
+    resource = program(f"flock {tmp_path}/lock sleep 3600 & sleep 3600", timeout="200ms")
     with pytest.raises(ReloadError, match=r"ran longer than 0.2 s and was killed"):
         hook("reload", resource, applied=APPLIED)
+    subprocess.run(["flock", tmp_path / "lock", "true"], check=True, timeout=WAIT_S)
     # A child that keeps the output open does not delay the end of the program.
     kept = program("""sleep 60 & echo '{"done": "ok"}'""", timeout="30s")
     assert hook("reload", kept, applied=APPLIED) == "ok"
-    assert not (tmp_path / "late").exists()
 
 
 def test_a_slow_program_does_not_delay_other_passes(tmp_path: Path) -> None:
