@@ -366,7 +366,8 @@ class ServiceControl:
         # A service may have started since the files were written.
         baseline = self._state.baseline()
         running = (*baseline.running, *(state.name for state in reloading.before if state.is_running))
-        self._state.save_baseline(replace(baseline, running=tuple(dict.fromkeys(running))))
+        stopped = tuple(name for name in baseline.stopped if name not in running)
+        self._state.save_baseline(replace(baseline, running=tuple(dict.fromkeys(running)), stopped=stopped))
 
     def _reload(self, reloading: Reloading, applied: Applied) -> str | None:
         self._begin_reload(reloading)

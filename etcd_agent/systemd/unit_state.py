@@ -114,6 +114,11 @@ class UnitState:
         return self.text("ActiveState") == "deactivating" or has_job or self._is_between_runs
 
     @property
+    def is_restart_queued(self) -> bool:
+        """Whether systemd has counted a restart that has not begun, as while it waits for the agent."""
+        return self.activity is Activity.STOPPED and self.is_in_transition and self.number("NRestarts") > 0
+
+    @property
     def started_at_s(self) -> float:
         """When its last start began, by the monotonic clock; 0 if that is not known."""
         return self.number("InactiveExitTimestampMonotonic") / 1e6

@@ -93,7 +93,7 @@ class Unit:
                 has_crashed = state.activity is Activity.FAILED and _is_broken_by_change(state, applied)
                 if has_crashed and not state.is_job and not unit._is_started_by_command(state):
                     crashed.append((unit, state))
-                elif has_crashed or state.activity is Activity.RUNNING:
+                elif has_crashed or state.activity is Activity.RUNNING or state.is_restart_queued:
                     unit._act(state, "reset-failed")
         if not crashed:
             return run(timeout_s)
@@ -157,6 +157,9 @@ class Unit:
                 return "a job, which reads the files at its next run"
             if _is_broken_by_change(state, applied):
                 return self._start_again(state)
+            if state.is_restart_queued:  # its earlier crashes must not count against these files
+                with contextlib.suppress(ReloadError):
+                    self._act(state, "reset-failed")
             # A start that is observed gets its reload when it is complete.
             is_reloaded_later = state.activity is Activity.STARTING and self.resource.reload.observe
             if is_reloaded_later or state.activity in (Activity.STOPPED, Activity.FAILED):

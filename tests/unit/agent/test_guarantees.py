@@ -205,6 +205,7 @@ class Systemd:
                 grep -q fatal a.conf && test $unit = web && echo ActiveState=failed >web
                 cp a.conf $unit.loaded ;;
             restart) echo ActiveState=active >$unit ;;
+            reset-failed) sed -i /NRestarts/d $unit ;;
             try-restart) sed -i s/PID=/PID=1/ $unit ;;
         esac
     """
@@ -307,3 +308,15 @@ def test_a_quick_exit_with_status_0_is_a_crash(tmp_path, monkeypatch, ran_s, tex
     )
     host.again("new")
     assert host.text == text
+
+
+@pytest.mark.parametrize("command", ["systemctl try-restart app", "true && systemctl try-restart app"])
+def test_one_crash_rolls_back_one_change_while_the_restart_is_queued(tmp_path, monkeypatch, command):
+    systemd = Systemd(tmp_path, monkeypatch)
+    systemd.set("app", "ActiveState=active MainPID=1")
+    host = Host(tmp_path, configure(tmp_path, f'cmd = "true"\n[reload]\ncmd = "{command}"'))
+    assert [host.apply(value) for value in ("first", "second", "third")] == [APPLIED] * 3
+    systemd.set("app", "ActiveState=inactive Job=7 NRestarts=1")
+    for _ in range(2):
+        host.again("third")
+        assert host.text == "second\n"
