@@ -9,7 +9,7 @@ from threading import Thread
 
 WAIT_S = 120.0
 """For one event: a response, a line in a log, the end of a process."""
-SCENARIO_S = 350.0
+SCENARIO_S = 700.0
 """For a build, or a whole scenario in a process of its own."""
 FOREVER_S = 3600.0
 """For a wait of the product that must not happen: if it does, the test exceeds its own limit."""

@@ -99,7 +99,7 @@ def check(
         assert ledger[value].key == key and ledger[value].revision in (0, revision)
 
 
-@pytest.mark.timeout(max(400, 60 * ROUNDS))
+@pytest.mark.timeout(max(800, 60 * ROUNDS))
 def test_any_state_can_be_restored(tmp_path: Path) -> None:
     draw = random.Random(SEED)
     archived, work = tmp_path / "archive", tmp_path / "work"

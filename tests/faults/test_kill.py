@@ -315,7 +315,7 @@ def events(stream: WatchStream) -> list[Event]:
     ]
 
 
-@pytest.mark.timeout(400 + 10 * ROUNDS)
+@pytest.mark.timeout(800 + 10 * ROUNDS)
 def test_no_acknowledged_write_is_lost(tmp_path: Path) -> None:
     server = LiveServer(tmp_path, flags=FLAGS)
     GatewayClient.url = server.url

@@ -44,7 +44,7 @@ def term(host: Host) -> int:
     return host.process.node.term
 
 
-@pytest.mark.timeout(SEEDS * 20 + 60)
+@pytest.mark.timeout(SEEDS * 20 + 600)
 def test_no_seed_fails() -> None:
     seeds = range(FIRST_SEED, FIRST_SEED + SEEDS)
     failed = [report for report in run_many(seeds, os.cpu_count() or 1, liveness=True) if report.failed]

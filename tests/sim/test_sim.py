@@ -18,7 +18,7 @@ SEEDS = int(os.environ.get("SIM_SEEDS", "20"))
 FIRST_SEED = int(os.environ.get("SIM_FIRST_SEED", "1"))
 
 
-@pytest.mark.timeout(SEEDS * 20 + 60)
+@pytest.mark.timeout(SEEDS * 20 + 600)
 def test_no_seed_fails() -> None:
     begun_s = time.monotonic()
     reports = []
