@@ -45,7 +45,7 @@ def follow_up(installer: Installer, outcome: PassOutcome) -> PassOutcome:
         states = _look(installer, manifest)
         if rolled_back := _roll_back_after_crash(installer, manifest, states):
             return _watched(installer, rolled_back)
-        if not needs_reload(states, state.due()):
+        if not needs_reload(states, state.due()) and not _is_other_unit(installer, states):
             break
         if reloads == _MOST_RELOADS:
             error = ReloadError(f"{states[0].name} has not loaded the files after {reloads} reloads")
@@ -73,6 +73,19 @@ def _look(installer: Installer, manifest: Manifest) -> States:
     except CheckError:
         installer.state.note_due(Due.RELOAD)  # it may load a configuration without these files
         raise
+
+
+def _is_other_unit(installer: Installer, states: States) -> bool:
+    """Whether the files were written for a stopped unit, in whose place the resource now names one that runs.
+
+    That follows the correction of a mistyped name.
+    """
+    if installer.state.due() is not Due.HEALTH_TEST:
+        return False
+    baseline = installer.state.baseline()
+    gone = set(baseline.stopped) - {service.name for service in states}
+    new = [service for service in states if service.name not in (*baseline.running, *baseline.stopped)]
+    return bool(gone) and any(service.is_unit and service.is_running for service in new)
 
 
 def _reopened(installer: Installer, manifest: Manifest) -> Manifest | None:

@@ -338,8 +338,10 @@ class Installer:
     ) -> PassOutcome:
         """Record the verdict on the target of the manifest ``failed``."""
         target, manifest = failed.target or failed.current, self.state.manifest()
-        if manifest.is_held_by_hand:
+        if manifest.bad is not None and manifest.is_held_by_hand:
             verdict = Verdict.CONTENT  # an operator's rollback is not repeated, and what it holds stays held
+            error = f"the rollback by hand has failed, and was undone: {masked(cause)}"
+            self.state.save(replace(manifest, bad=replace(manifest.bad, error=error)))
         elif verdict is Verdict.CONTENT:
             held = HeldContent(target.data_revision, target.hash, masked(cause))
             # Newer files may have been rolled back to these, which then failed too.

@@ -354,7 +354,9 @@ class ServiceControl:
         reloading.look_before()
         settings = self._resource.reload
         if settings.cmd is not None and Unit.of_command(settings.cmd, self._resource) is None:
-            return True
+            return not Unit.is_command_needless(
+                self._resource, reloading.before, reloading.applied.was_running
+            )
         if reloading.before:
             return not reloading.is_skipped
         is_unobserved = settings.cmd is not None or not settings.observe

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -77,11 +77,15 @@ class BuiltinPlugin:
             return unit.reload(applied, *_systemctl_arguments(action), environment=variables)
         assert reload.cmd is not None
         states = self.agent_observe(resource) if reload.observe else []
-        stopped = [state.name for state in states] if are_left_alone(states, applied.was_running) else []
-        if stopped and due_after(states) is Due.RELOAD:
-            return f"{stopped[0]} is starting, so the command is run later"
+        if due_after(states) is Due.RELOAD and are_left_alone(states, applied.was_running):
+            return f"{states[0].name} is starting, so the command is run later"
+        if units.Unit.is_command_needless(resource, states, applied.was_running):
+            return units.Unit.run_longer_command(
+                resource, applied, lambda _: "no unit runs, so none is reloaded"
+            )
+        excuse = partial(_excuse, resource, states, applied.was_running)
         with commands.expanded(reload.cmd, {"dest": dest, "src": dest}) as command:
-            run = partial(_run_reload, resource, command, variables, stopped)
+            run = partial(_run_reload, resource, command, variables, excuse)
             return units.Unit.run_longer_command(resource, applied, run)
 
     @hookimpl
@@ -132,20 +136,32 @@ def _run_reload(
     resource: Resource,
     command: Command,
     variables: Mapping[str, str],
-    stopped: Sequence[str],
+    excuse: Callable[[str], str],
     timeout_s: float,
 ) -> str:
-    """Run a reload command. Raises ReloadError, unless it has failed at one of the ``stopped`` units."""
+    """Run a reload command. Raises ReloadError if it fails, and its output gives no ``excuse``."""
     result = commands.run(command, timeout_s=timeout_s, env=variables)
     if result.ok:
         return f"reloaded by {commands.shown(command)}"
-    # systemctl's words differ between its versions, but they always name the unit.
-    last_line = result.output.strip().rpartition("\n")[2]
-    for name in stopped:
-        if name in last_line:
-            return f"{name}: not running, so it is not reloaded"
+    if not result.timed_out and (line := excuse(result.output)):
+        return line
     result = replace(result, output="") if resource.sensitive else result
     raise ReloadError(f"reload: {result.reason(command, timeout_s)}")
+
+
+def _excuse(
+    resource: Resource, states: Sequence[ServiceState], was_running: Sequence[str], output: str
+) -> str:
+    """A line for the log if only stopped units have failed the command, and no other one was left out."""
+    # systemctl's words differ between its versions, but they always name the unit.
+    named = [state for state in states if state.name in output]
+    if not are_left_alone(named, was_running):
+        return ""
+    calls = units.Unit.within(resource.reload.cmd, resource)
+    last = {units.full_name(unit.name) for unit in calls if unit.ends_the_command}
+    if are_left_alone(states, was_running) or all(state.name in last for state in named):
+        return "; ".join(f"{state.name}: not running, so it is not reloaded" for state in named)
+    return ""
 
 
 def _systemctl_arguments(action: str) -> tuple[str, ...]:

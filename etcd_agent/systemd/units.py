@@ -14,13 +14,13 @@ import contextlib
 import os
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
 from etcd_agent.errors import BusyError, ReloadError, StoppedError
 from etcd_agent.model.results import Applied
-from etcd_agent.model.service import Activity, ServiceState
+from etcd_agent.model.service import Activity, ServiceState, is_left_alone
 from etcd_agent.model.settings import Command, Resource
 from etcd_agent.process import commands, workers
 from etcd_agent.systemd.last_run import last_successful_run_s
@@ -29,6 +29,8 @@ from etcd_agent.systemd.unit_state import PROPERTIES, SHORTEST_RUN_S, TIMER_PROP
 RELOAD, RESTART = "try-reload-or-restart", "try-restart"
 _STARTING_VERBS = ("restart", "reload-or-restart")
 _VERBS = (RELOAD, RESTART, "reload", "condrestart", "force-reload", "reload-or-try-restart", *_STARTING_VERBS)
+# These change neither whose units are meant, nor when the call returns.
+_PLAIN_OPTIONS = ("-q", "--quiet", "--no-ask-password", "--no-pager", "--system", "--")
 _PLAIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9:_.@-]*")
 _NAME = re.compile(r"[A-Za-z0-9:_.\\@][A-Za-z0-9:_.\\@-]*")
 # A call within quotes may be for another host.
@@ -57,26 +59,47 @@ class Unit:
     @classmethod
     def of_command(cls, command: Command | None, resource: Resource) -> Unit | None:
         """The unit of a command such as ``systemctl restart app``; None for any other command."""
-        words = tuple(command.split() if isinstance(command, str) else command or ())
-        match words:
-            case (program, verb, name) if os.path.basename(program) == "systemctl" and "$" not in program:
-                if verb in _VERBS and _PLAIN_NAME.fullmatch(name):
-                    return cls(name, resource, program, words)
-        return None
+        units = cls._of_call(command, resource)
+        return units[0] if len(units) == 1 else None
 
     @classmethod
     def within(cls, command: Command | None, resource: Resource) -> list[Unit]:
         """The units of a command such as ``A && B; C``, each with its last plain call of systemctl."""
-        parts: Sequence[Command | None] = [command]
-        if isinstance(command, str) and not _MAY_HIDE_A_CALL.search(command):
-            parts = re.split(r"&&|;|\n", command)
-        calls = filter(None, (cls.of_command(part, resource) for part in parts))
-        return list({full_name(unit.name): unit for unit in calls}.values())
+        units = (unit for part in _parts(command) for unit in cls._of_call(part, resource))
+        return list({full_name(unit.name): unit for unit in units}.values())
+
+    @classmethod
+    def is_command_needless(
+        cls, resource: Resource, states: Sequence[ServiceState], was_running: Collection[str]
+    ) -> bool:
+        """Whether the reload command has only calls of systemctl, for units that get only their files."""
+        stopped = {state.name for state in states if is_left_alone(state, was_running)}
+        calls = [cls._of_call(part, resource) for part in _parts(resource.reload.cmd)]
+        return all(calls) and all(full_name(unit.name) in stopped for call in calls for unit in call)
+
+    @classmethod
+    def _of_call(cls, command: Command | None, resource: Resource) -> list[Unit]:
+        """The units of ``systemctl VERB UNIT...``; none for any other command."""
+        words = _words(command)
+        match [word for word in words if word not in _PLAIN_OPTIONS]:
+            case [program, verb, *names] if os.path.basename(program) == "systemctl" and "$" not in program:
+                if verb in _VERBS and all(map(_PLAIN_NAME.fullmatch, names)):
+                    return [cls(name, resource, program, words) for name in names]
+        return []
 
     @property
     def is_skipped_if_stopped(self) -> bool:
         """Whether the administrator's call succeeds for a stopped unit, as ``try-restart`` does."""
-        return bool(self.command) and self.command[1] not in ("reload", *_STARTING_VERBS)
+        return self._verb not in ("", "reload", *_STARTING_VERBS)
+
+    @property
+    def ends_the_command(self) -> bool:
+        """Whether its call is the last part of the reload command, so that a failure leaves nothing out."""
+        return self.command == _words(_parts(self.resource.reload.cmd)[-1])
+
+    @property
+    def _verb(self) -> str:
+        return next((word for word in self.command if word in _VERBS), "")
 
     @classmethod
     def run_longer_command(cls, resource: Resource, applied: Applied, run: Callable[[float], str]) -> str:
@@ -101,15 +124,11 @@ class Unit:
             run(timeout_s)
             is_complete = True
         except ReloadError:  # its reload of a failed unit cannot succeed, and has ended it
-            is_complete = all(unit._ends_the_command for unit, _ in crashed)
+            is_complete = all(unit.ends_the_command for unit, _ in crashed)
         lines = [f"{state.name}: {unit._start_again(state)}" for unit, state in crashed]
         if not is_complete:
             lines.append(run(timeout_s))
         return "; ".join(lines)
-
-    @property
-    def _ends_the_command(self) -> bool:
-        return str(self.resource.reload.cmd).rstrip().endswith(" ".join(self.command))
 
     def states(self, more_properties: Sequence[str] = ()) -> list[UnitState]:
         """The state of the unit, or of each instance of a template. Raises ReloadError."""
@@ -173,7 +192,7 @@ class Unit:
             self._run(state, command, environment)
         except BusyError:
             return self._start_again(state)
-        return self.command[1] if self.command else " ".join(arguments)
+        return self._verb or " ".join(arguments)
 
     def _start_again(self, state: UnitState) -> str:
         with contextlib.suppress(ReloadError):  # the restart reports what is wrong
@@ -213,7 +232,7 @@ class Unit:
     def _is_started_by_command(self, state: UnitState) -> bool:
         """Whether the administrator's command starts a stopped unit, and systemd is not about to do that."""
         is_coming = state.is_in_transition and not state.is_job
-        return bool(self.command) and self.command[1] in _STARTING_VERBS and not is_coming
+        return self._verb in _STARTING_VERBS and not is_coming
 
     def _instances(self) -> list[str]:
         """The unit itself, or the instances of a template that run or have failed. Raises ReloadError."""
@@ -223,6 +242,16 @@ class Unit:
         arguments = ("list-units", "--full", "--plain", "--no-legend", "--", pattern)
         lines = run(self.systemctl, arguments, self.resource.reload.timeout_s).splitlines()
         return [line.lstrip("●* ").split()[0] for line in lines if line.strip()]
+
+
+def _parts(command: Command | None) -> Sequence[Command | None]:
+    if isinstance(command, str) and not _MAY_HIDE_A_CALL.search(command):
+        return re.split(r"&&|;|\n", command.rstrip("; \n"))
+    return [command]
+
+
+def _words(command: Command | None) -> tuple[str, ...]:
+    return tuple(command.split() if isinstance(command, str) else command or ())
 
 
 def reload_by_command(command: Command, resource: Resource, applied: Applied, service: str) -> None:

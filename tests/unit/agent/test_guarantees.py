@@ -195,13 +195,14 @@ class Systemd:
     """
 
     SCRIPT = """
-        test $1 = --no-ask-password && shift
+        case $1 in -*) shift ;; esac
+        test $1 = reload -a $# = 3 && { $0 $1 $2; first=$?; $0 $1 $3 && exit $first; exit 1; }
         for unit; do :; done
         case $1 in
             show) cat $unit ;;
             reload)
                 grep -q =active $unit || { echo $unit.service is not active, cannot reload.; exit 1; }
-                grep -q bad a.conf && exit 1
+                grep -q bad a.conf && { echo Job for $unit.service failed.; exit 1; }
                 grep -q fatal a.conf && test $unit = web && echo ActiveState=failed >web
                 cp a.conf $unit.loaded ;;
             restart) echo ActiveState=active >$unit ;;
@@ -320,3 +321,48 @@ def test_one_crash_rolls_back_one_change_while_the_restart_is_queued(tmp_path, m
     for _ in range(2):
         host.again("third")
         assert host.text == "second\n"
+
+
+@pytest.mark.parametrize(
+    "command",
+    ['"systemctl reload web app"', '["systemctl", "reload", "app", "web"]', '"systemctl -q reload app web"'],
+)
+def test_one_call_for_two_units(tmp_path, monkeypatch, command):
+    systemd = Systemd(tmp_path, monkeypatch)
+    for unit in ("web", "app"):
+        systemd.set(unit, "ActiveState=active")
+    host = Host(tmp_path, configure(tmp_path, f"[reload]\ncmd = {command}"))
+    assert (host.apply("good"), host.apply("fatal")) == (APPLIED, ROLLED_BACK)
+    assert [(tmp_path / name).read_text() for name in ("web", "app.loaded")] == [
+        "ActiveState=active\n",
+        "good\n",
+    ]
+    systemd.set("web", "ActiveState=inactive")
+    assert (host.apply("better"), host.apply("bad")) == (APPLIED, ROLLED_BACK)
+    assert (tmp_path / "app.loaded").read_text() == "better\n"
+
+
+def test_a_command_that_ends_at_a_stopped_unit_has_not_reloaded_the_next(tmp_path, monkeypatch):
+    systemd = Systemd(tmp_path, monkeypatch)
+    systemd.set("web", "ActiveState=inactive")
+    systemd.set("app", "ActiveState=active")
+    command = "systemctl reload web && systemctl reload app"
+    assert Host(tmp_path, configure(tmp_path, f'[reload]\ncmd = "{command}"')).apply("good") == ROLLED_BACK
+
+
+def test_the_right_unit_is_reloaded_after_a_mistyped_one(tmp_path, monkeypatch):
+    systemd = Systemd(tmp_path, monkeypatch)
+    systemd.set("wbe", "ActiveState=inactive LoadState=not-found")
+    systemd.set("web", "ActiveState=active")
+    for unit in ("wbe", "web"):
+        Host(tmp_path, configure(tmp_path, f'[reload]\ncmd = "systemctl reload {unit}"')).apply("new")
+    assert (tmp_path / "web.loaded").read_text() == "new\n"
+
+
+def test_the_status_tells_that_a_rollback_by_hand_has_failed(tmp_path):
+    command = f"! cmp -s {{{{dest}}}} {tmp_path}/refused"
+    host = Host(tmp_path, configure(tmp_path, f'[reload]\ncmd = "{command}"'))
+    assert (host.apply("old"), host.apply("new"), host.apply("newer")) == (APPLIED,) * 3
+    (tmp_path / "refused").write_text("new\n")
+    assert (host.applier.roll_back(host.resource, None).kind, host.text) == (ROLLED_BACK, "newer\n")
+    assert "has failed" in host.applier.manifest(host.resource).bad.error
