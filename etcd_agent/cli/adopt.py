@@ -89,8 +89,7 @@ def adopt(context: click.Context, /, **options: Any) -> None:
     \b
     Examples:
       etcd-py-agent adopt nginx --dry-run
-      etcd-py-agent adopt nginx --store https://10.0.0.1:2379 \\
-          --cacert ca.crt --cert web1.crt --key web1.key --health-url http://localhost/
+      etcd-py-agent adopt nginx --health-url http://localhost/ --start
       etcd-py-agent adopt nginx --undo
     """
     logs.set_up("critical", "text")  # the command reports each failure itself

@@ -106,8 +106,7 @@ def init(context: click.Context, /, **options: Any) -> None:
     \b
     Examples:
       etcd-py-agent init
-      etcd-py-agent init --plugin nginx --store https://10.0.0.1:2379 \\
-          --cacert ca.crt --cert web1.crt --key web1.key --report
+      etcd-py-agent init --plugin nginx --start
       etcd-py-agent init --plugin none --target /etc/app.conf --reload app.service
       etcd-py-agent --config try/agent.toml init --plugin files --target try/app.json
     """
@@ -137,6 +136,8 @@ def init(context: click.Context, /, **options: Any) -> None:
         done += [f"created    {folder}/" for folder in _folders(sample) if make_folder(Path(folder), undo)]
         undo.pop_all()
     echo(*done)
+    if (options["unit"] or sample.unit) and "\n#[health]" in sample.text:
+        echo(f"Set [health] in {resource.source}, or --wait can succeed before the application fails.")
     preparation += _environment_steps(sample, resource)
     warn_of_hidden(place, config, [sample.target])
     examples = {config.prefix + key: value for key, value in sample.examples.items()}

@@ -123,16 +123,17 @@ def cli(context: click.Context) -> None:
     """Turns keys of an etcd-compatible store into checked, running configuration.
 
     The agent renders keys into files, checks the files, replaces the old ones and reloads the service. If
-    that fails, it restores the old files. Start with `etcd-py-agent init`, or with `adopt` for an nginx that
-    runs already.
+    that fails, it restores the old files. Connect the host with `join`. Then run `etcd-py-agent init`, or
+    `adopt` for an nginx that runs already.
 
     Without a command: run. The options below may stand before the command or after it.
 
     \b
     Examples:
-      etcd-py-agent adopt nginx --store https://10.0.0.1:2379 --cacert ca.crt
+      etcd-py-agent join web1.invite
+      etcd-py-agent adopt nginx --start
       etcd-py-agent explain /nginx/upstreams/app/servers/a
-      etcd-py-agent put --plan /nginx/upstreams/app/servers/a=10.0.0.9:80
+      etcd-py-agent plan --set /nginx/upstreams/app/servers/a=10.0.0.9:80
       etcd-py-agent status
       etcd-py-agent rollback nginx
 
@@ -290,10 +291,11 @@ def status(load_config: LoadConfig, as_json: bool) -> None:
     \b
     Exit status:
       0  the agent runs, and every resource is applied and reloaded
-      1  the agent does not run or does not answer; its last status is shown
+      1  the agent does not run or does not answer; its last status is shown;
+         or agent.toml or a resource file is invalid; only that error is shown
       4  the agent cannot reach the store
       6  a resource has failed, was rolled back, was changed by hand or still waits,
-         its service is not running, or the agent has refused a reload
+         its service is not running, or the agent has refused a reload for another reason
     """
     from etcd_agent.daemon.status import present_status, read_status, report
 

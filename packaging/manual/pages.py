@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import inspect
 import json
+import os
 import re
 import sys
 import textwrap
@@ -259,10 +260,20 @@ def document_section(text: str, heading: str) -> str:
     return found[1]
 
 
+def reference_page(name: str) -> str:
+    """A page of docs/reference with the path after each link, because a manual page has no links."""
+
+    def with_path(link: re.Match[str]) -> str:
+        return f"{link[1]} ({os.path.normpath(f'docs/reference/{link[2] or name}')})"
+
+    text = (ROOT / "docs/reference" / name).read_text()
+    return re.sub(r"\[((?:`[^`\n]+`|[^][`])+)\]\((?!\))([\w./-]+\.md)?(?:#[\w-]+)?\)", with_path, text)
+
+
 def agent_settings_page() -> str:
-    document = (ROOT / "docs/reference/agent-settings.md").read_text()
-    services = (ROOT / "docs/reference/services.md").read_text()
-    functions = (ROOT / "docs/reference/templates.md").read_text().partition("\n")[2]
+    document = reference_page("agent-settings.md")
+    services = reference_page("services.md")
+    functions = reference_page("templates.md").partition("\n")[2]
     return (
         head("etcd-py-agent.toml", 5, "File formats", VERSION)
         + section(
@@ -273,7 +284,8 @@ def agent_settings_page() -> str:
             paragraph(
                 "`/etc/etcd-py-agent/agent.toml` has the settings of the agent, "
                 "`/etc/etcd-py-agent/conf.d/*.toml` the resources that it keeps, and "
-                "`/etc/etcd-py-agent/templates` their templates."
+                "`/etc/etcd-py-agent/templates` their templates. "
+                "The guides that this page names are below `/usr/share/doc/etcd-py-agent`."
             ),
         )
         + "".join(

@@ -296,7 +296,7 @@ fi
 
 %files -f lists/files-server
 %license LICENSE NOTICE-crates.txt NOTICE-console.txt notices/server/NOTICE-python.txt
-%doc README.md CHANGELOG.md SECURITY.md docs
+%doc README.md CHANGELOG.md SECURITY.md ARCHITECTURE.md CONTRIBUTING.md docs generated/plugins
 %{_bindir}/etcd-py
 %{_bindir}/etcd-pyctl
 %{_bindir}/etcd-pyutl
@@ -374,7 +374,7 @@ fi
 %files agent -f lists/files-agent
 %license LICENSE notices/agent/NOTICE-python.txt
 # All guides, because those of the agent link to the others.
-%doc README.md CHANGELOG.md SECURITY.md docs generated/plugins
+%doc README.md CHANGELOG.md SECURITY.md ARCHITECTURE.md CONTRIBUTING.md docs generated/plugins
 %{_datadir}/etcd-py-agent
 %{_bindir}/etcd-py-agent
 %{_unitdir}/etcd-py-agent.service

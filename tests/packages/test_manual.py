@@ -108,3 +108,15 @@ def test_completions(folder: Path) -> None:
     script = f". {folder}/bash/etcd-py; complete -p etcd-py"
     said = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=True, timeout=WAIT_S)
     assert "--data-dir" in said.stdout and "verify" in said.stdout
+
+
+def test_a_link_names_the_installed_page(folder: Path) -> None:
+    text = page(folder, "etcd-py-agent.toml.5")
+    assert "See Plugins (docs/" in text and "See Files of confd (docs/" in text
+    for path in re.findall(r"\(((?:docs|plugins)/[^)#]+)", text):
+        assert (ROOT / path).is_file(), path
+
+
+def test_the_examples_of_the_agent_begin_with_join(folder: Path) -> None:
+    text = page(folder, "etcd-py-agent.8")
+    assert "etcd-py-agent join" in text.partition('.SH "EXAMPLES"')[2] and "--cacert ca.crt" not in text

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import shlex
 import sys
 import time
 from collections.abc import Sequence
@@ -324,7 +325,7 @@ def rollout_undo(
 
     \b
     Examples:
-      PROGRAM rollout undo web --keys && PROGRAM rollout status web --wait
+      PROGRAM rollout undo web --resource nginx --keys && PROGRAM rollout status web --wait
       PROGRAM rollout undo web --resource nginx --to 11
     """
     paths = _paths(caller, group)
@@ -347,9 +348,14 @@ def rollout_undo(
             raise NotApplicable(
                 f"the hosts go back, but no key was put back: {error}. Repeat it with another --user"
             ) from None
-    echo(
-        f"the keys are still the new ones: {caller.program} rollout undo {paths.group} --keys puts them back"
-    )
+    if resource is None and len(targets) == 1:  # By then, another resource may have the latest rollout.
+        (resource,) = targets
+        number = records.resources[resource].progress.number
+    same = shlex.quote(paths.group)
+    for option, value in (("--resource", resource), ("--rollout", number), ("--to", to)):
+        if value:
+            same += f" {option} {shlex.quote(str(value))}"
+    echo(f"the keys are still the new ones: {caller.program} rollout undo {same} --keys puts them back")
 
 
 def _show_changes(group: Group, targets: UndoTargets) -> None:

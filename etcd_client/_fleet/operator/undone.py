@@ -68,5 +68,7 @@ def _warning(paths: Paths, rollout: Progress, keys: Collection[str]) -> str:
         names.append("the templates")
     return (
         f"Warning: rollout {rollout.resource} #{rollout.number} was undone, and this sends its values out "
-        f"again: {', '.join(names)}. `rollout undo {quote(paths.group)} --keys` restores the old ones"
+        f"again: {', '.join(names)}. "
+        f"`rollout undo {quote(paths.group)} --resource {quote(rollout.resource)} --keys` "
+        "restores the old ones"
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -74,3 +75,21 @@ def test_a_write_that_withdraws_a_part_of_a_rollout_is_listed(ctl):
         note = command.split()[-1]
         wait_until(lambda note=note: note in ctl("rollout history web"), "the change")
     ctl("rollout resume web")
+
+
+@pytest.mark.parametrize("options", ["--resource app", "--resource app --to {}", ""])
+def test_the_advice_of_an_undo_leaves_a_later_change_of_another_resource(ctl, options):
+    good = f"good{len(options)}"
+    ctl(f"put /shop/app/value {good} --wait")
+    number = re.search(r"app #(\d+)", ctl("rollout status web --resource app", None))[1]
+    ctl("put /shop/app/value bad --wait")
+    output = ctl(f"rollout undo web {options.format(number)}")
+    ctl("rollout status web --wait", 6)
+    ctl("rollout halt web")
+    ctl(f"put /shop/web/value {good} -m later-{good}")
+    wait_until(lambda: f"later-{good}" in ctl("rollout history web"), "the later change")
+    ctl(re.search(r"(rollout undo .*) puts them back", output)[1])
+    ctl("rollout resume web")
+    for name in ("app", "web"):
+        assert ctl(f"get /shop/{name}/value --print-value-only") == f"{good}\n"
+    ctl("rollout status web --wait", None)

@@ -259,7 +259,7 @@ def test_restoring_a_snapshot(computers: list[Computer], processes: list[subproc
     save, status, hashes, *restore = commands("Snapshots")
     computers[0].shell("mkdir /backup")
     for command in (save, status, hashes):
-        do(computers[0], command)
+        do(computers[0], command, https="http")  # As the page says for a cluster without TLS.
     computers[0].shell("kill $(cat /srv/pid)")
     processes[0].wait(SCENARIO_S)
     saved = (computers[0].root / "backup/etcd.db").read_bytes()

@@ -266,3 +266,15 @@ def test_a_unit_is_restarted_if_a_reload_would_not_read_the_file() -> None:
 def test_the_example_key_for_my_cnf_is_a_mysql_database() -> None:
     (value,) = samples()["database"].adapted("/a", "/a/my.cnf").examples.values()
     assert json.loads(value)["engine"] == "mysql"
+
+
+@pytest.mark.parametrize("plugin", ["files", "database", "environment", "systemd", "none"])
+def test_an_application_is_offered_a_health_check(tmp_path: Path, plugin: str) -> None:
+    target = tmp_path / ("shop.service.d/a.conf" if plugin == "systemd" else "shop.env")
+    options = f"--plugin {plugin} --name shop --reload shop --target {target}"
+    status, output, _ = init_in(tmp_path, *options.split())
+    path = tmp_path / "conf.d/shop.toml"
+    assert status == 0 and f"[health] in {path}" in output
+    path.write_text(path.read_text().replace("#[health]\n#", "[health]\n"))
+    assert tomllib.loads(path.read_text())["health"].keys() == {"http"}
+    assert agent_file.load(f"{tmp_path}/agent.toml").resources[0].health.http

@@ -3,7 +3,7 @@
 import { write } from "../../api/changeSet";
 import { diffOf, latestRollouts, planRestore, withAuthors } from "../../api/rollouts";
 import { type Bytes, toText } from "../../model/bytes";
-import { type Group, type Progress, returningKeys } from "../../model/rollouts";
+import { type Group, type Progress, isUndoInForce, returningKeys } from "../../model/rollouts";
 import { t } from "../../strings";
 import { Dialog, notify } from "../../ui/dialogs";
 import { useLoad } from "../../ui/hooks";
@@ -55,7 +55,12 @@ export function RestoreDialog({ group, onClose }: { group: Group; onClose(): voi
           )
         }
       </Wait>
-      {!!planned.error && <p class="literal">etcd-pyctl rollout undo {group.name} --keys</p>}
+      {!!planned.error &&
+        group.rollouts.filter(isUndoInForce).map(({ resource }) => (
+          <p class="literal" key={resource}>
+            etcd-pyctl rollout undo {group.name} --resource {resource} --keys
+          </p>
+        ))}
       <NoteField suggestion={`undo in group ${group.name}`} />
     </Dialog>
   );
