@@ -48,7 +48,7 @@ ABOUT_THE_SOURCE = """
 *::test_links_have_a_target *::test_mentioned_files_exist *::test_every_target_of_the_makefile
 *::test_the_index_lists_every_document *::test_releases_are_named_by_version *_links_to_its_test
 *::test_every_hook_has_a_test_here* *::test_the_excerpts_are_those_of_logrotate
-*::test_no_other_module_creates_verbatim_text *::test_a_failure_ends_the_process_with_one_line?maintenance?
+*::test_no_other_module_creates_verbatim_text
 *::test_help_lists_every_command *::test_the_commands_of_the_agent *::test_every_setting_of_*
 """
 """These import nothing private, but they examine the repository or the inside of a program, or demand that
