@@ -62,7 +62,7 @@ SERVERS = (
     Kind("exiting", 8005, "0 0"),
     Kind("unchecked", 8006, "5 1", has_health_check=False),
     Kind("commanded", 8007, "0 1", reload='[reload]\ncmd = "systemctl try-restart {name}"'),
-    Kind("paired", 8008, "0 1", reload='[reload]\ncmd = "systemctl try-restart {name} stopped"'),
+    Kind("paired", 8009, "0 1", reload='[reload]\ncmd = "systemctl try-restart {name} stopped"'),
 )
 STOPPED = Kind("stopped", arguments="0 1")
 FAILED_JOB = Kind(
