@@ -86,9 +86,10 @@ def _plugins() -> dict[str, Sample]:
 )
 @click.option(
     "--reload",
-    "unit",
+    "units",
     metavar="UNIT",
-    help="the unit to reload after a change",
+    multiple=True,
+    help="a unit to reload after a change; may be repeated",
 )
 @click.option("--plan/--no-plan", default=True, help="connect to the store and show the plan (default)")
 @click.option("--force", is_flag=True, help="overwrite a resource file, template or drop-in that differs")
@@ -113,6 +114,8 @@ def init(context: click.Context, /, **options: Any) -> None:
     logs.set_up("warning", "text")
     place, dns = place_of(context), dns_options(context)
     check_start(place, options)
+    options["units"] = list(dict.fromkeys(options["units"]))
+    options["unit"] = next(iter(options["units"]), None)
     if options["plugin"] is None:
         if not terminal.is_interactive():
             raise click.UsageError("expected --plugin, because there is no terminal for questions", context)
@@ -208,7 +211,10 @@ def _target_for(sample: Sample, options: Mapping[str, Any]) -> str:
 def _files(config: AgentConfig, name: str, sample: Sample, options: Mapping[str, Any]) -> dict[str, str]:
     """The texts of the resource file and its template, by path."""
     path = f"{config.confdir}/conf.d/{name}.toml"
-    files = {path: sample.with_unit(options["unit"], path) if options["unit"] else sample.text}
+    if len(options["units"]) > 1:
+        files = {path: sample.with_units(options["units"], path)}
+    else:
+        files = {path: sample.with_unit(options["unit"], path) if options["unit"] else sample.text}
     if options["plugin"] == _NO_PLUGIN:
         source = f"{name}{Path(sample.target).suffix}.j2"
         files[path] = Sample(files[path]).with_source(source).text

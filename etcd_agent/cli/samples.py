@@ -12,7 +12,7 @@ import os
 import re
 import shlex
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from importlib import resources
 from pathlib import Path
@@ -22,6 +22,7 @@ import tomlkit
 
 from etcd_agent.cli import targets
 from etcd_agent.config.toml_edit import with_settings
+from etcd_agent.errors import ConfigError
 from etcd_agent.systemd import units
 
 _FOLDER = resources.files("etcd_agent") / "samples"
@@ -97,9 +98,20 @@ class Sample:
         if self.plugin in _PLUGINS_WITH_UNIT:
             return with_settings(self.text, {f"plugins.{self.plugin}.unit": units.full_name(unit)}, path)
         settings = {"reload.unit": unit}
-        if self.source.endswith(":env.j2"):  # a process gets its environment only at its start
+        if self._needs_restart:
             settings["reload.action"] = "restart"
         return with_settings(self.text, settings, path)
+
+    def with_units(self, names: Sequence[str], path: str) -> str:
+        """The text with a command that reloads several units. Raises ConfigError, which names ``path``."""
+        if self.plugin in _PLUGINS_WITH_UNIT:
+            raise ConfigError(f"{path}: the plugin {self.plugin} serves one unit; expected one --reload")
+        verb = units.RESTART if self._needs_restart else units.RELOAD
+        return with_settings(self.text, {"reload.cmd": shlex.join(["systemctl", verb, *names])}, path)
+
+    @property
+    def _needs_restart(self) -> bool:
+        return self.source.endswith(":env.j2")  # a process gets its environment only at its start
 
     def default_target(self, unit: str | None) -> str:
         """The destination; that of a drop-in is in the folder of ``unit``."""

@@ -278,3 +278,12 @@ def test_an_application_is_offered_a_health_check(tmp_path: Path, plugin: str) -
     path.write_text(path.read_text().replace("#[health]\n#", "[health]\n"))
     assert tomllib.loads(path.read_text())["health"].keys() == {"http"}
     assert agent_file.load(f"{tmp_path}/agent.toml").resources[0].health.http
+
+
+@pytest.mark.parametrize(("target", "verb"), [("a.env", "try-restart"), ("a.json", "try-reload-or-restart")])
+def test_no_unit_is_dropped(tmp_path: Path, target: str, verb: str) -> None:
+    options = f"--target {tmp_path / target} --reload web --reload worker".split()
+    assert init_in(tmp_path, "--plugin", "environment", *options)[0] == 1
+    assert init_in(tmp_path, "--plugin", "files", *options)[0] == 0
+    (resource,) = agent_file.load(f"{tmp_path}/agent.toml").resources
+    assert (resource.reload.cmd, resource.reload.unit) == (f"systemctl {verb} web worker", None)
