@@ -112,6 +112,8 @@ class StepRunner:
             self.note_rendered("")  # It has failed before it could ask for a grant.
         if not error and self._becomes_current(kind):
             saved.current = self._as_applied(version)
+        if not error and kind is ApplyKind.CHANGE and records.attempt:
+            self._clear_restore_error()  # An undo of this change is another way back.
         records.end_attempt(result, version.resource)
         if not error and versions.is_good(saved.current):
             records.note_back_at_last_good()
@@ -146,5 +148,8 @@ class StepRunner:
             self._records.note_restore_error(error)
             self.retry_restore_at = self._clock() + _RESTORE_RETRY_S
         elif kind is ApplyKind.RESTORE or self._versions.is_good(self._versions.saved.current):
-            self._records.note_restore_error("")
-            self.retry_restore_at = 0.0
+            self._clear_restore_error()
+
+    def _clear_restore_error(self) -> None:
+        self._records.note_restore_error("")
+        self.retry_restore_at = 0.0

@@ -366,6 +366,9 @@ def _show_changes(group: Group, targets: UndoTargets) -> None:
             changes.update((change.revision, change) for change in record.changes)
     if len(changes) > 1:
         echo(*(change_line(changes[revision]) for revision in sorted(changes)), err=True)
+        echo(
+            "the undo covers all of them; `etcd-pyctl revert PREFIX --change REVISION` reverts one", err=True
+        )
 
 
 def _put_back(client: Client, group: Group, targets: UndoTargets, *, is_sure: bool) -> bool:

@@ -206,7 +206,9 @@ def end_if_over(decision: Decision) -> bool:
     is_anyone_returning = any(not observed.statuses[member].restore_error for member in away)
     if is_anyone_returning or not observed.statuses:
         return False
-    is_put_back = all(_is_put_back(decision, member) for member in observed.statuses)
+    # A member that cannot go back is done with its present version, because that is still the undone one.
+    is_still_run = any(map(observed.is_done, away))
+    is_put_back = not is_still_run and all(_is_put_back(decision, member) for member in observed.statuses)
     if not is_put_back and not _is_revised(decision):
         return False
     decision.clear_exposures(observed.exposures)
