@@ -30,7 +30,7 @@ from typing import Any
 from etcd_client._background import Background
 from etcd_client._fork import is_before_uwsgi_fork
 from etcd_client._local_copy import LocalCopy
-from etcd_client._versioned_mapping import VersionedMapping
+from etcd_client._versioned_mapping import VersionedMapping, end_copy
 from etcd_client.arguments import all_of, check, check_given
 from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient, runtime_of
 from etcd_client.connection.runtime import THREADS, Scope, With, blocking, finish
@@ -237,6 +237,7 @@ class BaseLiveConfig(Scope, VersionedMapping):
 
     def snapshot(self) -> Snapshot:
         """All values at one revision; it never changes."""
+        end_copy()  # No later lookup may be older than this revision.
         self._before_use()
         return self._state
 
@@ -250,6 +251,7 @@ class BaseLiveConfig(Scope, VersionedMapping):
         False when `timeout_s` is over, or when following has ended.
         """
         check(revision=revision, timeout_s=timeout_s)
+        end_copy()  # No later lookup may be older than this revision.
         self._background.resume_if_inherited()
 
         def reached() -> bool:

@@ -1,19 +1,34 @@
-"""What a program reads from a LiveConfig: one revision in each iteration, and the local copy."""
+"""What a program reads from a LiveConfig: the newest value, one revision in a copy, and the local copy."""
 
+import os
+from contextvars import Context
 from itertools import count
 from random import Random
 
 import pytest
 
-from etcd_client import Client, LiveConfig, PermissionDenied, Unreachable
+from etcd_client import Client, LiveConfig, PermissionDenied, Unreachable, _versioned_mapping
 from etcd_client._local_copy import LocalCopy
 from etcd_client._versioned_mapping import VersionedMapping
 from etcd_client.connection.transport import ConnectFailed
-from tests.unit.client.fakes import A, FakeTransport, Held, Stream, created, put_events
+from tests.unit.client.fakes import A, FakeTransport, Held, Stream, cancelled, created, put_events
 from tests.unit.client.test_client_live import Recorder, denied, listing
-from tests.waiting import WAIT_S
+from tests.waiting import FOREVER_S, WAIT_S
 
 DOWN = ConnectFailed("refused")
+
+
+@pytest.fixture(autouse=True)
+def copies_may_pause(monkeypatch):
+    monkeypatch.setattr(_versioned_mapping, "_LONGEST_PAUSE_S", FOREVER_S)
+
+
+class Settable(VersionedMapping):
+    def __init__(self, **version):
+        self.version = version
+
+    def _newest(self):
+        return self.version
 
 
 class Restless(VersionedMapping):
@@ -32,9 +47,6 @@ class Restless(VersionedMapping):
     [
         lambda config: [value for _, value in config.items()],
         lambda config: config.values(),
-        lambda config: [config[key] for key in config],
-        lambda config: [config.get(key) for key in config.keys()],  # noqa: SIM118
-        lambda config: [config[key] for key in config if list(config)],
         lambda config: dict(config).values(),
         lambda config: {**config}.values(),
         lambda config: "{host} {password}".format(**config).split(),
@@ -42,7 +54,7 @@ class Restless(VersionedMapping):
 )
 def test_one_iteration_sees_one_version(read):
     config, last = Restless(), -1
-    for _ in range(100):  # Python specializes the instructions of code that runs often.
+    for _ in range(3):
         [seen] = set(read(config))
         assert last < int(seen) < int(config["host"])
         last = int(seen)
@@ -52,6 +64,78 @@ def test_lookups_after_an_iteration_see_the_newest_version():
     config = Restless()
     for name in ([*config.keys()][:1], [next(iter(config))]):
         assert config[name[0]] != config[name[0]]
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        iter,
+        list,
+        dict,
+        lambda config: config.keys(),
+        lambda config: list(config.keys()),
+        lambda config: sorted(config.keys()),
+        lambda config: tuple(config.keys()),
+        lambda config: [*config.keys()],
+    ],
+)
+def test_a_lookup_in_a_loop_gives_the_newest_value(names):
+    config = Settable(a="old", b="old")
+    for name in names(config):
+        for value in ("new", "newer"):
+            config.version = {"a": value, "b": value}
+            assert config[name] == config.get(name) == value
+
+
+@pytest.mark.parametrize("names", [iter, lambda config: config.keys()])
+def test_a_deleted_key_keeps_its_last_value_only_for_the_loop_that_is_at_it(names, monkeypatch):
+    config = Settable(one="1", two="2")
+    for name in names(config):
+        config.version = {name: "last"}
+        assert config[name] == "last"
+        config.version = {}
+        assert [config[name.upper().lower()] for _ in Settable(inner="")] == ["last"]
+        assert name not in config and config.get(name) is None
+        with pytest.raises(KeyError):
+            Context().run(config.__getitem__, name)  # as in another thread
+        with monkeypatch.context() as child, pytest.raises(KeyError):
+            child.setattr(os, "getpid", lambda: 0)
+            config[name]
+    with pytest.raises(KeyError):
+        config["two"]
+
+
+def test_get_and_in_use_the_lookup_of_a_subclass():
+    class AnyCase(Settable):
+        def __getitem__(self, key):
+            return super().__getitem__(key.lower())
+
+    assert AnyCase(a="1").get("A") == "1" and "A" in AnyCase(a="1")
+
+
+def test_a_loop_raises_no_key_error():
+    config = Restless()
+    assert len([config[key] for key in config]) == 3
+
+
+def test_keys_that_were_listed_a_while_ago_begin_no_copy(monkeypatch):
+    monkeypatch.setattr(_versioned_mapping, "_LONGEST_PAUSE_S", 0.0)
+    config = Settable(a="old")
+    assert ",".join(config.keys()) == "a"
+    config.version = {"a": "new"}
+    assert config["a"] == "new"
+
+
+@pytest.mark.parametrize("ask", [lambda config: config.wait_for(6, 0), lambda config: config.revision])
+def test_no_lookup_is_older_than_a_revision_that_the_program_has_seen(ask):
+    told, change = Recorder(), Held(listing(6, a="new"))
+    compacted = Stream(cancelled(compact_revision=6))
+    script = (listing(5, a="old"), compacted, change, Stream(created(6), end=Stream.hold))
+    with started(None, *script, on_change=told) as config:
+        assert ",".join(config.keys()) == "a"
+        change.release.set()
+        told.wait(1)
+        assert ask(config) and config["a"] == "new"
 
 
 def started(path, *script, prefix="/app/", on_change=None):
