@@ -3,8 +3,9 @@
 It goes on at the next endpoint, from the revision after the last one delivered, when the stream carries
 an error frame, ends, stays silent for `idle_timeout_s`, or its connection is lost. It asks the server
 (`Grpc-Metadata-hasleader`) to end the stream when there is no leader, instead of leaving it silent (etcd
-issue 10819). What cannot be survived without the caller is raised: Compacted, StoreReplaced and
-ClusterChanged (list again), and the caller's own faults.
+issue 10819). It also waits while a password is rotated.
+What cannot be survived without the caller is raised: Compacted, StoreReplaced and ClusterChanged (list
+again), and the caller's own faults.
 
 Invariant: every event of the range with a revision from `start_revision` on is delivered exactly once, in
 order, whole revisions at a time. Safe to cancel from any thread; iterated by one.
@@ -114,6 +115,7 @@ class BaseWatch(Scope, ForkAware):
         self._token: str | None = None
         self._token_refused = False
         self._token_renewed = False
+        self._awaits_password = False
 
     @property
     def cancelled(self) -> bool:
@@ -207,6 +209,9 @@ class BaseWatch(Scope, ForkAware):
         except (NotNow, ServerError) as error:
             trouble: EtcdError = error
         except (Unauthenticated, PermissionDenied) as error:
+            if self._token_renewed and self._session.may_be_rotating(error):
+                await self._wait_for_password(error)
+                return None
             # etcd before 3.5.5 says "permission denied" for a token that has expired, too.
             if self._token_renewed or not self._session.has_user:
                 raise
@@ -231,6 +236,16 @@ class BaseWatch(Scope, ForkAware):
                 self._backoff.reset()
             await self._session.runtime.wait(self._cancelled, self._session.allowed_s(self._backoff.next_s()))
         return None
+
+    async def _wait_for_password(self, refusal: EtcdError) -> None:
+        """Pauses before the next login, for which the function may have the new password."""
+        with self._lock:
+            self._close_stream()
+        if not self._awaits_password:
+            logger.warning("the watch waits for a new password: %s", refusal)
+        self._awaits_password = self._token_refused = True
+        self.last_error = refusal
+        await self._session.runtime.wait(self._cancelled, self._session.allowed_s(self._backoff.next_s()))
 
     def _close_stream(self) -> None:
         """Close the present stream. The caller holds the lock."""
@@ -287,7 +302,7 @@ class BaseWatch(Scope, ForkAware):
     async def _current_token(self, endpoint: str) -> str:
         """The user's token; another one when the last stream was refused with it."""
         refused = self._token if self._token_refused else None
-        self._token_renewed = self._token_refused  # Before the login, so that its refusal ends the watch.
+        self._token_renewed = self._token_refused  # Before the login, so that its refusal counts too.
         self._token = await self._session.token_async(endpoint, instead_of=refused)
         self._token_refused = False
         return self._token
@@ -297,7 +312,7 @@ class BaseWatch(Scope, ForkAware):
         if result.get("created"):
             self.connected = True
             self.last_error = None
-            self._token_renewed = False
+            self._token_renewed = self._awaits_password = False
             # header.revision is the store's revision when the watch was made: what follows is newer.
             self.next_revision = self.next_revision or header.revision + 1
             self._seen_revision = header.revision

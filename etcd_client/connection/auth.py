@@ -73,6 +73,15 @@ class Tokens:
         """The last token, without a request for one."""
         return self._token or ""
 
+    def may_be_rotating(self, error: EtcdError) -> bool:
+        """Whether a refusal can pass by itself: the password is a function, and a login has worked before.
+
+        The store and the function cannot get a new password at the same instant. A deleted user gets the same
+        answer from the store, so it looks the same.
+        """
+        is_about_login = isinstance(error, Unauthenticated) and not isinstance(error, CommonNameRefused)
+        return is_about_login and callable(self._credentials.password) and self._token is not None
+
     async def get(self, ask: Ask, timeout_s: float) -> str:
         """The token; obtained first if there is none yet. Raises the errors of the call."""
         token = self._token

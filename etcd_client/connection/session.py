@@ -179,6 +179,10 @@ class BaseSession:
         """Calls are made in the name of a user."""
         return self._tokens is not None
 
+    def may_be_rotating(self, error: EtcdError) -> bool:
+        """Whether the user may be refused only because the password is being rotated; see `Tokens`."""
+        return self._tokens is not None and self._tokens.may_be_rotating(error)
+
     @property
     def closed(self) -> bool:
         return self._closing.is_set()

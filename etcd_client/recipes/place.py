@@ -138,6 +138,7 @@ class Place(Scope, ForkAware):
         """Notices a deletion or a revocation long before the next renewal of the lease does."""
         if await self._runtime.wait(lost, _UNWATCHED_S):
             return
+        waiting.has_begun = True
         try:
             with suppress(LeaseLost, Closed):
                 while True:

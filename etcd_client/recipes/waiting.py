@@ -6,6 +6,7 @@ accepts a watch from it but omits its deletions, while it refuses a watch from a
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from math import inf
@@ -21,6 +22,7 @@ from etcd_client.types import KeyValue, RangeResult, TxnResult
 from etcd_client.watch import BaseWatch
 
 T = TypeVar("T")
+logger = logging.getLogger(__name__)
 
 LEAST_CALL_S = 2.0
 """A call gets this time even at the end of a wait: a short `timeout_s` must not fail at a healthy store."""
@@ -37,10 +39,14 @@ def below(name: str) -> tuple[bytes, bytes]:
 
 
 class Waiting:
-    """One wait, of at most `timeout_s` (None: no limit). `what` begins the text of TimedOut."""
+    """One wait, of at most `timeout_s` (None: no limit). `what` begins the text of TimedOut.
+
+    has_begun: the store has accepted the user for it, so it outlives the rotation of a password.
+    """
 
     def __init__(self, client: BaseClient[Any], what: str, timeout_s: float | None) -> None:
         check_given(timeout_s=timeout_s)
+        self.has_begun = False
         self._client = client
         self._what = what
         self._timeout_s = timeout_s
@@ -62,6 +68,7 @@ class Waiting:
 
     async def repeat(self, call: Callable[[], Awaitable[T]]) -> T:
         """Makes a call that is safe to repeat, until the store answers or the time is over."""
+        is_refused = False
         while True:
             try:
                 with self.limited():
@@ -69,6 +76,13 @@ class Waiting:
             except NoSpace:
                 raise
             except (NotNow, OutcomeUnknown) as error:
+                await self.pause(error)
+            except EtcdError as error:
+                if not (self.has_begun and self._client._session.may_be_rotating(error)):
+                    raise
+                if not is_refused:
+                    logger.warning("the recipe waits for a new password: %s", error)
+                is_refused = True
                 await self.pause(error)
 
     def limited(self) -> AbstractContextManager[None]:
@@ -90,6 +104,7 @@ class Waiting:
         """Returns when the keys may have changed after `revision`. Raises TimedOut."""
         if (left_s := self._left_s()) <= 0:
             raise TimedOut(f"{self._what} within {self._timeout_s:g} s")
+        self.has_begun = True
         self._watch = watch = self._client.watch(
             key, range_end, start_revision=revision, puts=puts, deletes=deletes
         )

@@ -3,6 +3,7 @@ contain."""
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import io
 from base64 import b64decode, b64encode
@@ -11,10 +12,21 @@ from typing import Any
 
 import pytest
 
-from etcd_client import Client, EtcdError, OutcomeUnknown, Unauthenticated, Unavailable
+from etcd_client import (
+    Client,
+    EtcdError,
+    OutcomeUnknown,
+    PermissionDenied,
+    Unauthenticated,
+    Unavailable,
+    aio,
+    ops,
+)
 from etcd_client.connection.auth import AUTHENTICATE, Credentials, Tokens
 from etcd_client.connection.runtime import finish
-from etcd_client.connection.transport import ConnectionLost
+from etcd_client.connection.session import Backoff
+from etcd_client.connection.transport import BlockingTransport, ConnectionLost
+from etcd_client.recipes.waiting import Waiting
 from tests.unit.client.fakes import (
     A,
     B,
@@ -30,6 +42,7 @@ from tests.unit.client.fakes import (
 
 EXPIRED = refused(16, "etcdserver: invalid auth token", 401)
 OLD = refused(3, "etcdserver: revision of auth store is old")
+WRONG = refused(3, "etcdserver: authentication failed, invalid user ID or password")
 
 
 def token(text: str) -> Any:
@@ -140,6 +153,70 @@ def test_a_watch_without_permission_fails_after_one_new_token() -> None:
     transport = FakeTransport(a=[token("t1"), denied[0], token("t2"), denied[1]])
     with pytest.raises(Exception, match="permission denied"):
         next(client_of(transport).watch("k"))
+
+
+@pytest.fixture
+def pauses(monkeypatch):
+    """Counts the pauses between attempts, and makes them short."""
+    made = []
+    monkeypatch.setattr(Backoff, "next_s", lambda self: made.append(1) or 0.0)
+    return made
+
+
+def until_rotation():
+    """The answers to a watch until the store has a new password."""
+    return [token("t1"), Stream(created(4), error_frame(16, "etcdserver: invalid auth token"))]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_watch_outlives_the_rotation_of_a_password_that_is_a_function(is_async, pauses, caplog):
+    passwords = ["first", "first", FileNotFoundError(), "first", "second"]
+
+    def password():
+        if isinstance(given := passwords.pop(0), OSError):
+            raise given
+        return given
+
+    async def read():
+        carrier = BlockingTransport(transport)
+        async with aio.Client(A, transport=carrier, user="app", password=password) as client:
+            return await anext(client.watch("k"))
+
+    serving = Stream(created(4), put_events(("k", "1", 5)))
+    transport = FakeTransport(a=[*until_rotation(), WRONG, WRONG, token("t2"), serving])
+    if is_async:
+        batch = asyncio.run(read())
+    else:
+        batch = next(Client(A, transport=transport, user="app", password=password).watch("k"))
+    assert batch.revision == 5 and carried(transport)[-1] == "t2" and len(pauses) == 3
+    assert [record.levelname for record in caplog.records] == ["WARNING"]
+
+
+DENIED = refused(7, "etcdserver: permission denied", 403)
+
+
+@pytest.mark.parametrize(
+    ("password", "script", "error"),
+    [
+        ("fixed", [*until_rotation(), WRONG], Unauthenticated),
+        (lambda: "never right", [WRONG, WRONG], Unauthenticated),
+        (lambda: "right", [*until_rotation(), WRONG, token("t2"), DENIED], PermissionDenied),
+    ],
+)
+def test_a_watch_ends_at_a_refusal_that_no_rotation_explains(password, script, error, pauses):
+    with pytest.raises(error):
+        next(Client(A, transport=FakeTransport(a=script), user="app", password=password).watch("k"))
+
+
+def test_a_recipe_outlives_a_rotation_once_it_waits(pauses):
+    change = Stream(created(5), put_events(("k", "1", 6)))
+    script = [token("t1"), EXPIRED, WRONG, change, EXPIRED, WRONG, EXPIRED, token("t2"), ok(6)]
+    client = Client(A, transport=FakeTransport(a=script), user="app", password=lambda: "secret")
+    waiting = Waiting(client, "empty", None)
+    with pytest.raises(Unauthenticated):
+        finish(waiting.read(ops.get("k")))
+    finish(waiting.change(5, b"k", puts=True, deletes=True))
+    assert finish(waiting.read(ops.get("k")))[0] == 6
 
 
 def test_waiting_for_the_token_of_another_thread_has_a_limit() -> None:
