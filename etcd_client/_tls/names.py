@@ -18,6 +18,12 @@ def is_for(certificate: Certificate, host: str) -> bool:
     return bool(_addresses_for(certificate, host) or _hosts_for(certificate, host))
 
 
+def is_only_under_wildcard(certificate: Certificate, host: str) -> bool:
+    """Whether it is valid for a host name by a wildcard alone."""
+    matching = _hosts_for(certificate, host)
+    return bool(matching) and all(name.startswith("*") for name in matching)
+
+
 def name_for_openssl(certificate: Certificate, host: str) -> str:
     """Return the name to check in a handshake that trusts only this certificate, which is valid for `host`.
 

@@ -19,7 +19,7 @@ from cryptography.x509 import verification
 from OpenSSL import crypto
 
 from etcd_client._tls.errors import EXPIRED, NOT_YET_VALID, UNKNOWN_ISSUER, WRONG_HOST, refusal
-from etcd_client._tls.names import is_for, name_for_openssl
+from etcd_client._tls.names import is_for, is_only_under_wildcard, name_for_openssl
 from etcd_client.certificates.fields import Certificate, parse, readable
 
 _MOST_CANDIDATES = 500
@@ -80,6 +80,27 @@ def ways_to_pin(paths: list[list[Certificate]], host: str) -> Iterator[tuple[str
     for length in range(max(map(len, paths)), 1, -1):
         if shortened := [path[:length] for path in paths if _keeps_path_lengths(path, length)]:
             yield host, shortened
+
+
+def cause_in_name(leaf: Certificate, host: str) -> str:
+    """Say why OpenSSL finds no name for `host` in a valid certificate, and the cure; or nothing."""
+    if "_" in host and is_only_under_wildcard(leaf, host):
+        return (
+            "OpenSSL matches no wildcard for a host name with an underscore; "
+            f"issue it again with the name {host}, or connect by a name without an underscore"
+        )
+    return ""
+
+
+def cause_in_issuers(path: list[Certificate]) -> str:
+    """Say which CA has made OpenSSL refuse a valid path in each way to pin it, and the cure; or nothing."""
+    for length, issuer in enumerate(path[1:], 2):
+        if issuer.lacks_server_auth and not _keeps_path_lengths(path, length):
+            return (
+                f"its CA {issuer.title} is for any purpose (extended key usage) and below a CA with a path "
+                f"length, which OpenSSL refuses; issue {issuer.title} again with the usage serverAuth"
+            )
+    return ""
 
 
 def _keeps_path_lengths(path: list[Certificate], length: int) -> bool:

@@ -118,7 +118,8 @@ class Verifier:
 
     def _pin(self, server: Server, dial: Dial, error: ssl.SSLCertVerificationError) -> _Pin:
         """Pin the certificates of a server that OpenSSL has refused, or raise why they are not valid."""
-        from etcd_client._tls.paths import valid_path, ways_to_pin  # A slow import; refusals are rare.
+        # A slow import; refusals are rare.
+        from etcd_client._tls.paths import cause_in_issuers, cause_in_name, valid_path, ways_to_pin
 
         former = self._pins.pop(server, None)
         if self.context.security_level > _SECURITY_LEVEL:
@@ -138,7 +139,8 @@ class Verifier:
             # A listener of etcd-py refuses a handshake that asks for a name with a star.
             if name.startswith("*") and not read_chain(dial, name):
                 raise refusal(
-                    f"its wildcard {name!a} is too wide; issue it again with the name {server.name}"
+                    cause_in_name(paths[first][0], server.name)
+                    or f"its wildcard {name!a} is too wide; issue it again with the name {server.name}"
                 )
             context = contexts.pinning(pinned)
             if _is_accepted(dial, context, name):
@@ -146,7 +148,9 @@ class Verifier:
                 pin = self._pins[server] = _Pin(tuple(paths), context, name, expires)
                 return pin
         raise refusal(
-            "OpenSSL refuses its chain; issue it and its CAs again with the usage for servers, "
+            cause_in_issuers(paths[first])
+            or cause_in_name(paths[first][0], server.name)
+            or "OpenSSL refuses its chain; issue it and its CAs again with the usage for servers, "
             "and let the server send only the CAs that it needs"
         )
 

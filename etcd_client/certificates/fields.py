@@ -52,6 +52,8 @@ class Certificate:
     """A critical one that the listeners do not know."""
     weak_key: str
     weak_signature: str
+    lacks_server_auth: bool = False
+    """Its extended key usage does not name serverAuth, which OpenSSL requires even beside "any purpose"."""
 
     @property
     def title(self) -> str:
@@ -135,6 +137,7 @@ def _fields(der: bytes) -> Certificate:
         unknown_extension=next((name for name in critical if name not in _KNOWN_EXTENSIONS), ""),
         weak_key=_weak_key(key),
         weak_signature=_weak_signature(certificate),
+        lacks_server_auth=bool(purposes) and "server_auth" not in purposes,
     )
 
 

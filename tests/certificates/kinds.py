@@ -430,6 +430,21 @@ def _differences() -> Iterator[Kind]:
         stricter=(WIRE,),
         words="name constraints",
     )
+    cure = "OpenSSL matches no wildcard for a host name with an underscore; issue it again with the name"
+    wild = make("app", ROOT, hosts("*.db.example"))
+    yield of_root(
+        "wildcard for an underscore", BOTH, wild, host="a_1.db.example", stricter=(PYTHON,), words=cure
+    )
+    top = make("top", None, authority(2))
+    for_any = make("middle", top, authority(), purposes(m.ANY))
+    yield kind(
+        "intermediate for any purpose below a path length",
+        BOTH,
+        [leaf(for_any), for_any],
+        [top],
+        stricter=(PYTHON,),
+        words="its CA 'middle' is for any purpose (extended key usage) and below a CA with a path length",
+    )
     required = m.extension("2.5.29.36", m.der(m.SEQUENCE, m.integer(0, 0x80)), m.TRUE)
     strict = make("strict", ROOT, authority(), POLICIES, required)
     yield kind("required policy missing", NEITHER, [leaf(strict), strict], [ROOT], words="critical extension")

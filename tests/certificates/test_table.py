@@ -21,7 +21,8 @@ from etcd_server.config.tls import TlsFiles, TlsProtocols
 from etcd_server.runtime.tls.certificates import listener_use
 from etcd_server.transport import _wire
 from tests.certificates import places
-from tests.certificates.kinds import BOTH, KINDS, PYTHON, WIRE, Kind
+from tests.certificates.kinds import BOTH, KINDS, PYTHON, ROOT, WIRE, Kind, of_root
+from tests.certificates.make import hosts, make
 from tests.certificates.places import LOOPBACK, Asked, Server, presenting
 from tests.integration.wire_support import Owner, owner
 from tests.waiting import WAIT_S
@@ -88,7 +89,8 @@ def link_problem(served: Owner, url: str) -> str:
 
 
 def assert_explained(reason: str, kind: Kind) -> None:
-    sentence = reason.removeprefix("[SSL: CERTIFICATE_VERIFY_FAILED]").replace("keyCertSign", "")
+    sentence = reason.removeprefix("[SSL: CERTIFICATE_VERIFY_FAILED]")
+    sentence = sentence.replace("keyCertSign", "").replace("serverAuth", "")
     assert kind.words in sentence and not NAME_OF_A_LIBRARY.search(sentence), reason
 
 
@@ -161,3 +163,18 @@ def test_as_own_files_on_both_sides(kind: Kind, files: Path, served: Owner, port
             return
         with closing(transport.send(request)) as response:
             assert response.status == 200
+
+
+@pytest.mark.parametrize("domain", ["db.example", "my_db.example"])
+def test_the_underscore_is_named_if_the_server_is_a_listener(
+    domain: str, tmp_path: Path, served: Owner, port: int
+) -> None:
+    wild = of_root("", BOTH, make("app", ROOT, hosts(f"*.{domain}")))
+    wild.write(tmp_path / "kind")
+    served.wire.configure_tls("t", certificate=wild.certificate, key=wild.key)
+    request = Request(f"https://{LOOPBACK}:{port}/echo", b"", WAIT_S, WAIT_S, method="GET")
+    with (
+        closing(RequestsTransport(Tls(f"{tmp_path}/kind/ca", None, f"a_1.{domain}"))) as transport,
+        pytest.raises(ConnectFailed, match=f"underscore; issue it again with the name a_1.{domain}"),
+    ):
+        transport.send(request)
