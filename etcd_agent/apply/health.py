@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import logging
 import re
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -18,6 +19,7 @@ from etcd_agent.model.settings import Command, Resource
 Failing = Mapping[str, str]
 """The message of each health check that fails, by the name of its plugin."""
 
+logger = logging.getLogger(__name__)
 _LEAST_PAUSE_S = 0.1
 # As in `nginx -s reload`, `apachectl graceful` and `kill -HUP`.
 _RELOAD_ARGUMENT = re.compile(r"[ =]-{0,2}(reload|graceful|(SIG)?(HUP|USR1|USR2))(\s|;|\Z)")
@@ -46,6 +48,14 @@ class HealthChecks:
             failing = check()
             if not failing or (retry >= retries and max(slept_s, time.monotonic() - began_s) >= start_s):
                 break
+            if retry == retries:
+                logger.warning(
+                    "%s: the health check still fails; the service may be starting, so it gets %.0f s. "
+                    "To wait only for the retries, set retries = %d in [health]",
+                    self._resource.name,
+                    start_s,
+                    self._resource.health.retries,
+                )
             pause_s = interval_s if retry < retries else max(interval_s, _LEAST_PAUSE_S)
             self._sleep(pause_s)
             slept_s += pause_s

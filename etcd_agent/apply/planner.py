@@ -112,7 +112,7 @@ class Planner:
             folder_groups=self._folder_groups(disk),
         )
         if override is not Override.ALL:
-            guard_no_keys(resource, snapshot, plan, manifest)
+            plan = guard_no_keys(resource, snapshot, plan, manifest)
         of_backend = apis.warnings(self._config.backend, snapshot)
         return replace(plan, warnings=(*of_backend, *plan.warnings, *warnings))
 

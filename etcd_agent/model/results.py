@@ -74,6 +74,7 @@ class RenderedFile:
 
     None for mode, uid or gid: keep the file's value (0644 and the agent's user for a new file).
     ``own_part``: if others write the file too, the part of its content that comes from the keys.
+    ``needs_keys`` is false if its template has listed no keys, and had a default for each value that it read.
     """
 
     dest: str
@@ -85,6 +86,7 @@ class RenderedFile:
     template: int = 0
     warnings: tuple[str, ...] = ()
     own_part: bytes | None = None
+    needs_keys: bool = field(default=True, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ import posixpath
 import pwd
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache, lru_cache, partial
 from itertools import zip_longest
 from typing import Any
@@ -216,6 +217,8 @@ class Renderer:
             for name in (name for name in names if name not in known):
                 with reads.recorded() as read:
                     file = self._render_file(index, template, compiled, name, view, context, basis.owner)
+                if not read.needs_keys:
+                    file = replace(file, needs_keys=False)
                 outputs[name] = Output(file, None if read.is_volatile else tuple(read.subtrees))
                 loaded |= read.templates
             rendered.append(Rendered(basis._replace(templates=frozenset(loaded)), names, outputs))

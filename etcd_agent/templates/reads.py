@@ -27,12 +27,14 @@ LoadedTemplate = tuple[str, bytes | None]
 class Reads:
     """What the rendering of a file has read.
 
-    ``subtrees`` are relative to the resource's prefix, and have no slash at their end.
+    ``subtrees`` are relative to the resource's prefix, and have no slash at their end. ``needs_keys``: it
+    has listed keys, or read a value without a default.
     """
 
     subtrees: set[str] = field(default_factory=set)
     templates: set[LoadedTemplate] = field(default_factory=set)
     is_volatile: bool = False
+    needs_keys: bool = False
 
 
 _reads: ContextVar[Reads | None] = ContextVar("reads", default=None)
@@ -84,8 +86,13 @@ def _note_subtree(top: str) -> str:
     return top
 
 
+def _note_need_of_keys() -> None:
+    if reads := _reads.get():
+        reads.needs_keys = True
+
+
 class RecordingView(View):
-    """A view that records the subtrees that are read.
+    """A view that records the subtrees that are read, and whether a default stands in for each key.
 
     Each method of a View that takes a key first asks whether it is watched; the others are here.
     """
@@ -94,13 +101,25 @@ class RecordingView(View):
         return _note_subtree(super()._watched(key))
 
     def _watched_above(self, key: str) -> str:
+        _note_need_of_keys()
         return _note_subtree(super()._watched_above(key))
 
+    def getv(self, key: str, *default: str) -> str:
+        if not default:
+            _note_need_of_keys()
+        return super().getv(key, *default)
+
+    def layers(self) -> list[View]:
+        _note_need_of_keys()  # these views record nothing
+        return super().layers()
+
     def keys(self, start: str = "") -> list[str]:
+        _note_need_of_keys()
         _note_subtree(start.rpartition("/")[0])
         return super().keys(start)
 
     def matching(self, pattern: str) -> Sequence[str]:
+        _note_need_of_keys()
         _note_subtree(_NOT_LITERAL.split(pattern, maxsplit=1)[0].rpartition("/")[0])
         return super().matching(pattern)
 

@@ -74,7 +74,7 @@ def test_a_command_that_may_restart_gets_time_to_start(tmp_path, monkeypatch, ar
 
 def test_no_keys_replace_only_the_agents_own_file(tmp_path):
     config = configure(tmp_path)
-    write_tree(tmp_path, {"templates/a.j2": '# {{ getv("/value", "nothing") }}', "a.conf": "by hand"})
+    write_tree(tmp_path, {"templates/a.j2": '# {{ ls("/value") or "nothing" }}', "a.conf": "by hand"})
     host = Host(tmp_path, config)
     with pytest.raises(GuardError, match=r"no key below /app/value.*allow_no_keys"):
         host.applier.run(host.resource, snapshot({}))
