@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from etcd_common.display import printable
+from etcd_common.documents import placeholders
 from etcd_common.textfiles import TextError
 
 MAX_KEYS = 100_000
@@ -64,7 +65,8 @@ class Quotes:
 
     choice: "keep" stores them with their quotes, "drop" without; None refuses them. For an export it is about
     the quotes that only another format has needed: see `is_foreign`. Strings such as ":name" matter only to
-    Ruby, so without a choice they lose their quotes, and are listed in `symbols`.
+    Ruby, so without a choice they lose their quotes, and are listed in `symbols`. The same holds for
+    values with a placeholder, which are listed in `templated`.
     """
 
     is_literal: Callable[[str], bool]
@@ -72,6 +74,17 @@ class Quotes:
     is_literal_elsewhere: Callable[[str], bool] = lambda text: False
     undecided: list[Entry] = field(default_factory=list)
     symbols: list[Entry] = field(default_factory=list)
+    templated: list[Entry] = field(default_factory=list)
+
+    def stored_value(self, text: str, place: Entry) -> str:
+        """As `stored`, but also record the quotes around a placeholder. `paths_of` restores them."""
+        if placeholders.restored(text) != text:  # the text itself looks like such a record
+            return placeholders.stored(placeholders.Quoted(text))
+        if isinstance(text, placeholders.Quoted) and self.choice == "keep":
+            return placeholders.stored(text)
+        if isinstance(text, placeholders.Quoted) and self.choice is None:
+            self.templated.append(place)
+        return self.stored(text, place)
 
     def stored(self, text: str, place: Entry) -> str:
         if isinstance(text, Literal) or not self._is_doubtful(text):
@@ -113,7 +126,7 @@ def entries_of(root: Node, values: Quotes, names: Quotes) -> Iterator[Entry]:
         if len(path) > MAX_DEPTH:
             raise TextError(f"nested too deeply: expected at most {MAX_DEPTH} levels", node.line)
         if isinstance(content, str):
-            yield place._replace(value=values.stored(content, place))
+            yield place._replace(value=values.stored_value(content, place))
         elif not content and path:
             yield place._replace(value="[]" if isinstance(content, list) else "{}")
         elif isinstance(content, list):
@@ -192,7 +205,8 @@ def paths_of(keys: Mapping[bytes, bytes]) -> Iterator[Entry]:
             raise TextError(f"{printable(key)}: the key or its value is not UTF-8 text") from None
         if len(names) > MAX_DEPTH:
             raise TextError(f"{printable(key)}: expected at most {MAX_DEPTH} levels")
-        yield Entry(tuple(_ESCAPED_SLASH.sub(_unescaped, name) for name in names), text, 0)
+        path = tuple(_ESCAPED_SLASH.sub(_unescaped, name) for name in names)
+        yield Entry(path, placeholders.restored(text), 0)
 
 
 def refuse_foreign_quotes(entries: Iterable[Entry], values: Quotes, names: Quotes) -> None:

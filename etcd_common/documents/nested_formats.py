@@ -10,6 +10,7 @@ import json
 import re
 import tomllib
 from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import javaproperties
@@ -17,8 +18,9 @@ import tomli_w
 import yaml
 
 from etcd_common import textfiles
-from etcd_common.documents import nested
+from etcd_common.documents import nested, placeholders
 from etcd_common.documents.nested import EMPTY, Entry, Literal, Node, Quotes
+from etcd_common.documents.placeholders import Quoted
 from etcd_common.documents.profiles import Document, combined
 from etcd_common.textfiles import TextError
 from etcd_common.textfiles.toml_text import numbered_values, parse_toml
@@ -33,8 +35,9 @@ _JSON_STRING = r'("(?:[^"\\\n]|\\.)*+"?)'
 _JSON_COMMENT = re.compile(rf"{_JSON_STRING}|//.*|/\*(?s:.*?)\*/|(/\*(?s:.*))")
 _JSON_LAST_COMMA = re.compile(rf"{_JSON_STRING}|([\[{{]\s*+,)|,(?=\s*+[\]}}])")
 _TOML_WORD = re.compile(r"[\w+:.-]+( [\w+:.-]+)?", re.ASCII)
+_NEEDLESS_ESCAPE = re.compile(r"(\\\\)|\\([=:#!])")
 _YAML_LITERALS = {f"{TAG}{name}" for name in ("int", "float", "bool", "null", "timestamp")}
-_YAML_1_2_NUMBER = re.compile(r"0o[0-7]+|[-+]?(\.[0-9]+|[0-9]++(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
+YAML_1_2_NUMBER = re.compile(r"0o[0-7]+|[-+]?(\.[0-9]+|[0-9]++(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
 """PyYAML knows YAML 1.1, in which 008 and 1e3 are strings. Other programs read them as numbers."""
 _RESOLVER: Any = yaml.resolver.Resolver()
 
@@ -62,6 +65,10 @@ def read(
     if lines := sorted(place.line for place in (*values.symbols, *names.symbols)):
         reason = f"Ruby would read this string back as a symbol{nested.further_lines(lines)}"
         warn(TextError(f"{reason}; --quotes keep prevents that", lines[0]))
+    if lines := sorted(place.line for place in values.templated):
+        reason = f"an export may lack the quotes around this placeholder{nested.further_lines(lines)}"
+        cure = "give --quotes keep if it is filled in before the file is parsed, or else --quotes drop"
+        warn(TextError(f"{reason}; {cure}", lines[0]))
     return combined(documents, profiles, form)
 
 
@@ -109,7 +116,7 @@ def _is_yaml_literal(text: str) -> bool:
     return (
         is_typed
         or text in EMPTY
-        or bool(_YAML_1_2_NUMBER.fullmatch(text) or nested.RUBY_SYMBOL.fullmatch(text))
+        or bool(YAML_1_2_NUMBER.fullmatch(text) or nested.RUBY_SYMBOL.fullmatch(text))
     )
 
 
@@ -149,7 +156,7 @@ def _read_yaml(text: str, warn: Warn) -> list[Node]:
         if node.id == "scalar" and node.style is None and node.tag == _plain_tag(node.value):
             return Literal(node.value) if _is_yaml_literal(node.value) else node.value
         if node.id == "scalar" and node.tag == f"{TAG}str":
-            return node.value
+            return _yaml_string(node.value, node.style)
         raise TextError("a key cannot hold a tag (!); remove it", line)
 
     def pairs_of(node: Any) -> tuple[tuple[Node, Node], ...]:
@@ -175,6 +182,13 @@ def _read_yaml(text: str, warn: Warn) -> list[Node]:
     return [node_of(root) for root in roots if root.value != ""]
 
 
+def _yaml_string(text: str, style: str | None) -> str:
+    """Return a string with the quotes that its placeholders need. Several lines become a block anyway."""
+    if style in ("'", '"'):
+        return placeholders.quoted(text, style)
+    return placeholders.quoted(text, "|") if style and "\n" not in text else text
+
+
 def _write_yaml(document: Mapping[str, Any]) -> str:
     def node_of(content: Any) -> yaml.Node:
         content = _expanded(content)
@@ -184,6 +198,8 @@ def _write_yaml(document: Mapping[str, Any]) -> str:
             return yaml.SequenceNode(f"{TAG}seq", list(map(node_of, content)))
         if isinstance(content, Literal):
             return yaml.ScalarNode(_plain_tag(content), content)
+        if isinstance(content, Quoted) and not needs_double_quotes(content):
+            return yaml.ScalarNode(f"{TAG}str", content, style=content.quote[0])
         is_quoted = _is_yaml_literal(content) or may_be_typed(content) or needs_double_quotes(content)
         style = '"' if is_quoted else "|" if "\n" in content else None
         return yaml.ScalarNode(f"{TAG}str", content, style=style)
@@ -251,6 +267,23 @@ def _is_toml_literal(text: str) -> bool:
         return False
 
 
+def _toml_string(written: str) -> str:
+    """Parse a string, with the quotes that its placeholders need. An export writes `"` anyway."""
+    text: str = tomllib.loads(f"value = {written}")["value"]
+    quote = written[:3] if written.startswith(('"""', "'''")) else written[0]
+    return text if quote == '"' else placeholders.quoted(text, quote)
+
+
+def _in_own_quotes(text: Quoted) -> str:
+    """Return the text as a Literal of TOML with its quotes, or unchanged if they cannot hold it."""
+    body = text.replace("\\", "\\\\") if text.quote[0] == '"' else text
+    written = text.quote + ("\n" if "\n" in text else "") + body + text.quote
+    with suppress(ValueError):
+        if _toml_string(written) == text:
+            return Literal(written)
+    return text
+
+
 def _read_toml(text: str, warn: Warn) -> list[Node]:
     parse_toml(text)
     document, values = numbered_values(text)
@@ -258,8 +291,7 @@ def _read_toml(text: str, warn: Warn) -> list[Node]:
     def node_of(content: Any) -> Node:
         if isinstance(content, int):
             written, line = values[content]
-            is_string = written.startswith(("'", '"'))
-            return Node(tomllib.loads(f"value = {written}")["value"] if is_string else Literal(written), line)
+            return Node(_toml_string(written) if written.startswith(("'", '"')) else Literal(written), line)
         items = list(map(node_of, content if isinstance(content, list) else content.values()))
         line = next((item.line for item in items if item.line), 0)
         if isinstance(content, list):
@@ -282,7 +314,7 @@ class _Verbatim(int):
 
 def _write_toml(document: Mapping[str, Any]) -> str:
     def typed(content: Any) -> Any:
-        content = _expanded(content)
+        content = _in_own_quotes(content) if isinstance(content, Quoted) else _expanded(content)
         if isinstance(content, dict):
             return {name: typed(value) for name, value in content.items()}
         if isinstance(content, list):
@@ -344,7 +376,11 @@ def _property_line(entry: Entry) -> str:
     if any("." in name for name in entry.path):
         reason = "a dot within a name would be read back as a slash; choose another format"
         raise TextError(f"{nested.shown(entry.path)}: {reason}")
-    return javaproperties.join_key_value(".".join(entry.path), entry.value) + "\n"
+    name = javaproperties.escape(".".join(entry.path))
+    value = javaproperties.join_key_value("", entry.value).removeprefix("=")
+    # Java does not need these escapes in a value, and they would break the code: <%\= is no tag of ERB.
+    value = placeholders.CODE.sub(lambda code: _NEEDLESS_ESCAPE.sub(r"\1\2", code[0]), value)
+    return f"{name}={value}\n"
 
 
 class _Syntax(NamedTuple):

@@ -118,7 +118,7 @@ def export(
 )
 @click.option(
     "--quotes", type=click.Choice(["drop", "keep"]),
-    help='With --nested: how to store strings such as "8080", which have another type without quotes.',
+    help='With --nested: how to store strings such as "8080" and "${NAME}", whose quotes can matter.',
 )  # fmt: skip
 @click.option(
     "--spring-profile",

@@ -5,23 +5,15 @@ Importing this module imports PyYAML, which is slow.
 
 from __future__ import annotations
 
-import json
-import tomllib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
-
-import yaml
 
 from etcd_agent import RenderError, View, warn
 from etcd_common.display import printable
-from etcd_common.documents import merging, nested, nested_formats
+from etcd_common.documents import comparison, merging, nested, nested_formats
+from etcd_common.documents.placeholders import Quoted
 from etcd_common.textfiles import TextError
 
-_LOADERS: Mapping[str, Callable[[str], Any]] = {
-    "json": json.loads,
-    "yaml": yaml.safe_load,
-    "toml": tomllib.loads,
-}
 _NAMED = 10
 
 
@@ -52,29 +44,21 @@ def leaves(view: View, top: str, layer_lists: str, layer_names: str) -> list[tup
 
 def warn_of_differences(view: View, top: str, form: str, written: Mapping[str, Any]) -> None:
     """Warn if the data ``written`` by the mapping "json" is not that of the file which the keys stand for."""
+    keys, start = _keys(view, top, form, "replace", ""), top.rstrip("/")
     try:
-        imported = _LOADERS[form](nested_formats.write(form, _keys(view, top, form, "replace", ""), "keep"))
-    except (ValueError, yaml.YAMLError):  # no valid file gives these keys
+        imported = comparison.data_of(form, nested_formats.write(form, keys, "keep"))
+    except ValueError:  # no valid file gives these keys
         return
-    if paths := list(_differences(written, imported, top.rstrip("/"))):
+    paths = list(comparison.differences(written, imported, start))
+    if form != "json":  # which has only one kind of quotes
+        quoted = (entry.path for entry in nested.paths_of(keys) if isinstance(entry.value, Quoted))
+        paths += (f"{start}/{nested.shown(path)}" for path in quoted)
+    if paths:
         more = f" and {len(paths) - _NAMED} more" if len(paths) > _NAMED else ""
         warn(
             f"the {form} file differs from `export --nested` in {', '.join(paths[:_NAMED])}{more}; set "
             'plugins.files.mapping = "nested" if the keys come from a file, or "json" to keep this output'
         )
-
-
-def _differences(written: Any, imported: Any, path: str) -> Iterator[str]:
-    if isinstance(written, list) and isinstance(imported, list) and len(written) == len(imported):
-        written, imported = dict(enumerate(written)), dict(enumerate(imported))
-    if isinstance(written, dict) and isinstance(imported, dict):
-        for name, value in written.items():
-            if name in imported:
-                yield from _differences(value, imported[name], f"{path}/{name}")
-            else:
-                yield f"{path}/{name}"
-    elif written != imported:
-        yield path
 
 
 def _keys(view: View, top: str, form: str, layer_lists: str, layer_names: str) -> dict[bytes, bytes]:

@@ -158,3 +158,19 @@ def test_numbered_names_stay_in_a_profile_of_properties():
 def test_json_in_the_place_of_a_list_is_text_with_a_warning(lower):
     text, (warning,) = on_host("json", lower, {"a": '["b"]'}, mapping="nested")
     assert json.loads(text) == {"a": '["b"]'} and "a/0" in warning
+
+
+@pytest.mark.parametrize(
+    ("form", "text"), [("yaml", "a: \"<%= A %>\"\nb: '${B}'\nc: <%= C %>\n"), ("toml", "a = '${A}'\n")]
+)
+def test_placeholders_arrive_with_their_quotes(form, text):
+    assert on_host(form, imported(form, text), mapping="nested") == (text, [])
+    arrived, (warning,) = on_host(form, imported(form, text))
+    assert LOADERS[form](arrived) == LOADERS[form](text) and " in /a" in warning and "/c" not in warning
+
+
+@pytest.mark.parametrize("settings", [{}, {"mapping": "nested"}, {"mapping": "json"}, {"types": "text"}])
+@pytest.mark.parametrize("form", ["json", "properties", "ini", "env"])
+def test_the_quotes_of_a_placeholder_are_no_data(form, settings):
+    kept = imported("yaml", "s: {a: '${A}'}")
+    assert on_host(form, kept, **settings) == on_host(form, {"s/a": "${A}"}, **settings)

@@ -1,0 +1,76 @@
+"""A placeholder may be filled in before its file is parsed, so an export must give it the same quotes."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.unit.client.test_nested_files import LOADERS, keys, text_of
+
+PLACEHOLDERS = [
+    *("<%= ENV.fetch(NAME) %>", "${PASSWORD}", "${PASSWORD:-x}", "$PASSWORD", "$(password)", "x#{Password}#"),
+    *("x{{ .Values.password }}", "x{% if a %}b{% endif %}", "db://u:${PASSWORD}@host/é", "${A:${B}}"),
+]
+QUOTED = [
+    *(("yaml", f"a: {value}\n") for value in ('"X"', "'X'", "|-\n  X", "|\n  X\n  y", '"X\\ty"', "'X''s'")),
+    *(("toml", f"a = {value}\n") for value in ('"X"', "'X'", '"""X"""', "'''X'''", "'''\nX\ny'''", "'X\\y'")),
+    ("json", '{\n  "a": "X"\n}\n'),
+]
+
+
+@pytest.mark.parametrize("placeholder", PLACEHOLDERS)
+def test_a_placeholder_comes_back_as_it_was_written(placeholder):
+    for form, file in [*QUOTED, ("yaml", "a: X\n"), ("yaml", "a:\n- 'X'\n- X\n")]:
+        text = file.replace("X", placeholder)
+        assert text_of(form, keys(form, text, "keep")) == text
+
+
+@pytest.mark.parametrize(
+    ("form", "text"),
+    [
+        ("yaml", 'a: "<%= ENV[\'A\'] %>"\nb: \'<%= ENV["B"] %>\'\nc: <%= ENV["C"] %>\n'),
+        ("yaml", 'a: "{{ a }}"\nb: "@project.version@"\n'),
+        ("toml", "a = '<%= ENV[\"A\"] %>'\n"),
+        ("properties", "a=<%= ENV['A'] != '#' %>\nb=${B:-x}\nc={{ .C | default \"a:b\" }}\nd=\"${D}\"\n"),
+    ],
+)
+def test_the_code_in_a_placeholder_gets_no_escapes(form, text):
+    assert text_of(form, keys(form, text, "keep", [])) == text
+
+
+@pytest.mark.parametrize("other", LOADERS)
+def test_the_kept_quotes_are_no_data_in_any_format(other):
+    for form, file in QUOTED:
+        text = file.replace("X", "${A}")
+        assert LOADERS[other](text_of(other, keys(form, text, "keep"))) == LOADERS[form](text)
+
+
+@pytest.mark.parametrize("form", LOADERS)
+@pytest.mark.parametrize("value", ['"${A}"', "'${A}'", '!!str "x"'])
+def test_quotes_that_were_put_into_a_key_stay_data(form, value):
+    assert LOADERS[form](text_of(form, {"a": value})) == {"a": value}
+
+
+@pytest.mark.parametrize("form", ["yaml", "json"])
+@pytest.mark.parametrize("value", ['!!str "${A}"', '""${A}""', "''${A}''"])
+def test_a_text_that_looks_like_kept_quotes_comes_back(form, value):
+    assert LOADERS[form](text_of(form, keys(form, json.dumps({"a": value}), "keep"))) == {"a": value}
+
+
+@pytest.mark.parametrize("value", ["pa$WORD", "$2a$10$N9qo8uLO", "a@b@c", '{"a": {"b": 1}}', "5%{", "<%"])
+def test_other_texts_are_stored_without_quotes(value):
+    assert keys("yaml", f"a: '{value}'", "keep") == {"a": value}
+
+
+def test_only_keep_changes_what_is_stored():
+    text, warnings = "a: ${A}\nb: '${B}'\nc: \"${C}\"\n", []
+    plain = {"a": "${A}", "b": "${B}", "c": "${C}"}
+    assert keys("yaml", text, "drop") == keys("yaml", text, None, warnings) == plain
+    assert [(each.line, "--quotes keep" in each.reason) for each in warnings] == [(2, True)]
+    assert keys("yaml", text, "keep") == {"a": "${A}", "b": "!!str '${B}'", "c": '!!str "${C}"'}
+
+
+@pytest.mark.parametrize(("form", "text"), [("json", '{"a": "${A}"}'), ("toml", 'a = "${A}"')])
+def test_quotes_that_each_export_writes_are_not_stored(form, text):
+    assert keys(form, text) == keys(form, text, "keep") == {"a": "${A}"}
