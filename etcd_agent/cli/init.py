@@ -11,6 +11,7 @@ import shlex
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,7 +21,7 @@ import click
 from etcd_agent.adopt import sandbox_check
 from etcd_agent.adopt.place import AgentPlace
 from etcd_agent.adopt.settings_files import LOCAL_STORE, agent_file, make_folder, write
-from etcd_agent.apply.applier import snapshot_with
+from etcd_agent.apply.applier import ResourceApplier, snapshot_with
 from etcd_agent.apply.preview import Change
 from etcd_agent.cli import preview, targets, terminal
 from etcd_agent.cli.agent_setup import (
@@ -46,10 +47,12 @@ from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of
-from etcd_agent.errors import CheckError, ReloadError, StoreError
+from etcd_agent.errors import AgentError, CheckError, ReloadError, StoreError
+from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.systemd import drop_in, units
 from etcd_client import PermissionDenied, Unauthenticated
+from etcd_common.display import printable
 from etcd_common.display.streams import styled
 
 _NO_PLUGIN = "none"
@@ -146,7 +149,7 @@ def init(context: click.Context, /, **options: Any) -> None:
     examples = {config.prefix + key: value for key, value in sample.examples.items()}
     status = 0
     if options["plan"]:
-        status, examples = _first_plan(place, config, resource, examples)
+        status, examples = _first_plan(place, config, applier, resource, examples)
     if not options["plan"] or status == StoreError.exit_status:  # otherwise the plan has shown them
         show_denials(applier.denials(resource))
     steps = list(_next_steps(place, config, resource, examples, preparation, failed=status != 0))
@@ -230,7 +233,11 @@ def _folders(sample: Sample) -> list[str]:
 
 
 def _first_plan(
-    place: AgentPlace, config: AgentConfig, resource: Resource, examples: dict[str, str]
+    place: AgentPlace,
+    config: AgentConfig,
+    applier: ResourceApplier,
+    resource: Resource,
+    examples: dict[str, str],
 ) -> tuple[int, dict[str, str]]:
     """Show the plan. Returns the exit status, and the examples unless the store has keys of the resource."""
     echo()
@@ -256,12 +263,43 @@ def _first_plan(
         change = Change({key: value.encode() for key, value in examples.items()})
         found = preview.previews(config, store, [resource], change)
     preview.show(found)
+    if warning := _warning_of_mapping(applier, resource, stored):
+        echo(styled(f"warning: {warning}", fg="yellow"), err=True)
     status = preview.exit_status(found)
     if status not in (0, CHANGES):
         return status, examples
     case = sandbox_check.Case(resource, snapshot_with(stored, change.values))
     check = partial(sandbox_check.check, place, tables.read_text(place.path), [case], {})
     return (0 if passes_in_sandbox(place, check) else CheckError.exit_status), examples
+
+
+def _warning_of_mapping(applier: ResourceApplier, resource: Resource, stored: Snapshot) -> str:
+    """Name the keys that the two mappings of the plugin "files" read differently; "" if there are none."""
+    settings = resource.settings("files")
+    if settings is None or not stored.entries:
+        return ""
+    from etcd_common.documents import comparison  # slow to import
+
+    form = resource.templates[0].src.removeprefix("files:").removesuffix(".j2")
+    if form not in comparison.FORMATS:
+        return ""
+
+    def data(mapping: str) -> Any:
+        variant = replace(resource, plugins={"files": {**settings, "mapping": mapping}})
+        try:
+            return comparison.data_of(form, applier.render(variant, stored)[0].content.decode())
+        except (AgentError, ValueError):  # this mapping gives no valid file
+            return None
+
+    as_json, as_nested = data("json"), data("nested")
+    if as_json is None:
+        return ""
+    cure = f'if the values are JSON or plain strings, set mapping = "json" in {resource.source}'
+    if as_nested is None:
+        return f'mapping = "nested" gives no valid file; {cure}'
+    paths = sorted(comparison.differences(as_json, as_nested, resource.prefix))
+    named = ", ".join(printable(path.encode()) for path in paths)
+    return named and f'mapping = "nested" gives other data than mapping = "json" for {named}; {cure}'
 
 
 def _environment_steps(sample: Sample, resource: Resource) -> list[str]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
 import tomllib
+from contextlib import nullcontext
 from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any
@@ -19,6 +21,7 @@ from etcd_agent.config import agent_file
 from etcd_agent.config.toml_edit import with_settings
 from etcd_agent.errors import ConfigError
 from tests.unit.agent.command import run
+from tests.unit.agent.live import MemoryStore
 from tests.unit.agent.support import ROOT, write_tree
 
 PACKAGED = (ROOT / "packaging/rpm/agent.toml").read_text()
@@ -129,6 +132,45 @@ def test_the_drop_in_permits_the_check_of_keepalived(tmp_path: Path) -> None:
     assert init_in(tmp_path, "--plugin", "keepalived", "--target", f"{tmp_path}/k.conf")[0] == 0
     drop_in = files_in(tmp_path)["etcd-py-agent.service.d/keepalived.conf"]
     assert drop_in.endswith("\nRestrictAddressFamilies=AF_NETLINK\n")
+
+
+def warning_of_init(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, target: str, values: dict[str, str]
+) -> str:
+    """Run ``init --plugin files`` on a store with these keys below /app. Returns its standard error."""
+    store = MemoryStore()
+    store.put({f"/app/{name}": value for name, value in values.items()})
+    monkeypatch.setattr("etcd_agent.cli.init.store_of", lambda config: nullcontext(store))
+    monkeypatch.setattr("etcd_agent.operations.previews.declared_secrets", lambda store: None)
+    options = ("--plugin", "files", "--target", f"{folder}/{target}")
+    return run("--config", f"{folder}/agent.toml", "init", *options)[2]
+
+
+@pytest.mark.parametrize(
+    ("target", "named"),
+    [
+        ("a.json", "hosts map ports version"),
+        ("a.toml", "hosts map ports version"),
+        ("a.yaml", "country empty hosts map ports version zip"),
+        ("a.env", ""),
+    ],
+)
+def test_the_keys_that_the_mapping_json_reads_differently_are_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, target: str, named: str
+) -> None:
+    values = {"hosts": '["a"]', "map": '{"a": 1}', "ports/0": "1", "version": "1.10", "country": "NO"}
+    values |= {"zip": "089", "empty": "", "port": "80", "tls": "true", "name": "shop", "id": '"7"'}
+    error = warning_of_init(tmp_path, monkeypatch, target, values)
+    assert re.findall(r"/app/(\w+)", error) == named.split()
+    assert ('set mapping = "json"' in error) is bool(named)
+
+
+@pytest.mark.parametrize(("value", "is_advised"), [('"no"', True), ("80", False)])
+def test_the_mapping_json_is_advised_if_only_it_gives_a_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, value: str, is_advised: bool
+) -> None:
+    error = warning_of_init(tmp_path, monkeypatch, "a.json", {"a": value})
+    assert ('set mapping = "json"' in error) is is_advised
 
 
 def test_dns_replaces_the_nodes(tmp_path: Path) -> None:
