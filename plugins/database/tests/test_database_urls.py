@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from psycopg.conninfo import conninfo_to_dict
 
 from etcd_agent import RenderError
+from etcd_agent.model import omissions
 from tests.plugin_support import plugin_module, rendered, resource_of, view_of
 
 FILLED = st.text(st.characters(exclude_categories=["Cc", "Cs"]) | st.sampled_from("@:/?#%&=+ ,"), min_size=1)
@@ -190,6 +191,18 @@ def test_the_url_of_an_application_comes_back_with_a_new_password(url: str) -> N
 def test_an_engine_beside_the_url_gives_the_plain_scheme() -> None:
     assert database_url("mysql+pymysql://u@a:1/d", engine="mysql") == "mysql://u@a:1/d"
     assert database_url("postgres://u@a:1/d") == "postgresql://u@a:1/d"
+
+
+@pytest.mark.parametrize("engine", ["postgresql", "mysql", "mariadb"])
+def test_the_scheme_jdbc_is_kept_with_a_warning_that_names_the_option(engine: str) -> None:
+    url = f"jdbc:{engine}://a:1/d?password=p&user=u"
+    assert database_url(url) == url
+    assert database_url(url, engine=engine) == f"{engine.replace('mariadb', 'mysql')}://u:p@a:1/d"
+    database_env = plugin_module("database.formats").database_env
+    with omissions.collected() as warnings:
+        database_env(read({"url": url}))
+        database_env(read({"url": url, "engine": engine}))
+    assert [f'"engine": "{engine}"' in warning for warning in warnings] == [True]
 
 
 def as_sqlalchemy_connects(text: str) -> tuple[str, dict[str, str]]:
