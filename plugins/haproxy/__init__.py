@@ -57,6 +57,7 @@ class Settings(web_service.Settings):
     master_socket: str
     maps: str
     runtime: bool
+    inherit_defaults: bool = True
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -73,6 +74,7 @@ def settings_of(resource: Resource) -> Settings | None:
         master_socket=table.take("master_socket", web_service.OPTIONAL_PATH, ""),
         maps=table.take("maps", web_service.OPTIONAL_PATH, ""),
         runtime=table.take("runtime", tables.boolean, True),
+        inherit_defaults=table.take("inherit_defaults", tables.boolean, True),
     )
     table.finish()
     return settings
@@ -124,9 +126,11 @@ def agent_adapt(
     settings = settings_of(resource)
     if settings is None:
         return None
-    shortened = inherited.without_fallbacks(View(resource, snapshot), settings.conf, files)
+    view = View(resource, snapshot)
+    shortened = inherited.without_fallbacks(view, settings.conf, files) if settings.inherit_defaults else {}
+    losses = inherited.losses(files, shortened, previous)
     adapted = references.adapt(resource, settings.conf, {**files, **shortened}, previous)
-    return Adapted({**shortened, **adapted.files}, adapted.warnings)
+    return Adapted({**shortened, **adapted.files}, (*adapted.warnings, *losses))
 
 
 @hookimpl

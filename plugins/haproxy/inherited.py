@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
 from etcd_agent import View
@@ -34,6 +35,25 @@ def without_fallbacks(view: View, conf: Sequence[str], files: Mapping[str, bytes
                 kept = (line for number, line in enumerate(lines) if number not in dropped)
                 changed[dest] = "\n".join(kept).replace(wanted.structure, digest)
     return resolver.contents(changed)
+
+
+def losses(
+    files: Mapping[str, bytes], shortened: Mapping[str, bytes], previous: Mapping[str, bytes]
+) -> Iterator[str]:
+    """Yield a warning for each file on disk that still has fallbacks which ``shortened`` lacks."""
+    for dest, content in shortened.items():
+        in_force = _directives(files[dest]) & _directives(previous.get(dest, b""))
+        if lost := sorted(in_force - _directives(content)):
+            yield (
+                f"in {dest}, your section `defaults` replaces {', '.join(lost)}; "
+                "to keep these, set plugins.haproxy.inherit_defaults = false"
+            )
+
+
+def _directives(content: bytes) -> Counter[str]:
+    """Count the lines with a directive that has a fallback."""
+    lines = (line.strip() for line in content.decode(errors="replace").splitlines())
+    return Counter(line for line in lines if line.rpartition(" ")[0] in _FIELDS)
 
 
 def _lines_before(dest: str, conf: Sequence[str], files: Mapping[str, bytes]) -> Iterator[str]:
