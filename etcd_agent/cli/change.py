@@ -28,7 +28,7 @@ from etcd_agent.cli.support import (
     store_of,
 )
 from etcd_agent.cli.terminal import echo, json_option, progress
-from etcd_agent.cli.without_agent import group_applier, in_turn
+from etcd_agent.cli.without_agent import OTHERS_GO_FIRST, group_applier, in_turn
 from etcd_agent.daemon import logs, passes
 from etcd_agent.daemon.http import order
 from etcd_agent.daemon.passes import answer_of, applier_of
@@ -66,6 +66,8 @@ def apply(load_config: LoadConfig, name: str, force: bool) -> None:
         (resource,) = selected(config, [name])
         with group_applier(config, store, [resource]) as applier:
             outcome = _apply(config, store, applier, resource, force=force, patience_s=_PATIENCE_S)
+    if outcome.wait_reason in OTHERS_GO_FIRST:
+        echo(f"Other hosts go first. `etcd-py-agent once {name}` waits for them without a limit.", err=True)
     _end(answer_of(outcome))
 
 

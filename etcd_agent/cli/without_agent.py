@@ -17,6 +17,7 @@ from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 from etcd_client._fleet.protocol.codes import WaitReason
 
+OTHERS_GO_FIRST = (WaitReason.STAGE, WaitReason.SLOT)
 _SLOT_WAIT_S = 1.0
 
 
@@ -52,7 +53,7 @@ def in_turn(
     while (outcome := run()).kind == WAITING:
         if not waits_while_stopped and outcome.wait_reason and outcome.wait_reason.is_rollout_stopped:
             break
-        if outcome.wait_reason in (WaitReason.STAGE, WaitReason.SLOT) and time.monotonic() >= gives_up_at:
+        if outcome.wait_reason in OTHERS_GO_FIRST and time.monotonic() >= gives_up_at:
             break
         with progress(f"{resource.name} waits for a slot of its rollout group"):
             time.sleep(_SLOT_WAIT_S)
