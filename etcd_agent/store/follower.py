@@ -417,7 +417,11 @@ class Follower(threading.Thread):
             self._lost_at_s = None
             return None
         self._lost_at_s = now_s if self._lost_at_s is None else self._lost_at_s
-        return f"store: {lost}" if now_s - self._lost_at_s >= _PATIENCE_S else None
+        if now_s - self._lost_at_s < _PATIENCE_S:
+            return None
+        # A watch waits for a new password instead of failing, so the advice for a login is added here.
+        is_refused = isinstance(lost, Unauthenticated)
+        return str(self._store._error(lost, self.tops)) if is_refused else f"store: {lost}"
 
     def relist(self) -> None:
         """List again soon, to correct anything that was missed. From any thread."""
