@@ -36,6 +36,8 @@ _ROWS: tuple[tuple[str, tuple[Any, ...], str], ...] = (
     ("a number of seconds", (int, float), "timeout_s connect_timeout_s idle_timeout_s"),
     ("True or False", (bool,), "prev_kv ignore_value ignore_lease serializable linearizable physical keys"),
     ("True or False", (bool,), "keys_only count_only progress_notify puts deletes insecure_skip_tls_verify"),
+    ("True or False", (bool,), "has_lease other_formats exact_prefix any_weight"),
+    ("True or False", (bool,), "on_change_in_children lost_in_children"),
     ("a str", (str,), "sort_order sort_target endpoint user token server_name name address text note host"),
     ("a function", (Callable,), "on_change on_lost condition function"),
     ("a str or a function that returns it", (str, Callable), "password"),

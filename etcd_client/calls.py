@@ -70,6 +70,9 @@ class BaseClient(Scope, Generic[W]):
     may be a function, which is asked each time. token: one that the program has already, such as a JWT,
     instead of them.
 
+    lost_in_children: whether a forked child finds `lost` set on the locks and leases of its parent, and its
+    registrations not `registered`. None is True, with a warning in a child that is affected.
+
     Raises ValueError for endpoints that are not URLs and for files that cannot be used, with the reason.
     Connects only when something is asked.
     """
@@ -91,8 +94,10 @@ class BaseClient(Scope, Generic[W]):
         token: str | None = None,
         random: Random | None = None,
         transport: Transport | AsyncTransport | None = None,
+        lost_in_children: bool | None = None,
     ) -> None:
         check(timeout_s=timeout_s, connect_timeout_s=connect_timeout_s)
+        check_given(lost_in_children=lost_in_children)
         if user is not None or password is not None:
             check(password=password)
         check(insecure_skip_tls_verify=insecure_skip_tls_verify)
@@ -114,6 +119,7 @@ class BaseClient(Scope, Generic[W]):
             connect_timeout_s=connect_timeout_s,
             random=self.random,
             tokens=tokens,
+            lost_in_children=lost_in_children,
             find=srv.targets if srv else None,
             # A program's own transport may know only the calls of the API.
             diagnoses=transport is None or getattr(transport, "has_pages", False),

@@ -15,6 +15,7 @@ import threading
 from collections.abc import Callable
 
 from etcd_client._background import Background
+from etcd_client._fork import is_lost_in_child
 from etcd_client.arguments import check, check_given
 from etcd_client.connection.runtime import Flag, Scope, With, blocking
 from etcd_client.connection.session import BaseSession, parsed
@@ -31,8 +32,8 @@ class BaseLease(Scope):
 
     `lost`: an event that is set once the lease is known, or must be assumed, to be gone.
 
-    A lease that is kept alive at a fork stays the parent's. In the child `lost` is set, and `keep_alive`,
-    `revoke` and the end of the block do nothing.
+    A lease that is kept alive at a fork stays the parent's. In the child `keep_alive`, `revoke` and the end
+    of the block do nothing, and `lost` is set unless the client has `lost_in_children=False`.
     """
 
     def __init__(
@@ -44,11 +45,15 @@ class BaseLease(Scope):
         self.lease_id = lease_id
         self.ttl_s = ttl_s
         self._renewals = Background(session.runtime, f"etcd-lease-{lease_id:x}")
-        self.lost: Flag = session.runtime.flag(set_in_child=lambda: self._renewals.is_inherited)
+        self.lost: Flag = session.runtime.flag(set_in_child=self._is_lost_in_child)
         self.last_error: EtcdError | None = None
         self._session = session
         self._ends_at_s = session.clock() + ttl_s if ends_at_s is None else ends_at_s
         self._on_lost: Callable[[], object] | None = None
+
+    def _is_lost_in_child(self) -> bool:
+        what = f"lease {self.lease_id:x}"
+        return self._renewals.is_inherited and is_lost_in_child(what, self._session.lost_in_children)
 
     def __index__(self) -> int:
         """Its id: a lease may stand wherever the id of one is expected."""

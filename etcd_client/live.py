@@ -38,7 +38,7 @@ from etcd_client.connection.session import Backoff
 from etcd_client.errors import Closed, EtcdError, NotNow, ServerError, Unavailable
 from etcd_client.follow import BaseFollow, Listing
 from etcd_client.layers import LayeredFollow, spellings
-from etcd_client.types import BytesLike, EventKind, WatchBatch, to_bytes
+from etcd_client.types import BytesLike, EventKind, KeyValue, WatchBatch, to_bytes
 
 logger = logging.getLogger(__name__)
 
@@ -90,6 +90,8 @@ class BaseLiveConfig(Scope, VersionedMapping):
     In `layers`, %H is `host` (by default this machine's name), and %{NAME} is one of `labels`.
     `cache_file` keeps a local copy, which is loaded if the store is down at the start.
     It continues to follow in a forked child, and a `with` block starts it again after `close`.
+    `on_change_in_children`: whether such a child calls `on_change` too. None is True, with a warning at the
+    child's first call.
     """
 
     _kind = "live configuration"  # for the log
@@ -106,9 +108,11 @@ class BaseLiveConfig(Scope, VersionedMapping):
         labels: Mapping[str, str] | None = None,
         host: str | None = None,
         cache_file: str | PathLike[str] | None = None,
+        on_change_in_children: bool | None = None,
     ) -> None:
         self._runtime = runtime_of(client, self)
         check_given(on_change=on_change, labels=labels, host=host, cache_file=cache_file)
+        check_given(on_change_in_children=on_change_in_children)
         self._new_follow: Callable[[], BaseFollow | LayeredFollow]
         if not layers:
             check(prefix=prefix)
@@ -126,6 +130,8 @@ class BaseLiveConfig(Scope, VersionedMapping):
             self._name, self._prefix = b",".join(to_bytes(f"{names[-1]}/") for names in spelled), b""
             self._new_follow = partial(LayeredFollow, client, spelled, idle_timeout_s=idle_timeout_s)
         self._on_change = on_change
+        self._on_change_in_children = on_change_in_children
+        self._must_warn_of_callback = False
         self._client = client
         self._follow = self._new_follow()
         self._copy = None if cache_file is None else LocalCopy(cache_file, _text(self._name))
@@ -190,6 +196,9 @@ class BaseLiveConfig(Scope, VersionedMapping):
         # The thread that has forked is the child's main thread.
         if self._runtime is THREADS and self._thread_in_callback == threading.main_thread().ident:
             self._on_change = None  # It starts processes, whose number would double with each change.
+        if self._on_change_in_children is False:
+            self._on_change = None
+        self._must_warn_of_callback = self._on_change_in_children is None
         self._replacements = _NOT_LOADED
         self._catch_up_until_s = monotonic() + _CATCH_UP_S
         self._follow = self._new_follow()
@@ -305,13 +314,17 @@ class BaseLiveConfig(Scope, VersionedMapping):
         self._replacements = follow.replacements
         self._moved.notify()
 
+    def _takes(self, kv: KeyValue) -> bool:
+        """Whether a key belongs among the values."""
+        return True
+
     def _listed(self, listing: Listing) -> dict[str, str]:
-        return {self._relative(kv.key): _text(kv.value) for kv in listing.kvs}
+        return {self._relative(kv.key): _text(kv.value) for kv in listing.kvs if self._takes(kv)}
 
     def _changed(self, before: Mapping[str, str], batch: WatchBatch) -> dict[str, str]:
         after = dict(before)
         for event in batch.events:
-            if event.kind is EventKind.PUT:
+            if event.kind is EventKind.PUT and self._takes(event.kv):
                 after[self._relative(event.kv.key)] = _text(event.kv.value)
             else:
                 after.pop(self._relative(event.kv.key), None)
@@ -329,11 +342,22 @@ class BaseLiveConfig(Scope, VersionedMapping):
         changed = {key: value for key, value in state.values.items() if before.get(key) != value}
         removed = frozenset(before.keys() - state.values.keys())
         if changed or removed:
+            self._warn_once_of_callback_in_child()
             changes = Changes(state.revision, MappingProxyType(changed), removed)
             name = f"revision {state.revision}: on_change"
             self._thread_in_callback = threading.get_ident()
             await self._background.call_back(partial(self._on_change, changes), name)
             self._thread_in_callback = None
+
+    def _warn_once_of_callback_in_child(self) -> None:
+        if self._must_warn_of_callback:
+            self._must_warn_of_callback = False
+            logger.warning(
+                "%s %r: on_change runs in each forked process; if only the parent should act, "
+                "pass on_change_in_children=False, or else True",
+                self._kind,
+                _text(self._name),
+            )
 
 
 class LiveConfig(BaseLiveConfig, With):

@@ -22,7 +22,7 @@ import logging
 import os
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 from etcd_client._background import Background
@@ -89,11 +89,17 @@ def dump(address: str, metadata: Mapping[str, Any]) -> str:
     return json.dumps(document, separators=(",", ":"), ensure_ascii=False)
 
 
-def parse(name: str, value: BytesLike) -> Endpoint:
-    """The endpoint in a key's value: `host:port`, or JSON in a known format. Raises ValueError."""
-    check(name=name, value=value)
-    address, metadata = formats.decode(_text(to_bytes(value)))
-    return Endpoint(name, check_address(address), metadata)
+def parse(name: str, value: BytesLike, *, has_lease: bool = False) -> Endpoint:
+    """The endpoint in a key's value: `host:port`, or JSON in a known format. Raises ValueError.
+
+    has_lease: the key has one, so the value is no setting, even with fields that its format does not have.
+    """
+    check(name=name, value=value, has_lease=has_lease)
+    return _endpoint(name, formats.decode(_text(to_bytes(value)), has_lease=has_lease))
+
+
+def _endpoint(name: str, decoded: formats.Decoded) -> Endpoint:
+    return Endpoint(name, check_address(decoded.address), decoded.metadata)
 
 
 class BaseRegistration(Scope):
@@ -136,7 +142,9 @@ class BaseRegistration(Scope):
 
     @property
     def registered(self) -> bool:
-        return self._background.is_running and self._run is not None and self._run.is_registered
+        counts_parent = self._background.is_inherited and self._client._session.lost_in_children is False
+        is_kept = self._background.is_running or counts_parent
+        return is_kept and self._run is not None and self._run.is_registered
 
     def start(self) -> None:
         """Registers in the background, also after `stop`; does not wait for it."""
@@ -177,8 +185,10 @@ class BaseRegistration(Scope):
 
     def _is_same_endpoint(self, value: bytes) -> bool:
         """Whether a stored value has this address. Workers can differ in metadata, as during an upgrade."""
+        if value == to_bytes(self._value):
+            return True
         try:
-            return value == to_bytes(self._value) or parse(self.key, value).address == self._address
+            return parse(self.key, value, has_lease=True).address == self._address
         except ValueError:
             return False
 
@@ -212,6 +222,9 @@ class _LiveRegistrations(BaseLiveConfig):
     _kind = "service"
     _follow_class = ServiceFollow
 
+    def _takes(self, kv: KeyValue) -> bool:
+        return _is_no_setting(kv)
+
 
 class BaseService(Scope):
     """The endpoints below `prefix` (end it with "/"), kept current by a thread or task until `close`.
@@ -220,6 +233,9 @@ class BaseService(Scope):
     endpoints after every change, from that thread or task. Iterating gives them now and after every
     change, and ends with `close`. Thread-safe; each iterator belongs to one thread.
     `cache_file` keeps a local copy, which is loaded if the store is down at the start.
+    `other_formats`: False reads only etcd's format and `host:port`, not the JSON of other frameworks.
+    `exact_prefix`: the prefix `/orders` also has the folder `/orders-admin/`.
+    `on_change_in_children`: as for a `LiveConfig`.
     """
 
     def __init__(
@@ -230,18 +246,27 @@ class BaseService(Scope):
         *,
         idle_timeout_s: float = DEFAULT_IDLE_TIMEOUT_S,
         cache_file: str | os.PathLike[str] | None = None,
+        other_formats: bool = True,
+        exact_prefix: bool = False,
+        on_change_in_children: bool | None = None,
     ) -> None:
         runtime_of(client, self)
-        check(prefix=prefix)
+        check(prefix=prefix, other_formats=other_formats, exact_prefix=exact_prefix)
         check_given(on_change=on_change)
         self.prefix = prefix
+        self._endpoints_in = partial(_endpoints, other_formats=other_formats, exact_prefix=exact_prefix)
         self._on_change = on_change
         self._lock = ProcessLock()
         self._next = client.random.randrange(1 << 16)
         self._parsed = _Parsed({}, (), ())
         self._reported: tuple[Endpoint, ...] | None = None  # the last argument of `on_change`
         self._live = _LiveRegistrations(
-            client, prefix, self._changed, idle_timeout_s=idle_timeout_s, cache_file=cache_file
+            client,
+            prefix,
+            None if on_change is None else self._changed,
+            idle_timeout_s=idle_timeout_s,
+            cache_file=cache_file,
+            on_change_in_children=on_change_in_children,
         )
         self._constructed()
 
@@ -256,7 +281,7 @@ class BaseService(Scope):
     def _parse(self) -> _Parsed:
         values, parsed = self._live.snapshot().values, self._parsed
         if values is not parsed.values:
-            endpoints = _endpoints(values, self.prefix)
+            endpoints = self._endpoints_in(values, self.prefix)
             serving = tuple(endpoint for endpoint in endpoints if formats.weight_of(endpoint.metadata) != 0)
             parsed = self._parsed = _Parsed(values, endpoints, serving)
         return parsed
@@ -266,11 +291,17 @@ class BaseService(Scope):
         """It is following; otherwise `endpoints` are those last seen."""
         return self._live.healthy
 
-    def pick(self) -> Endpoint:
-        """The next endpoint, one after the other, but none with the weight 0. Raises NoEndpoint."""
-        endpoints = self._parse().serving
+    def pick(self, *, any_weight: bool = False) -> Endpoint:
+        """The next endpoint, one after the other. Raises NoEndpoint.
+
+        any_weight: also one with the weight 0.
+        """
+        check(any_weight=any_weight)
+        parsed = self._parse()
+        endpoints = parsed.endpoints if any_weight else parsed.serving
         if not endpoints:
-            raise NoEndpoint(f"no endpoint under {self.prefix}")
+            skipped = " but those with the weight 0, which any_weight=True takes" if parsed.endpoints else ""
+            raise NoEndpoint(f"no endpoint under {self.prefix}{skipped}")
         with self._lock:
             self._next += 1
             # Forked workers inherit the counter, and should not all begin with the same endpoint.
@@ -323,15 +354,37 @@ class Service(BaseService, With):
             yield endpoints
 
 
-def find(client: Client, prefix: str) -> tuple[Endpoint, ...]:
-    """The endpoints below `prefix` (end it with "/") now, by name. Raises as `Client.get_prefix`."""
-    check(client=client, prefix=prefix)
-    return endpoints_in(client.get_prefix(prefix).kvs, prefix)
+def find(
+    client: Client, prefix: str, *, other_formats: bool = True, exact_prefix: bool = False
+) -> tuple[Endpoint, ...]:
+    """The endpoints below `prefix` (end it with "/") now, by name. Raises as `Client.get_prefix`.
+
+    other_formats, exact_prefix: as for a `Service`.
+    """
+    check(client=client, prefix=prefix, other_formats=other_formats, exact_prefix=exact_prefix)
+    kvs = client.get_prefix(prefix).kvs
+    return endpoints_in(kvs, prefix, other_formats=other_formats, exact_prefix=exact_prefix)
 
 
-def endpoints_in(kvs: tuple[KeyValue, ...], prefix: str) -> tuple[Endpoint, ...]:
+def endpoints_in(
+    kvs: tuple[KeyValue, ...], prefix: str, *, other_formats: bool = True, exact_prefix: bool = False
+) -> tuple[Endpoint, ...]:
     """The endpoints in the keys of a prefix, by name."""
-    return _endpoints({_text(kv.key.removeprefix(to_bytes(prefix))): _text(kv.value) for kv in kvs}, prefix)
+    top = to_bytes(prefix)
+    values = {_text(kv.key.removeprefix(top)): _text(kv.value) for kv in kvs if _is_no_setting(kv)}
+    return _endpoints(values, prefix, other_formats=other_formats, exact_prefix=exact_prefix)
+
+
+def _is_no_setting(kv: KeyValue) -> bool:
+    """Whether a key may be an endpoint; logs a setting. It is decided here, where the lease is known."""
+    try:
+        formats.decode(_text(kv.value), has_lease=bool(kv.lease))
+    except formats.Setting as error:
+        logger.warning("%s: not an endpoint: %s", _text(kv.key), error)
+        return False
+    except ValueError:  # It may be the mark of a drained endpoint.
+        return True
+    return True
 
 
 def _without_other_services(values: Mapping[str, str], prefix: str) -> Mapping[str, str]:
@@ -351,20 +404,45 @@ def _without_other_services(values: Mapping[str, str], prefix: str) -> Mapping[s
 def _warn_once_of_missing_slash(prefix: str) -> None:
     logger.warning(
         "the prefix %r also matches longer names: such keys count as endpoints, such folders do not; "
-        'end it with "/" to get one service',
+        'end it with "/" to get one service, or pass exact_prefix=True to get the folders too',
         prefix,
     )
 
 
-def _endpoints(values: Mapping[str, str], prefix: BytesLike) -> tuple[Endpoint, ...]:
-    values = _without_other_services(values, _text(to_bytes(prefix)))
+@lru_cache
+def _warn_once_of_mixed_formats(prefix: str, name: str, framework: str) -> None:
+    logger.warning(
+        "%s%s counts as an endpoint in the format of %s, unlike others there; "
+        "if it is a setting, pass other_formats=False",
+        prefix,
+        name,
+        framework,
+    )
+
+
+def _endpoints(
+    values: Mapping[str, str], prefix: BytesLike, *, other_formats: bool, exact_prefix: bool
+) -> tuple[Endpoint, ...]:
+    """The endpoints in values that have passed `_is_no_setting`, by name."""
+    top = _text(to_bytes(prefix))
+    if not exact_prefix:
+        values = _without_other_services(values, top)
     made: list[Endpoint] = []
+    first_names: dict[str, str] = {}  # by framework
     marks = drain.marks_in(values.items())
     for name in sorted(name for name in values if not drain.is_mark(name)):
         try:
-            made.append(parse(name, values[name]))
+            decoded = formats.decode(values[name], has_lease=True)
+            if decoded.framework and not other_formats:
+                raise ValueError('expected {"Addr": "host:port", ...}')
+            made.append(_endpoint(name, decoded))
         except ValueError as error:
             logger.warning("%s: not an endpoint: %s", name, error)
+        else:
+            first_names.setdefault(decoded.framework, name)
+    if first_names.pop("", None) is not None:
+        for framework, name in first_names.items():
+            _warn_once_of_mixed_formats(top, name, framework)
     return tuple(
         endpoint for endpoint in made if not drain.is_drained(endpoint.name, endpoint.address, marks)
     )

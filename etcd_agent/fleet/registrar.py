@@ -172,7 +172,7 @@ class Watcher(threading.Thread):
                 return False
             return (
                 stored.value.decode() == service.value
-                or parse(service.name, stored.value).address == service.address
+                or parse(service.name, stored.value, has_lease=True).address == service.address
             )
         except (EtcdError, ValueError):
             return False

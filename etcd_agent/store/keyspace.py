@@ -251,6 +251,10 @@ class View:
         """The value of one key as it is stored, text or not. RenderError if it does not exist."""
         return self._entry(key).value
 
+    def has_lease(self, key: str) -> bool:
+        """Whether one key expires with a lease or a TTL. RenderError if it does not exist."""
+        return self._entry(key).leased
+
     def gets(self, pattern: str) -> list[Pair]:
         """The pairs whose keys match, sorted by key.
 

@@ -11,6 +11,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from etcd_agent.errors import RenderError
+from etcd_agent.model.omissions import warn
 from etcd_agent.store.keyspace import View
 from etcd_agent.store.patterns import escaped
 from etcd_agent.templates.go_toml import to_toml
@@ -113,20 +114,26 @@ def _serving(view: View, name: str, folder: str) -> list[Instance]:
     """The instances below ``folder`` that are not drained."""
     leaves = _tree(view, folder)
     marks = drain.marks_in((leaf.Key, leaf.Value) for leaf in leaves)
-    found = (_instance(name, leaf, marks) for leaf in leaves if not drain.is_mark(leaf.Key))
+    found = (_instance(view, name, leaf, marks) for leaf in leaves if not drain.is_mark(leaf.Key))
     return list(filter(None, found))
 
 
-def _instance(name: str, leaf: Leaf, marks: list[drain.Mark]) -> Instance | None:
+def _instance(view: View, name: str, leaf: Leaf, marks: list[drain.Mark]) -> Instance | None:
+    """The instance that a key registers; None if it is drained, or if the key is a setting."""
+    key = f"/{leaf.Path}"
     try:
-        address, metadata = formats.decode(leaf.Value)
+        decoded = formats.decode(leaf.Value, has_lease=view.has_lease(key))
+        address, metadata = decoded.address, decoded.metadata
         if drain.is_drained(leaf.Key, address, marks):
             return None
         host, port = address.rsplit(":", 1)
         tags = sorted(filter(None, (tag.strip() for tag in metadata.get("tags", "").split(","))))
         return Instance(name, leaf.Key, host.strip("[]"), int(port), tags, metadata)
+    except formats.Setting as error:
+        warn(f"key {view.absolute(key)} is left out: {error}")
+        return None
     except (ValueError, AttributeError):
-        raise RenderError(f'service: /{leaf.Path}: expected {{"Addr": "HOST:PORT"}}') from None
+        raise RenderError(f'service: {key}: expected {{"Addr": "HOST:PORT"}}') from None
 
 
 def _services(view: View) -> list[Service]:

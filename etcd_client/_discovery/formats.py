@@ -1,5 +1,8 @@
 """Reads the value of a registration, in the formats of etcd and of the common frameworks. Pure.
 
+A service may keep settings beside its registrations, such as the host and port of its database. So a value
+without a lease counts as a framework's only if that framework could have written it.
+
 Invariant: any text gives an address and metadata, or a ValueError.
 """
 
@@ -14,34 +17,81 @@ from urllib.parse import urlsplit
 _WHOLE_NUMBER = re.compile(r"\s*([0-9]{1,18})(?:\.0*)?\s*")
 _EXPECTED = 'expected {"Addr": "host:port", ...}, or a registration of Kratos, go-micro, Kitex or SkyDNS'
 
+# The fields that each framework writes.
+_DESCRIPTION = {"name", "version", "metadata"}
+_GO_MICRO = {*_DESCRIPTION, "endpoints", "nodes"}
+_GO_MICRO_NODE = {"id", "address", "port", "metadata"}
+_KRATOS = {*_DESCRIPTION, "id", "endpoints"}
+_KITEX = {"network", "address", "weight", "tags"}
+_SKYDNS = {"host", "port", "priority", "weight", "text", "mail", "ttl", "targetstrip", "group"}
+
+
+class Setting(ValueError):
+    """A value has an address where a framework has it, but is no registration."""
+
 
 class Decoded(NamedTuple):
-    """What a value says. The address has not been checked."""
+    """What a value says. The address has not been checked.
+
+    framework: whose JSON it is; empty for etcd's own, and for `host:port`.
+    misfit: what that framework would not have written, if anything.
+    """
 
     address: str
     metadata: dict[str, Any]
+    framework: str = ""
+    misfit: str = ""
 
 
-def decode(text: str) -> Decoded:
-    """Read a value in any known format. Raises ValueError."""
+def decode(text: str, *, has_lease: bool) -> Decoded:
+    """Read a value in any known format. Raises ValueError, or its subclass Setting."""
+    decoded = _read(text)
+    if decoded.misfit and not has_lease:
+        raise Setting(
+            f"a setting, because it has no lease and, unlike a registration of {decoded.framework}, "
+            f"{decoded.misfit}"
+        )
+    return decoded
+
+
+def _read(text: str) -> Decoded:
+    """Read a value in the first format whose address it has. Raises ValueError."""
     text = text.removeprefix("\ufeff").strip()
     if not text.startswith("{"):
         return Decoded(text, {})  # go-zero
     match document := document_of(text):
         case {"Addr": str(address)}:  # etcd's clientv3/naming
             return Decoded(address, _table(document.get("Metadata")))
-        case {"nodes": [{"address": str(address)} as node, *_]}:  # go-micro; each node has its own key
+        case {"nodes": [{"address": str(address)} as node, *others]}:
             address = _joined(address, node["port"]) if node.get("port") else address
-            return Decoded(address, _version_and_metadata(document) | _table(node.get("metadata")))
-        case {"endpoints": [str(), *_] as urls}:  # Kratos
-            return Decoded(_preferred_address(urls), _version_and_metadata(document) | {"endpoints": urls})
-        case {"address": str(address), "network": str()}:  # Kitex, Hertz
-            return Decoded(address, _table(document.get("tags")) | _positive(document, "weight"))
+            metadata = _version_and_metadata(document) | _table(node.get("metadata"))
+            misfit = _foreign(document, _GO_MICRO) or _foreign(node, _GO_MICRO_NODE) or _nameless(document)
+            # go-micro gives each node its own key.
+            return Decoded(address, metadata, "go-micro", "several nodes" if others else misfit)
+        case {"endpoints": [str(), *_] as urls}:
+            metadata = _version_and_metadata(document) | {"endpoints": urls}
+            misfit = _foreign(document, _KRATOS) or _nameless(document)
+            return Decoded(_preferred_address(urls), metadata, "Kratos", misfit)
+        case {"address": str(address), "network": str()}:  # also Hertz
+            metadata = _table(document.get("tags")) | _positive(document, "weight")
+            return Decoded(address, metadata, "Kitex", _foreign(document, _KITEX))
     # People write these by hand, and Go ignores the case of the fields.
     match record := {name.lower(): value for name, value in document.items()}:
-        case {"host": str(host), "port": int(port)}:  # SkyDNS, CoreDNS
-            return Decoded(_joined(host.removesuffix("."), port), _positive(record, "weight", "priority"))
+        case {"host": str(host), "port": int(port)}:  # also CoreDNS
+            address = _joined(host.removesuffix("."), port)
+            metadata = _positive(record, "weight", "priority")
+            return Decoded(address, metadata, "SkyDNS", _foreign(record, _SKYDNS))
     raise ValueError(_EXPECTED)
+
+
+def _foreign(document: Mapping[str, Any], known: set[str]) -> str:
+    """Name the first field that a format does not have, if there is one."""
+    return next((f"the field {name!r:.50}" for name in document if name not in known), "")
+
+
+def _nameless(document: Mapping[str, Any]) -> str:
+    """Say that a document does not describe a service, if that is so."""
+    return "no name, version or metadata" if _DESCRIPTION.isdisjoint(document) else ""
 
 
 def document_of(text: str) -> dict[str, Any]:
@@ -67,7 +117,7 @@ def is_override(text: str) -> bool:
         document = document_of(text)
         if "address" in document and "network" not in document:
             return len(document) > 1
-        return weight_of(decode(text).metadata) == 0
+        return weight_of(decode(text, has_lease=False).metadata) == 0
     except ValueError:
         return False
 

@@ -31,7 +31,13 @@ class Service(BaseService, AsyncWith):
             yield endpoints
 
 
-async def find(client: Client, prefix: str) -> tuple[Endpoint, ...]:
-    """The endpoints below `prefix` (end it with "/") now, by name. Raises as `Client.get_prefix`."""
-    check(client=client, prefix=prefix)
-    return endpoints_in((await client.get_prefix(prefix)).kvs, prefix)
+async def find(
+    client: Client, prefix: str, *, other_formats: bool = True, exact_prefix: bool = False
+) -> tuple[Endpoint, ...]:
+    """The endpoints below `prefix` (end it with "/") now, by name. Raises as `Client.get_prefix`.
+
+    other_formats, exact_prefix: as for a `Service`.
+    """
+    check(client=client, prefix=prefix, other_formats=other_formats, exact_prefix=exact_prefix)
+    kvs = (await client.get_prefix(prefix)).kvs
+    return endpoints_in(kvs, prefix, other_formats=other_formats, exact_prefix=exact_prefix)

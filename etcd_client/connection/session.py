@@ -131,7 +131,7 @@ class BaseSession:
     """The endpoints of one cluster and the calls to them, as coroutines (see runtime.py).
 
     find: finds the endpoints by DNS, if they are not given. diagnoses: after a failure, pages of the members
-    are requested to find its cause.
+    are requested to find its cause. lost_in_children: as for a client.
     """
 
     def __init__(
@@ -146,6 +146,7 @@ class BaseSession:
         tokens: Tokens | None = None,
         find: Find | None = None,
         diagnoses: bool = False,
+        lost_in_children: bool | None = None,
         clock: Callable[[], float] = time.monotonic,
         wait: Callable[[float], object] | None = None,
     ) -> None:
@@ -156,6 +157,7 @@ class BaseSession:
         self.timeout_s = timeout_s
         self.random = random
         self.history = History()
+        self.lost_in_children = lost_in_children
         self._transport = transport
         self._connect_timeout_s = connect_timeout_s
         self.clock = clock

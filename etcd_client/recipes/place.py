@@ -2,7 +2,8 @@
 
 Invariant: however an attempt to enter or the block ends, the lease is revoked, which deletes the key.
 A request for the key that is still on its way then fails, because it names that lease.
-A place stays with the process that took it: in a forked child `lost` is set, and nothing is revoked.
+A place stays with the process that took it: a forked child revokes nothing, and finds `lost` set unless the
+client has `lost_in_children=False`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Any
 
 from etcd_client import compare, ops
 from etcd_client._background import Background
-from etcd_client._fork import ForkAware
+from etcd_client._fork import ForkAware, is_lost_in_child
 from etcd_client.arguments import check, check_given
 from etcd_client.calls import BaseClient, runtime_of
 from etcd_client.compare import Compare
@@ -67,11 +68,13 @@ class Place(Scope, ForkAware):
         raise NotImplementedError
 
     def _new_lost_event(self) -> Flag:
-        return self._runtime.flag(set_in_child=lambda: self._is_in_use)
+        return self._runtime.flag(set_in_child=self._is_lost_in_child)
+
+    def _is_lost_in_child(self) -> bool:
+        return self._is_in_use and is_lost_in_child(self._what, self._client._session.lost_in_children)
 
     def _reset_in_child(self) -> None:
-        if self._is_in_use:
-            self.lost.set()
+        self.lost.is_set()  # The event must notice the fork while the place still counts as in use.
         self._is_in_use, self._lease, self._waits = False, None, []
 
     async def _enter(self) -> None:

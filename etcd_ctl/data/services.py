@@ -178,7 +178,12 @@ def _read(client: Client, name: str) -> Listing:
     found = client.get_prefix(prefix)
     values = {kv.key.decode(errors="surrogateescape"): kv.value.decode(errors="replace") for kv in found.kvs}
     marks = marks_in(values.items())
-    present = [_instance(key, value, marks) for key, value in values.items() if not is_mark(key)]
+    leased = {kv.key.decode(errors="surrogateescape") for kv in found.kvs if kv.lease}
+    present = [
+        _instance(key, value, marks, has_lease=key in leased)
+        for key, value in values.items()
+        if not is_mark(key)
+    ]
     gone = [
         Instance(mark.instance, mark.address, State.DRAINED_AND_GONE)
         for mark in marks
@@ -187,9 +192,9 @@ def _read(client: Client, name: str) -> Listing:
     return Listing(prefix, found.revision, sorted(present + gone, key=lambda instance: instance.key), marks)
 
 
-def _instance(key: str, value: str, marks: list[Mark]) -> Instance:
+def _instance(key: str, value: str, marks: list[Mark], *, has_lease: bool) -> Instance:
     try:
-        endpoint = parse("", value)
+        endpoint = parse("", value, has_lease=has_lease)
     except ValueError:
         return Instance(key, "", State.DRAINED if is_drained(key, "", marks) else State.UNREADABLE)
     if is_drained(key, endpoint.address, marks):

@@ -124,7 +124,7 @@ class Instances(Reader):
     def registered(self, key: str) -> Iterator[Instance]:
         """The instance that the key registers; none if it has no usable address."""
         try:
-            endpoint = registry.parse(key, self._view.getv(key))
+            endpoint = registry.parse(key, self._view.getv(key), has_lease=self._view.has_lease(key))
             if "%" in host_port(endpoint.address):
                 raise ValueError("expected an address without %: an interface has no meaning on other hosts")
         except (ValueError, RenderError) as error:

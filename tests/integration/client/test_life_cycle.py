@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import logging
 import multiprocessing
 import sys
 from dataclasses import replace
@@ -44,12 +45,21 @@ async def in_child(case):
     assert child.exitcode == 0
 
 
+def record_warnings():
+    """Returns the list of what the library warns of from now on. For a child: the handler stays."""
+    messages, handler = [], logging.Handler(logging.WARNING)
+    handler.emit = lambda record: messages.append(record.getMessage())
+    logging.getLogger("etcd_client").addHandler(handler)
+    return messages
+
+
 class Subject:
     """Drives `made`, an object of the library, and looks at what its user sees."""
 
-    def __init__(self, library, url):
+    def __init__(self, library, url, lost_in_children=None, **options):
         self.library = library
-        self.client = library.Client(url, timeout_s=WAIT_S)
+        self.client = library.Client(url, timeout_s=WAIT_S, lost_in_children=lost_in_children)
+        self.options = options
         self.name = f"/life{next(_numbers)}"
         self.callback = lambda *arguments: None
 
@@ -68,7 +78,7 @@ class Subject:
 
 class LiveConfig(Subject):
     def make(self):
-        return self.library.LiveConfig(self.client, f"{self.name}/", self.call_back)
+        return self.library.LiveConfig(self.client, f"{self.name}/", self.call_back, **self.options)
 
     def seen(self):
         return list(self.made.values())
@@ -93,7 +103,7 @@ class Layers(LiveConfig):
 
 class Service(LiveConfig):
     def make(self):
-        return self.library.registry.Service(self.client, f"{self.name}/", self.call_back)
+        return self.library.registry.Service(self.client, f"{self.name}/", self.call_back, **self.options)
 
     def seen(self):
         return [endpoint.address for endpoint in self.made.endpoints]
@@ -152,7 +162,7 @@ FOLLOWERS = [LiveConfig, Layers, Service]
 HOLDERS = [Lock, Leadership, DoubleBarrier, Registration]
 
 
-def on_each(*kinds):
+def on_each(*kinds, **options):
     """Makes a test of a coroutine function that takes a working subject."""
 
     def decorate(case):
@@ -160,7 +170,7 @@ def on_each(*kinds):
         @pytest.mark.parametrize("kind", kinds)
         def test(url, library, kind):
             async def run():
-                subject = kind(library, url)
+                subject = kind(library, url, **options)
                 subject.made = await done(subject.make())
                 try:
                     await subject.start()
@@ -261,6 +271,57 @@ async def test_a_child_neither_holds_nor_releases_it(subject):
     before = await subject.keys()
     await in_child(leave)
     assert subject.is_held() and await subject.keys() == before
+
+
+@on_each(Lock, Lease)
+async def test_a_child_that_sees_a_loss_is_told_of_the_option(subject):
+    async def look():
+        warnings = record_warnings()
+        assert not subject.is_held() and not subject.is_held()
+        assert ["lost_in_children=False" in warning for warning in warnings] == [True]
+
+    await in_child(look)
+
+
+@on_each(*HOLDERS, Lease, lost_in_children=False)
+async def test_a_child_can_work_under_what_its_parent_holds(subject):
+    async def work():
+        assert subject.is_held()
+        await subject.stop()
+
+    before = await subject.keys()
+    await in_child(work)
+    assert subject.is_held() and await subject.keys() == before
+
+
+@on_each(LiveConfig)
+async def test_a_child_that_is_called_back_is_told_of_the_option(subject):
+    async def follow():
+        warnings, calls = record_warnings(), []
+        subject.callback = calls.append
+        while len(calls) < 2:
+            await subject.assert_working()
+        assert ["on_change_in_children=False" in warning for warning in warnings] == [True]
+
+    await in_child(follow)
+
+
+@on_each(LiveConfig, Service, on_change_in_children=False)
+async def test_on_change_can_stay_with_the_parent(subject):
+    async def follow():
+        calls.clear()
+        for _ in range(2):  # The second value comes after the callback for the first.
+            await subject.assert_working()
+        await subject.stop()
+        await subject.start()
+        for _ in range(2):
+            await subject.assert_working()
+        assert not calls
+
+    calls = []
+    subject.callback = calls.append
+    await in_child(follow)
+    await until(lambda: calls)
 
 
 @on_each(LiveConfig)

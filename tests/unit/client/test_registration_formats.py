@@ -12,8 +12,10 @@ from hypothesis import strategies as st
 
 from etcd_client._discovery.drain import marks_in
 from etcd_client._discovery.formats import is_override
-from etcd_client.registry import Endpoint, parse
+from etcd_client.registry import Endpoint, NoEndpoint, Service, dump, find, parse
 from tests import markdown
+from tests.unit.client.fakes import A, FakeTransport, Stream, created, fake_client, kv, ok, put_events
+from tests.waiting import WAIT_S
 
 
 def test_the_formats_of_the_manual():
@@ -47,6 +49,82 @@ def test_the_formats_of_the_manual():
 )
 def test_variants(document, address, metadata):
     assert parse("a", f"\ufeff{json.dumps(document)}\r\n") == Endpoint("a", address, metadata)
+
+
+DATABASE = '{"host": "db", "port": 5432, "user": "shop", "password": "secret"}'
+SETTINGS = [
+    DATABASE,
+    '{"Host": "db", "Port": 25, "From": "shop@example.com"}',
+    '{"network": "tcp", "address": "db:6379", "password": "secret"}',
+    '{"endpoints": ["https://db:9200"]}',
+    '{"name": "search", "endpoints": ["https://db:9200"], "index": "shop"}',
+    '{"nodes": [{"address": "db:6379"}]}',
+    '{"name": "cache", "nodes": [{"address": "db:6379"}, {"address": "db:6380"}]}',
+    '{"name": "cache", "nodes": [{"address": "db:6379", "role": "primary"}]}',
+    '{"name": "cache", "nodes": [{"address": "db:6379"}], "password": "secret"}',
+]
+
+
+@pytest.mark.parametrize("value", SETTINGS)
+def test_what_no_framework_writes_is_a_setting_unless_it_has_a_lease(value):
+    with pytest.raises(ValueError, match="a setting") as caught:
+        parse("a", value)
+    assert "secret" not in str(caught.value)
+    assert parse("a", value, has_lease=True).host == "db"
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        '{"Addr": "a:1", "owner": "shop"}',
+        '{"host": "a", "port": 1, "priority": 1, "text": "", "mail": false, "TTL": 9, "targetstrip": 1,'
+        ' "group": "g"}',
+        '{"id": "1", "name": "web", "version": "", "metadata": null, "endpoints": ["grpc://a:1"]}',
+    ],
+)
+def test_the_further_fields_of_a_format_make_no_setting(value):
+    assert parse("a", value).address == "a:1"
+
+
+STORED = [
+    kv("/shop/database", DATABASE, 2),
+    kv("/shop/dns", '{"host": "a", "port": 1}', 2),
+    kv("/shop/leased", '{"host": "b", "port": 1, "zone": "eu"}', 2) | {"lease": "7"},
+    kv("/shop/own", dump("c:1", {}), 2),
+    kv("/shop/plain", "d:1", 2),
+]
+
+
+@pytest.mark.parametrize(("other_formats", "hosts"), [(True, "abcd"), (False, "cd")])
+def test_a_service_leaves_settings_out(other_formats, hosts):
+    def hosts_of(endpoints):
+        return "".join(endpoint.host for endpoint in endpoints)
+
+    changes = put_events(("/shop/plain", DATABASE, 6), ("/shop/z", "z:1", 6))
+    script = [ok(kvs=STORED), ok(kvs=STORED), Stream(created(5), changes, end=Stream.hold)]
+    client = fake_client(FakeTransport(a=script), A)
+    assert hosts_of(find(client, "/shop/", other_formats=other_formats)) == hosts
+    with Service(client, "/shop/", other_formats=other_formats) as shop:
+        assert shop.wait_for(lambda endpoints: "z" in hosts_of(endpoints), WAIT_S)
+        assert hosts_of(shop.endpoints) == hosts.replace("d", "z")
+
+
+def test_a_mix_of_formats_is_told_once(caplog):
+    own, other = kv("/mix/own", dump("a:1", {}), 2), kv("/mix/cache", '{"host": "b", "port": 1}', 2)
+    for stored, warnings in (([other], 0), ([other, own], 1), ([other, own], 1)):
+        find(fake_client(FakeTransport(a=[ok(kvs=stored)]), A), "/mix/")
+        assert caplog.text.count("other_formats=False") == warnings
+
+
+def test_longer_names_and_the_weight_zero_can_be_asked_for():
+    stored = ok(kvs=[kv("/shard1/a", dump("a:1", {"weight": 0}), 2)])
+    client = fake_client(FakeTransport(a=[stored] * 3 + [Stream(created(5), end=Stream.hold)]), A)
+    assert not find(client, "/shard")
+    [endpoint] = find(client, "/shard", exact_prefix=True)
+    with Service(client, "/shard", exact_prefix=True) as shards:
+        assert shards.pick(any_weight=True) == endpoint
+        with pytest.raises(NoEndpoint, match="any_weight=True"):
+            shards.pick()
 
 
 FIELDS = st.sampled_from(

@@ -1,0 +1,39 @@
+"""A setting in the folder of a service is no instance: for plugins, templates and `etcd-pyctl service`."""
+
+from etcd_agent.model.omissions import collected
+from etcd_agent.store.keyspace import Entry, Snapshot, View
+from etcd_agent.templates.consul import READERS
+from etcd_ctl.data import services
+from tests.plugin_support import plugin_module, resource_of
+from tests.unit.client.fakes import A, FakeTransport, fake_client, kv, ok
+
+SETTING, INSTANCE = "/services/web/database", "/services/web/one"
+VALUES = {
+    SETTING: '{"host": "10.0.0.9", "port": 5432, "user": "shop"}',
+    INSTANCE: '{"host": "10.0.0.1", "port": 80, "zone": "eu"}',
+}
+
+
+def view():
+    entries = {key: Entry(value.encode(), 1, key == INSTANCE) for key, value in VALUES.items()}
+    return View(resource_of("nginx", {"services": "/services"}), Snapshot(1, 1, entries))
+
+
+def test_the_plugins_leave_it_out():
+    with collected() as warnings:
+        found = plugin_module("common.registered").Instances(view(), "nginx").of("", "web")
+    assert list(found) == ["one"]
+    assert [warning.startswith(f"key {SETTING} is left out") for warning in warnings] == [True]
+
+
+def test_a_template_leaves_it_out():
+    with collected() as warnings:
+        found = READERS["service"](view(), "web")
+    assert [instance.Node for instance in found] == ["one"]
+    assert [warning.startswith(f"key {SETTING} is left out") for warning in warnings] == [True]
+
+
+def test_the_command_lists_it_as_no_registration():
+    stored = [kv(SETTING, VALUES[SETTING], 2), kv(INSTANCE, VALUES[INSTANCE], 2) | {"lease": "7"}]
+    listing = services._read(fake_client(FakeTransport(a=[ok(kvs=stored)]), A), "web")
+    assert [instance.state for instance in listing.instances] == ["not a registration", "serving"]
