@@ -10,9 +10,13 @@ import signal
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests import limits
+
 # The agent forks processes for rendering. Where a test has used grpcio in the same process before, grpcio's
 # handlers of forks would hang or end the children.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
+
+limits.apply()
 
 # With the defaults, garbage collection takes a quarter of the CPU time of a process that runs tests.
 gc.set_threshold(20_000)

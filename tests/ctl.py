@@ -10,6 +10,7 @@ from typing import NamedTuple
 import pytest
 
 from etcd_ctl import main
+from tests.limits import CTL_V2_FLAGS
 
 
 class Done(NamedTuple):
@@ -29,7 +30,9 @@ def run_ctl(
         patch.setenv("ETCDCTL_ENDPOINTS", endpoints)
         for name, value in environment.items():
             patch.setenv(name, value)
+        # A test's own --timeout comes later, and so replaces this one.
+        limits = CTL_V2_FLAGS if environment.get("ETCDCTL_API") == "2" else ()
         with pytest.raises(SystemExit) as ended:
-            main(list(arguments))
+            main([*limits, *arguments])
     content = out.buffer.getvalue()  # type: ignore[attr-defined]
     return Done(int(ended.value.code or 0), content.decode("utf-8", "backslashreplace"), err.getvalue())

@@ -14,6 +14,7 @@ from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 
+from tests.limits import etcdctl_command
 from tests.waiting import WAIT_S
 
 
@@ -31,8 +32,10 @@ class Programs:
         return done.stdout
 
     def attempt(self, program: str, *words: object) -> subprocess.CompletedProcess[str]:
+        path = self.folder / program
+        command = etcdctl_command(path) if program == "etcdctl" else [str(path)]
         return subprocess.run(
-            [str(self.folder / program), *map(str, words)],
+            [*command, *map(str, words)],
             capture_output=True,
             text=True,
             timeout=WAIT_S,

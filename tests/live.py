@@ -26,11 +26,12 @@ from google.protobuf.message import Message
 
 from etcd_server.api.methods import METHODS
 from etcd_server.api.proto import rpc_pb2
+from tests.limits import REQUEST_S, expiring
 from tests.servers import EtcdPy, etcd_py_command
 from tests.waiting import SCENARIO_S, WAIT_S
 
 ROOT = Path(__file__).resolve().parent.parent
-CALL_S = 30.0
+CALL_S = REQUEST_S
 Metadata = tuple[tuple[str, str], ...]
 SLOW_MACHINE = ("apply request took too long", "request stats", "leader failed to send out heartbeat on time")
 """Warnings about durations."""
@@ -276,7 +277,7 @@ def systemd_socket(folder: Path) -> Iterator[tuple[str, list[tuple[float, str]]]
     received: list[tuple[float, str]] = []
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as end:
         end.bind(address)
-        end.settimeout(0.1)
+        end.settimeout(expiring(0.1))
         over = threading.Event()
 
         def receive() -> None:

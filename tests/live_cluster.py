@@ -12,12 +12,12 @@ import grpc
 
 from etcd_server.api.proto import rpc_pb2
 from tests.integration.secure_support import protect
+from tests.limits import STEADY as STEADY
+from tests.limits import expiring
 from tests.live import STATUS, Calls, LiveServer
 from tests.waiting import wait_until
 
 TOKEN = "etcd-cluster-1"
-STEADY = ("--heartbeat-interval", "500", "--election-timeout", "5000")
-"""Flags for tests that depend on the leader or the term: a loaded machine causes no election."""
 
 
 class LiveMember(LiveServer):
@@ -26,7 +26,7 @@ class LiveMember(LiveServer):
     login: rpc_pb2.AuthenticateRequest | None = None
     """For `status`, while authentication is enabled."""
 
-    def status(self, timeout_s: float = 2.0) -> rpc_pb2.StatusResponse | None:
+    def status(self, timeout_s: float = expiring(2.0)) -> rpc_pb2.StatusResponse | None:
         """The member's Status response; None if it does not answer."""
         if not self.running:
             return None
@@ -160,7 +160,7 @@ class Writer:
         number = at = 0
         while not self.is_over:
             try:
-                self._calls[at].put(b"%s/%d" % (self.name.encode(), number), b"v", timeout_s=5.0)
+                self._calls[at].put(b"%s/%d" % (self.name.encode(), number), b"v", timeout_s=expiring(5.0))
             except grpc.RpcError as error:
                 self.failures.append(str(error.details()))
                 at = (at + 1) % len(self._calls)

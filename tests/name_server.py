@@ -13,6 +13,7 @@ import dns.query
 import pytest
 
 from etcd_client.connection.srv import DNS_SERVER
+from tests.limits import expiring
 from tests.servers import free_ports
 from tests.waiting import WAIT_S, wait_until
 
@@ -43,7 +44,7 @@ class NameServer:
     def _answers(self) -> bool:
         question = dns.message.make_query(f"{DOMAIN}.", "A")
         try:
-            dns.query.tcp(question, "127.0.0.1", port=self.port, timeout=0.5)
+            dns.query.tcp(question, "127.0.0.1", port=self.port, timeout=expiring(0.5))
         except (OSError, dns.exception.DNSException):
             return False
         return True

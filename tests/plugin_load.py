@@ -99,7 +99,7 @@ class Backends:
 
 def _listens(port: int) -> bool:
     try:
-        socket.create_connection(("127.0.0.1", port), timeout=1).close()
+        socket.create_connection(("127.0.0.1", port), timeout=WAIT_S).close()
     except OSError:
         return False
     return True

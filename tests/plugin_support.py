@@ -28,6 +28,7 @@ from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.syntax import PluginTemplates, Syntax
 from etcd_agent.render.renderer import Renderer
+from tests.limits import with_agent_limits
 from tests.markdown import ROOT
 from tests.unit.agent.support import write_tree
 from tests.waiting import WAIT_S, wait_until
@@ -139,7 +140,7 @@ class Readme:
         write_tree(
             folder,
             {
-                "agent.toml": f'state_dir = "{folder}/state"\n{head}',
+                "agent.toml": with_agent_limits(f'state_dir = "{folder}/state"\n{head}'),
                 "keys.json": json.dumps(self.keys()),
                 **{f"conf.d/{name}.toml": text for name, text in resources.items()},
             },
@@ -165,19 +166,16 @@ class AgentProcess:
         write_tree(
             self.folder / "etc",
             {
-                "agent.toml": f"""
+                "agent.toml": with_agent_limits(f"""
 state_dir = "{self.folder}/state"
 nodes = ["{store_url}"]
 prefix = "/demo"
 start_grace = "500ms"
 log_level = "debug"
-[backend]
-dial_timeout = "5s"
-request_timeout = "15s"
 [backend.retry]
 backoff = "50ms"
 max_backoff = "500ms"
-""",
+"""),
                 **{f"conf.d/{name}.toml": text for name, text in resources.items()},
                 **{f"templates/{name}": text for name, text in templates.items()},
             },

@@ -15,6 +15,7 @@ from typing import Any
 
 import psycopg
 
+from tests.limits import REQUEST_S
 from tests.plugin_support import ended
 from tests.servers import free_ports
 from tests.waiting import WAIT_S, wait_until
@@ -100,7 +101,7 @@ class Cluster:
     def connect(self, dbname: str = "postgres") -> psycopg.Connection[Any]:
         return psycopg.connect(
             host="127.0.0.1", port=self.port, user=SUPERUSER, password=PASSWORD, dbname=dbname,
-            autocommit=True, connect_timeout=30,
+            autocommit=True, connect_timeout=int(REQUEST_S),
         )  # fmt: skip
 
     def execute(self, *statements: str, dbname: str = "postgres") -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests import servers
+from tests.limits import etcdctl_command
 from tests.waiting import WAIT_S, wait_until
 
 needs_etcdctl = pytest.mark.skipif(servers.etcdctl_path() is None, reason="etcdctl is not installed")
@@ -66,8 +67,7 @@ class Proxy:
 
 
 def _etcdctl(endpoint: str, *words: str) -> list[str]:
-    limits = ("--dial-timeout=30s", "--command-timeout=30s")
-    return [str(servers.etcdctl_path()), f"--endpoints={endpoint}", *limits, *words]
+    return [*etcdctl_command(servers.etcdctl_path()), f"--endpoints={endpoint}", *words]
 
 
 def try_etcdctl(endpoint: str, *words: str) -> subprocess.CompletedProcess[str]:

@@ -27,6 +27,7 @@ import psutil
 import requests
 
 from etcd_server.api.proto import rpc_pb2
+from tests.limits import expiring
 from tests.live import COMPACT, DELETE, GRANT, REVOKE, TXN, Calls, WatchStream, watch_request
 from tests.servers import EtcdPy
 from tests.waiting import WAIT_S
@@ -153,7 +154,7 @@ class Traffic:
         with self.connect() as connection:
             connection.sendall(whole[: self.choice.randrange(1, 2 * len(whole))])
             if self.choice.random() < 0.5:
-                connection.settimeout(0.05)
+                connection.settimeout(expiring(0.05))
                 with suppress(TimeoutError):
                     connection.recv(100)
 

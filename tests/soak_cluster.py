@@ -23,8 +23,9 @@ from etcd_client.admin.users import Users
 from etcd_server.interchange.archive import inspecting
 from etcd_server.storage.archive.folder import REQUEST
 from etcd_server.storage.directory.files import connect_read_only
+from tests.limits import STEADY
 from tests.live import assert_no_traceback
-from tests.live_cluster import STEADY, LiveCluster, LiveMember
+from tests.live_cluster import LiveCluster, LiveMember
 from tests.tls import Issuer
 from tests.waiting import wait_until
 

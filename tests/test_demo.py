@@ -4,12 +4,12 @@ import subprocess
 import sys
 
 from tests.markdown import ROOT
-from tests.waiting import SCENARIO_S
+from tests.waiting import SCENARIO_S, WAIT_S
 
 
 def test_the_demo() -> None:
     # On a busy machine a step takes longer than the demo would let a user wait.
-    program = "import sys, scripts.demo as demo; demo.LIMIT_S = 120; sys.exit(demo.main())"
+    program = f"import sys, scripts.demo as demo; demo.LIMIT_S = {WAIT_S}; sys.exit(demo.main())"
     done = subprocess.run(
         [sys.executable, "-c", program],
         cwd=ROOT,

@@ -16,6 +16,7 @@ from typing import Any
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.model.results import PassOutcome
+from tests.limits import with_agent_limits
 from tests.plugin_load import NGINX, TEMPORARY
 from tests.plugin_support import ended, plugin_module, snapshot_of
 from tests.servers import free_ports
@@ -72,7 +73,9 @@ class Site:
             self.folder,
             {
                 "main.conf": main,
-                "agent/agent.toml": f'state_dir = "{self.folder}/state"\nruntime_dir = "{self.folder}/run"\n',
+                "agent/agent.toml": with_agent_limits(
+                    f'state_dir = "{self.folder}/state"\nruntime_dir = "{self.folder}/run"\n'
+                ),
                 "agent/conf.d/site.toml": f'[resource]\nkeys = ["/"]\n{certificates}{resource}{settings}',
             },
         )

@@ -16,6 +16,7 @@ from collections.abc import Callable
 
 from tests.conformance.cases_etcdctl import Lease, Rev, Word
 from tests.conformance.target import Exchange, Target
+from tests.limits import etcdctl_command, expiring
 from tests.waiting import WAIT_S
 
 # Patterns of revisions in JSON and in `fields`; of lease and member IDs, sizes, times, versions
@@ -37,7 +38,7 @@ class Session:
     """One session of etcdctl with one server."""
 
     def __init__(self, program: str, target: Target, address: str) -> None:
-        self._program = program
+        self._command = etcdctl_command(program)
         self._target = target
         self._environment = os.environ | {"ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": address}
         self._leases: list[str] = []
@@ -45,7 +46,7 @@ class Session:
 
     def run(self, *words: Word, stdin: str = "") -> None:
         done = subprocess.run(
-            [self._program, *map(self._word, words)],
+            [*self._command, *map(self._word, words)],
             env=self._environment,
             input=stdin.encode(),
             capture_output=True,
@@ -61,7 +62,7 @@ class Session:
     def watch(self, *words: Word, lines: int, meanwhile: Callable[[], object] | None = None) -> None:
         started = len(self.transcript)
         process = subprocess.Popen(
-            [self._program, *map(self._word, words)],
+            [*self._command, *map(self._word, words)],
             env=self._environment,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -85,7 +86,7 @@ class Session:
                     meanwhile()
                     del self.transcript[started:]
                 try:
-                    got.append(incoming.get(timeout=0.5))
+                    got.append(incoming.get(timeout=expiring(0.5)))
                 except queue.Empty:
                     continue
         finally:

@@ -18,6 +18,7 @@ import requests
 
 from tests.conformance.target import Exchange
 from tests.etcd_programs import programs
+from tests.limits import etcdctl_command
 from tests.servers import EtcdPy, RealEtcd, Server, free_ports
 from tests.waiting import WAIT_S, wait_until
 
@@ -88,7 +89,7 @@ class Session:
         self.settle()
         endpoints = self.members.servers[at].address if isinstance(at, int) else at
         done = subprocess.run(
-            [self._program, "--endpoints", endpoints, *words],
+            [*etcdctl_command(self._program), "--endpoints", endpoints, *words],
             capture_output=True,
             text=True,
             timeout=WAIT_S,

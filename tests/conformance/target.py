@@ -22,6 +22,7 @@ from google.protobuf.message import Message
 
 from etcd_server.api.methods import METHODS, Rpc
 from etcd_server.api.proto import health_pb2, rpc_pb2
+from tests.limits import expiring
 from tests.waiting import WAIT_S
 
 _REVISIONS = re.compile(r"\b((?:\w+_)?revision|rev): (-?\d+)")
@@ -294,7 +295,7 @@ class Stream:
         """Record whether no message arrives for a while."""
         self.receive(1, duration_s)
 
-    def half_close(self, limit_s: float = 1.0) -> None:
+    def half_close(self, limit_s: float = expiring(1.0)) -> None:
         """Close the client's side of the stream, and record the messages that follow."""
         self._outgoing.put(None)
         seen: list[str] = []

@@ -27,6 +27,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from tests import etcd_programs
 from tests.conformance.cases_ctl import PREPARED, READS, WRITES, Case
 from tests.ctl import Done, run_ctl
+from tests.limits import etcdctl_command
 from tests.servers import Server, start_server
 from tests.waiting import WAIT_S
 
@@ -75,7 +76,7 @@ class Programs:
     def theirs(self, case: Case) -> Done:
         self._settle_before(case)
         done = subprocess.run(
-            [self._etcdctl, *self.words(case.command)],
+            [*etcdctl_command(self._etcdctl), *self.words(case.command)],
             env=self._environment, input=case.stdin.encode(),
             capture_output=True, timeout=WAIT_S, check=False,
         )  # fmt: skip
@@ -87,12 +88,9 @@ class Programs:
 
     def ours(self, case: Case, **variables: str) -> Done:
         self._settle_before(case)
-        # A machine that runs many tests can need longer than 5 s to hash a password.
-        limit = f"{WAIT_S}s"
         return run_ctl(
-            self._server.address, *self.words(case.command),
-            stdin=case.stdin.encode(), ETCDCTL_COMMAND_TIMEOUT=limit, **variables,
-        )  # fmt: skip
+            self._server.address, *self.words(case.command), stdin=case.stdin.encode(), **variables
+        )
 
 
 def _text(content: bytes) -> str:

@@ -26,6 +26,7 @@ from etcd_server.utl import main as utl
 from tests import etcd_programs
 from tests.conformance.cases_formats import COMMANDS, FORMATS, ONLY_THE_HEADER, OWN_TEXT, Command
 from tests.conformance.fixed_server import SNAPSHOT, fixed_server
+from tests.limits import CTL_VARIABLES
 from tests.waiting import WAIT_S
 
 RECORD = Path(__file__).parent.parent / "data/etcd_formats.json"
@@ -48,11 +49,10 @@ def address() -> Iterator[str]:
 
 @pytest.fixture(autouse=True)
 def environment(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in [name for name in os.environ if name.startswith(("ETCDCTL_", "ETCD_LOCK_"))]:
-        monkeypatch.delenv(name)
+    for name in os.environ.keys() - CTL_VARIABLES.keys():
+        if name.startswith(("ETCDCTL_", "ETCD_LOCK_")):
+            monkeypatch.delenv(name)
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", address)
-    monkeypatch.setenv("ETCDCTL_DIAL_TIMEOUT", f"{WAIT_S}s")
-    monkeypatch.setenv("ETCDCTL_COMMAND_TIMEOUT", f"{WAIT_S}s")
     monkeypatch.setenv("ETCDCTL_MAX_RECV_BYTES", str(2**20))  # with a limit, etcd-pyctl uses only gRPC
 
 

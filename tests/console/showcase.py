@@ -15,7 +15,8 @@ from etcd_client.changeset import KeyChange
 from etcd_client.proposals import Proposals
 from tests.console.site import Site, button, editor, row, type_value
 from tests.integration.fleet_support import AgentFleet
-from tests.live_cluster import STEADY, LiveCluster
+from tests.limits import STEADY
+from tests.live_cluster import LiveCluster
 from tests.waiting import wait_until
 
 ROOT_USER = ("root", "correct horse")

@@ -19,6 +19,7 @@ from urllib.parse import urlencode
 
 from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect, sync_playwright
 
+from tests.limits import REQUEST_S, etcdctl_command
 from tests.servers import etcdctl_path
 from tests.waiting import WAIT_S
 
@@ -29,7 +30,7 @@ HEADLESS_SHELL = shutil.which("chromium-headless-shell") or shutil.which(
     "/usr/lib64/chromium-browser/headless_shell"
 )
 AXE = ROOT / "console/node_modules/axe-core/axe.min.js"
-LIMIT_MS = 60_000
+LIMIT_MS = 1000 * REQUEST_S
 REPORT_VIOLATIONS = """
 addEventListener("securitypolicyviolation", (it) => violated(`${it.violatedDirective} ${it.blockedURI}`))
 """
@@ -124,9 +125,10 @@ class Site:
 
     def ctl(self, *arguments: str | bytes, given: bytes = b"") -> str:
         """The output of etcd's own command line."""
-        command = [etcdctl_path() or "etcdctl", f"--endpoints={','.join(self.urls)}", *self.ctl_flags]
+        program = etcdctl_command(etcdctl_path() or "etcdctl")
+        command = [*program, f"--endpoints={','.join(self.urls)}", *self.ctl_flags]
         done = subprocess.run(
-            [*command, "--dial-timeout=30s", "--command-timeout=60s", *arguments],
+            [*command, *arguments],
             input=given, capture_output=True, timeout=WAIT_S, check=False,
             env={**os.environ, "ETCDCTL_API": "3"},
         )  # fmt: skip

@@ -11,6 +11,7 @@ from tests.console.site import Site, button, certified_chromium, editor, row, sa
 from tests.live import LiveServer
 from tests.servers import free_ports
 from tests.tls import Issuer
+from tests.waiting import WAIT_S
 
 
 def test_a_certificate_names_the_user(tmp_path: Path) -> None:
@@ -47,6 +48,6 @@ def test_a_certificate_names_the_user(tmp_path: Path) -> None:
     server.add_flags("--cors", "*")
     with server:
         for origin, status in (("", 400), ("https://evil.example", 400), (url, 200)):
-            request = {"json": {"key": "L2FwcC9rZXk="}, "headers": {"Origin": origin}, "timeout": 60}
+            request = {"json": {"key": "L2FwcC9rZXk="}, "headers": {"Origin": origin}, "timeout": WAIT_S}
             answer = requests.post(f"{url}/v3/kv/range", cert=alice, verify=issuer.ca, **request)
             assert answer.status_code == status, origin

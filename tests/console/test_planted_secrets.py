@@ -16,6 +16,7 @@ from playwright.sync_api import Page, expect
 from etcd_client import Client, ops
 from tests.console.site import Site, button, row, type_value
 from tests.ctl import run_ctl
+from tests.limits import with_agent_limits
 from tests.live import LiveServer
 from tests.waiting import WAIT_S
 
@@ -108,8 +109,10 @@ def test_the_conflict_of_edit(server: LiveServer, revision: int, monkeypatch: py
 def test_plans_of_the_agent(server: LiveServer, revision: int, tmp_path: Path) -> None:
     (tmp_path / "conf.d").mkdir()
     (tmp_path / "agent.toml").write_text(
-        f'nodes = ["{server.url}"]\nconfdir = "{tmp_path}"\n'
-        f'state_dir = "{tmp_path}/state"\nruntime_dir = "{tmp_path}/run"\n'
+        with_agent_limits(
+            f'nodes = ["{server.url}"]\nconfdir = "{tmp_path}"\n'
+            f'state_dir = "{tmp_path}/state"\nruntime_dir = "{tmp_path}/run"\n'
+        )
     )
     lines = "".join(f"{{{{ getv('{key}') }}}}\\n" for key in values(1))
     (tmp_path / "conf.d/shop.toml").write_text(

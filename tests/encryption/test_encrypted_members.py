@@ -15,8 +15,9 @@ import pytest
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.storage.encryption import is_available
 from tests.encryption.members import MARK, legible
+from tests.limits import STEADY
 from tests.live import LiveServer, assert_one_line
-from tests.live_cluster import STEADY, LiveCluster, LiveMember
+from tests.live_cluster import LiveCluster, LiveMember
 from tests.servers import etcd_py_command
 from tests.waiting import WAIT_S, wait_until
 

@@ -17,6 +17,7 @@ import grpc
 import pytest
 
 from etcd_server.api.proto import rpc_pb2
+from tests.limits import expiring
 from tests.live import GRANT, PUT, Calls, LiveServer, assert_no_traceback, assert_one_line
 from tests.waiting import WAIT_S, wait_until
 
@@ -213,7 +214,7 @@ def healthy(server: LiveServer) -> bool:
 
 def answers(calls: Calls) -> bool:
     try:
-        calls.range(key=b"none", timeout_s=1)
+        calls.range(key=b"none", timeout_s=expiring(1))
     except grpc.RpcError:
         return False
     return True

@@ -19,6 +19,7 @@ import pytest
 import requests
 
 from etcd_server.api.proto import rpc_pb2
+from tests.limits import REQUEST_S
 from tests.live import (
     COMPACT,
     DELETE,
@@ -107,7 +108,7 @@ class Ledger:
         self.acknowledged: dict[bytes, bytes] = {}
         self._count = 0
 
-    def put(self, calls: Calls, size: int = 1_000, timeout_s: float = 10) -> Outcome:
+    def put(self, calls: Calls, size: int = 1_000, timeout_s: float = REQUEST_S) -> Outcome:
         """Put another key; returns the status code and text."""
         self._count += 1
         key = b"%06d" % self._count
@@ -203,7 +204,7 @@ def scenario_large_writes_meet_the_end_of_the_disk(kind: str, folder: str) -> No
             def write(number: int, ledger: Ledger) -> None:
                 ledger._count = number * 10_000
                 for _ in range(40):
-                    outcomes.add(ledger.put(calls, 1_000_000, timeout_s=30))
+                    outcomes.add(ledger.put(calls, 1_000_000))
 
             threads = [
                 threading.Thread(target=write, args=(number, ledger))

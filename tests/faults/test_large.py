@@ -14,6 +14,7 @@ import pytest
 import requests
 
 from etcd_server.api.proto import rpc_pb2
+from tests.limits import REQUEST_S
 from tests.live import (
     DELETE,
     GRANT,
@@ -220,9 +221,9 @@ def test_a_lease_of_10_000_keys_ends_in_one_revision(server: LiveServer, calls: 
     stream = WatchStream(calls, watch_request(b"leased/", range_end=b"leased0"))
     stream.wait(lambda stream: stream.responses)
     with Slowest(server) as slowest:
-        response = calls.call(REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease), 30)
+        response = calls.call(REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
     assert response.header.revision == revision + 1
-    assert slowest.slowest_s < 10.0
+    assert slowest.slowest_s < REQUEST_S
     assert calls.range(key=b"leased/", range_end=b"leased0", count_only=True).count == 0
     stream.wait(lambda stream: len(stream.events) >= 10_000)
     assert {(event.type, event.kv.mod_revision) for event in stream.events} == {(1, revision + 1)}

@@ -1,7 +1,7 @@
 """Large ranges do not delay other requests: reader threads serve them.
 
-The test checks the order of the responses, not their times: when the event of a later put arrives, some of
-the large ranges that were requested before it are still unanswered.
+The test checks the order of the responses, not their times: the event of a later put arrives while the reader
+threads are held, with all large ranges that were requested before it still unanswered.
 """
 
 from __future__ import annotations
@@ -17,8 +17,20 @@ from tests.waiting import WAIT_S, wait_until
 
 KEYS = 20_000
 READS = 40
-ATTEMPTS = 10
 EVERYTHING = rpc_pb2.RangeRequest(key=b"many/", range_end=b"many0")
+WITH_HELD_READERS = """
+import os, sys, time
+from etcd_server.cli import main
+from etcd_server.runtime.readers import Reader
+
+def held(reader, request, read=Reader.read):
+    while os.path.exists({hold!r}):
+        time.sleep(0.01)
+    return read(reader, request)
+
+Reader.read = held
+sys.exit(main(sys.argv[1:]))
+"""
 
 
 def reads(server: LiveServer, kind: str) -> int:
@@ -33,30 +45,25 @@ def reads(server: LiveServer, kind: str) -> int:
 
 
 def test_a_watch_event_does_not_wait_for_large_ranges(tmp_path: Path) -> None:
-    server = LiveServer(tmp_path)
+    server, hold = LiveServer(tmp_path), tmp_path / "hold"
+    server.run_through("-c", WITH_HELD_READERS.format(hold=str(hold)))
     server.start()
     with server.calls() as calls, server.calls() as others:
         revision = fill(calls, b"many/", KEYS, value=bytes(220))
         stream = WatchStream(others, watch_request(b"event"))
         stream.wait(lambda stream: stream.responses)
         range_ = calls.function(RANGE)
-        # On a busy machine all ranges may end before this process sends its put; that proves nothing.
-        for attempt in range(1, ATTEMPTS + 1):
-            running = [range_.future(EVERYTHING, timeout=WAIT_S) for _ in range(READS)]
-            wait_until(lambda wanted=attempt * READS: reads(server, "started") == wanted, "the ranges")
-            others.put(b"event", b"v", 60)
-            stream.wait(lambda stream, wanted=attempt: len(stream.events) == wanted)
-            has_overtaken = reads(server, "handled") < attempt * READS
-            for each in running:
-                response = each.result()
-                assert response.count == KEYS and response.header.revision - revision in (
-                    attempt - 1,
-                    attempt,
-                )
-                assert response.kvs[KEYS - 1].key == b"many/%06d" % (KEYS - 1)
-            if has_overtaken:
-                break
-        assert has_overtaken
+        hold.touch()
+        running = [range_.future(EVERYTHING, timeout=WAIT_S) for _ in range(READS)]
+        wait_until(lambda: reads(server, "started") == READS, "the ranges")
+        others.put(b"event", b"v")
+        stream.wait(lambda stream: len(stream.events) == 1)
+        assert reads(server, "handled") == 0
+        hold.unlink()
+        for each in running:
+            response = each.result()
+            assert response.count == KEYS and response.header.revision - revision in (0, 1)
+            assert response.kvs[KEYS - 1].key == b"many/%06d" % (KEYS - 1)
         stream.close()
     assert server.stop() == 0
     assert_no_traceback(server.output)

@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from etcd_server.api.proto import rpc_pb2
+from tests.limits import STEADY
 from tests.live import COMPACT
-from tests.live_cluster import STEADY, LiveCluster
+from tests.live_cluster import LiveCluster
 from tests.waiting import WAIT_S, wait_until
 
 SYNC = "sync in the main thread"

@@ -19,6 +19,7 @@ from tests.faults.test_full_disk import (
     on_a_small_disk,
     on_each_disk,
 )
+from tests.limits import expiring
 from tests.live import COMPACT, DELETE, Calls, in_mount_namespace
 from tests.waiting import WAIT_S, wait_until
 
@@ -29,7 +30,7 @@ def fill(calls: Calls, ledger: Ledger, size: int) -> None:
     def is_full() -> bool:
         ledger.put_until_refused(calls, size)
         try:
-            wait_until(lambda: ledger.put(calls, size)[0] == grpc.StatusCode.OK, "room", 3.0)
+            wait_until(lambda: ledger.put(calls, size)[0] == grpc.StatusCode.OK, "room", expiring(3.0))
         except AssertionError:
             return True
         return False
@@ -67,7 +68,7 @@ def scenario_started_where_no_byte_is_left(kind: str, folder: str) -> None:
             def write(number: int, ledger: Ledger) -> None:
                 ledger._count = number * 10_000
                 for _ in range(10):
-                    ledger.put(calls, 1_000_000, timeout_s=2)
+                    ledger.put(calls, 1_000_000, timeout_s=expiring(2))
 
             threads = [threading.Thread(target=write, args=each) for each in enumerate(ledgers, 1)]
             junk.take(16_000_000)  # The clients may fill all the rest, and its removal must make room.

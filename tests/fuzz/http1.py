@@ -6,6 +6,8 @@ import random
 import socket
 from collections import deque
 
+from tests.waiting import WAIT_S
+
 PATIENCE_S = 0.01
 AT_ONCE = 16
 METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "CONNECT", "TRACE", "PRI", "get", "X")
@@ -97,7 +99,7 @@ class Connections:
     def give(self, text: bytes) -> None:
         """Write on a new connection, and close its sending side. The server may close it at once, or
         not read everything."""
-        connection = socket.create_connection(("127.0.0.1", self._port), 10.0)
+        connection = socket.create_connection(("127.0.0.1", self._port), WAIT_S)
         connection.settimeout(PATIENCE_S)
         self._open.append(connection)
         try:

@@ -8,6 +8,7 @@ import pytest
 
 from tests.fuzz import member
 from tests.fuzz.frame import TARGETS, run
+from tests.limits import REQUEST_S
 
 DURATION_S = 3.0
 SEED = 1
@@ -16,5 +17,5 @@ SEED = 1
 @pytest.mark.parametrize("name", TARGETS)
 def test_no_input_does_harm(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # More than the second of `make fuzz`, because a busy disk delays all clients.
-    monkeypatch.setattr(member, "LONGEST_ANSWER_S", 10.0)
+    monkeypatch.setattr(member, "LONGEST_ANSWER_S", REQUEST_S)
     print(run(name, tmp_path, duration_s=DURATION_S, seed=SEED))

@@ -15,7 +15,7 @@ from tests.fuzz.http1 import damaged
 from tests.fuzz.member import FuzzedMember
 from tests.servers import free_ports
 from tests.tls import Issuer
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 PATIENCE_S = 0.05
 MAX_FLIGHTS = 5
@@ -62,7 +62,7 @@ class TlsPort(FuzzedMember):
         """A handshake and a request; the flight number `broken` is damaged."""
         received, to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
         tls = context.wrap_bio(received, to_send, server_hostname="127.0.0.1")
-        with socket.create_connection(("127.0.0.1", self._port), 10.0) as connection:
+        with socket.create_connection(("127.0.0.1", self._port), WAIT_S) as connection:
             connection.settimeout(PATIENCE_S)
             for flight in range(MAX_FLIGHTS):
                 try:

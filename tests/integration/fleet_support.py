@@ -23,6 +23,7 @@ from unittest.mock import patch
 
 from etcd_agent.cli.main import main
 from etcd_agent.disk.locks import is_locked
+from tests.limits import with_agent_limits
 from tests.waiting import WAIT_S, wait_until
 
 # So many agents get a lower priority: on one machine they would starve the members of the store.
@@ -59,9 +60,6 @@ lease_ttl = "8s"
 [report]
 enabled = true
 ttl = "10s"
-
-[backend]
-request_timeout = "10s"
 """
 
 RESOURCE = """
@@ -140,7 +138,7 @@ class AgentFleet:
             "NODES": ", ".join(f'"{node}"' for node in nodes),
             "RELOAD": str(reload),
         }
-        (host / "agent.toml").write_text(head + _filled(AGENT, values))
+        (host / "agent.toml").write_text(with_agent_limits(head + _filled(AGENT, values)))
         (host / "conf.d" / "app.toml").write_text(_filled(RESOURCE, values))
         (host / "templates" / "app.j2").write_text("{{ getv('/app/value') }} on {{ host }}\n")
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from etcd_client import Client
 from etcd_client.types import prefix_range_end
 from tests.servers import RealEtcd, Server, etcd_py_command
+from tests.waiting import WAIT_S
 
 
 class SecureEtcd(RealEtcd):
@@ -36,7 +37,7 @@ class SecureEtcd(RealEtcd):
         return "ready to serve client requests" in self.log_path.read_text() and self._accepts()
 
     def _accepts(self) -> bool:
-        connection = http.client.HTTPConnection("127.0.0.1", self.client_port, timeout=1)
+        connection = http.client.HTTPConnection("127.0.0.1", self.client_port, timeout=WAIT_S)
         try:
             connection.connect()
         except OSError:

@@ -15,6 +15,7 @@ import h2.settings
 
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import Wire
+from tests.limits import REQUEST_S
 from tests.servers import free_ports
 from tests.waiting import WAIT_S, wait_until
 
@@ -34,7 +35,8 @@ class Owner:
     """
 
     def __init__(self, **settings: Any) -> None:
-        self.wire = Wire(METHODS, **settings)
+        limits = {"header_timeout_s": REQUEST_S, "link_timeout_s": REQUEST_S}
+        self.wire = Wire(METHODS, **limits | settings)
         self.url = self.wire.listen("http://127.0.0.1:0", "clients")
         self.target = self.url.removeprefix("http://")
         host, port = self.target.split(":")

@@ -11,6 +11,7 @@ from pathlib import Path
 import grpc
 import requests
 
+from tests.limits import expiring
 from tests.live_cluster import TOKEN, LiveCluster, LiveMember
 from tests.namespaces.network import Loopback, run
 from tests.tls import Issuer
@@ -68,7 +69,7 @@ class Machine(LiveMember):
     def metric(self, name: str) -> float:
         """The sum over all labels; 0 if the member does not answer."""
         try:
-            text = requests.get(f"{self.url}/metrics", timeout=2).text
+            text = requests.get(f"{self.url}/metrics", timeout=expiring(2)).text
         except requests.RequestException:
             return 0.0
         lines = [line for line in text.splitlines() if line.startswith((f"{name} ", f"{name}{{"))]
@@ -154,7 +155,7 @@ def _answers(machine: Machine) -> bool:
     """Whether the member serves a linearizable read, so that it is connected and up to date."""
     with machine.calls() as calls:
         try:
-            calls.range(key=b"k", timeout_s=2.0)
+            calls.range(key=b"k", timeout_s=expiring(2.0))
         except grpc.RpcError:
             return False
     return True

@@ -22,6 +22,7 @@ from google.protobuf.message import Message
 
 from etcd_server.api.errors import EtcdError, OutcomeUnknown, every_error
 from etcd_server.api.proto import rpc_pb2
+from tests.limits import expiring
 from tests.live import GRANT, LEASES, WATCH, Calls
 from tests.sim.history import (
     DELETE,
@@ -306,7 +307,7 @@ class LeaseHolder(Client):
         asked_s = traffic.now()
         request = rpc_pb2.LeaseKeepAliveRequest(ID=story.lease_id)
         try:
-            [response] = self.calls[self.member].stream(KEEP_ALIVE, iter([request]), timeout_s=1.0)
+            [response] = self.calls[self.member].stream(KEEP_ALIVE, iter([request]), timeout_s=expiring(1.0))
         except (grpc.RpcError, ValueError):
             self.elsewhere()
             return True

@@ -172,5 +172,5 @@ def test_the_loss_of_the_quorum_raises_alerts(watched: Watched) -> None:
         member.kill()
     expected = {"EtcdPyMemberDown", "EtcdPyNoQuorum", "EtcdPyNoLeader"}
     wait_until(
-        lambda: expected <= {rule["name"] for rule in watched.rules() if rule["alerts"]}, "the alerts", 120
+        lambda: expected <= {rule["name"] for rule in watched.rules() if rule["alerts"]}, "the alerts", WAIT_S
     )

@@ -7,6 +7,7 @@ import re
 
 import pytest
 
+from tests.limits import REQUEST_S
 from tests.selinux.guest import SLOW_S
 
 pytestmark = pytest.mark.timeout(4 * SLOW_S)
@@ -60,7 +61,7 @@ def wait_for_page(guest, text, port=8080):
 
 
 def put(guest, key, value):
-    guest.run(f"etcd-pyctl --command-timeout 60s put {key} '{value}'")
+    guest.run(f"etcd-pyctl --command-timeout {REQUEST_S:g}s put {key} '{value}'")
 
 
 def type_at(guest, path):

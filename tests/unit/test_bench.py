@@ -52,7 +52,7 @@ def test_a_server_is_started_measured_and_ended(tmp_path: Path) -> None:
     binary = program(tmp_path, FAKE)
     assert binary.name == "fake 1.2.3"
     with running(binary, tmp_path) as server:
-        assert 0 < server.start_s < 60
+        assert 0 < server.start_s < WAIT_S
         assert server.cpu_s() > 0
         memory = server.memory()
         assert memory.resident == memory.anonymous + memory.file > 1 << 20
@@ -77,7 +77,7 @@ def test_three_members_are_measured_as_one(tmp_path: Path) -> None:
 def test_the_relay_delays_both_directions_and_passes_the_end_on() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener, delayed(listener.getsockname()[1], 0.05) as port:
         listener.settimeout(WAIT_S)
-        with socket.create_connection(("127.0.0.1", port), 30) as near, listener.accept()[0] as far:
+        with socket.create_connection(("127.0.0.1", port), WAIT_S) as near, listener.accept()[0] as far:
             far.settimeout(WAIT_S)
             started_s = time.monotonic()
             near.sendall(b"?")

@@ -21,7 +21,7 @@ from tests.plugin_support import AgentProcess, ended
 from tests.servers import free_ports, start_server
 from tests.unit.agent.command import run
 from tests.unit.agent.support import write_tree
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import wait_until
 from tests.web_site import LOAD_STREAM
 
 pytestmark = pytest.mark.skipif(not os.path.exists(NGINX), reason="nginx is not installed")
@@ -97,7 +97,7 @@ def store_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture
 def client(store_url: str) -> Iterator[Client]:
-    with Client(store_url, timeout_s=WAIT_S) as connected:
+    with Client(store_url) as connected:
         yield connected
         connected.delete_prefix("/")
 

@@ -19,6 +19,7 @@ from etcd_agent.daemon.environment import variables
 from etcd_agent.errors import GuardError
 from etcd_agent.model.results import Entry
 from etcd_client import Client
+from tests.limits import REQUEST_S, with_agent_limits
 from tests.servers import start_server
 from tests.unit.agent.command import run
 from tests.waiting import SCENARIO_S, WAIT_S, wait_until
@@ -31,13 +32,14 @@ LOOP = "while :; do sleep 0.1; done"
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
     with (
         start_server("etcd-py", tmp_path_factory.mktemp("store")) as server,
-        Client(server.url, timeout_s=WAIT_S) as client,
+        Client(server.url) as client,
     ):
         yield client
 
 
 def arguments(folder: Path, url: str, *more: str) -> list[str]:
-    (folder / "agent.toml").write_text("start_grace = 0" if url.endswith(":1") else "start_grace = 60")
+    settings = with_agent_limits(f'start_grace = "{REQUEST_S:g}s"')
+    (folder / "agent.toml").write_text("start_grace = 0" if url.endswith(":1") else settings)
     return ["exec", "--config", f"{folder}/agent.toml", "--node", url, "--wait", "0", *more]
 
 

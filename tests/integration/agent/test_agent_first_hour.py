@@ -15,10 +15,11 @@ from etcd_agent.fleet.report import StoreReporter
 from etcd_agent.model.results import ResourceStatus, State
 from etcd_client import Client
 from tests import markdown
+from tests.limits import expiring, with_agent_limits
 from tests.servers import Server, free_ports, start_server
 from tests.unit.agent.command import run
 from tests.unit.agent.support import write_tree
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -32,7 +33,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 @pytest.fixture
 def client(store: Server) -> Iterator[Client]:
-    with Client(store.url, timeout_s=WAIT_S) as made:
+    with Client(store.url) as made:
         made.delete_prefix("/")
         yield made
 
@@ -47,7 +48,7 @@ def agent(tmp_path: Path, store: Server, client: Client) -> tuple[str, ...]:
     write_tree(
         tmp_path,
         {
-            "agent.toml": head + '[schema]\nprefix = "/_schemas"\n',
+            "agent.toml": with_agent_limits(head + '[schema]\nprefix = "/_schemas"\n'),
             "conf.d/app.toml": resource.format("app", tmp_path) + '[check]\ncmd = "! grep -q BAD {{src}}"\n',
             "conf.d/secret.toml": resource.format("secret", tmp_path) + "sensitive = true\n",
             "templates/app.j2": 'port\n{{ getv("/port") }}\n',
@@ -72,7 +73,7 @@ def test_init_prints_commands_that_work(tmp_path: Path, store: Server, client: C
 
 
 def test_init_without_a_store(tmp_path: Path) -> None:
-    write_tree(tmp_path, {"agent.toml": '[backend]\nrequest_timeout = "100ms"\n'})
+    write_tree(tmp_path, {"agent.toml": f'[backend]\nrequest_timeout = "{expiring(0.1)}s"\n'})
     options = ("--plugin", "none", "--target", f"{tmp_path}/a", "--store", f"127.0.0.1:{free_ports(1)[0]}")
     status, _, error = run("--config", f"{tmp_path}/agent.toml", "init", *options)
     assert status == 4 and "There is no plan" in error and (tmp_path / "conf.d/app.toml").exists()

@@ -24,6 +24,7 @@ import pytest
 import requests
 
 from etcd_client import Client, Compacted
+from tests.limits import expiring, with_agent_limits
 from tests.servers import Server, free_ports, start_server, stores_of_plugins
 from tests.unit.agent.support import ROOT, write_tree
 from tests.waiting import WAIT_S, wait_until
@@ -35,6 +36,8 @@ pytestmark = [
     pytest.mark.skipif(not os.path.exists(NGINX), reason="nginx is not installed"),
     pytest.mark.skipif(not STORES, reason="no store to run against"),
 ]
+IMPATIENT = f'[backend]\nrequest_timeout = "{expiring(2)}s"'
+"""For an agent that is to give up on a store that is down."""
 
 
 class Backend:
@@ -69,7 +72,7 @@ class World:
     def __init__(self, folder: Path, store: Server) -> None:
         self.folder = folder
         self.store = store
-        self.client = Client(store.url, timeout_s=WAIT_S)
+        self.client = Client(store.url)
         self.one, self.two = Backend("one"), Backend("two")
         self.http_port, self.marker_port = free_ports(2)
         self.agents: list[subprocess.Popen[bytes]] = []
@@ -110,20 +113,17 @@ http {{
         write_tree(
             self.folder / "etc",
             {
-                "agent.toml": f"""
+                "agent.toml": with_agent_limits(f"""
 state_dir = "{self.folder}/state"
 nodes = ["{self.store.url}"]
 prefix = "/demo"
 start_grace = "500ms"
 log_level = "debug"
 {agent_extra}
-[backend]
-dial_timeout = "5s"
-request_timeout = "15s"
 [backend.retry]
 backoff = "50ms"
 max_backoff = "500ms"
-""",
+"""),
                 "conf.d/nginx.toml": f"""
 [resource]
 prefix = "/nginx"
@@ -364,6 +364,7 @@ def test_a_failing_reload_command_is_rolled_back(world: World) -> None:
 
 
 def test_the_store_is_unavailable_for_a_while(world: World) -> None:
+    world.write_agent(agent_extra=IMPATIENT)
     world.put_all(world.one)
     world.start_nginx()
     agent = world.start_agent()
@@ -498,6 +499,7 @@ def test_once_plan_render_and_exit_statuses(world: World) -> None:
     listed = json.loads(world.agent("plugins", "--json").stdout)
     states = {each["name"]: each["state"] for each in listed}
     assert {"builtin", "nginx"} <= states.keys() and set(states.values()) == {"loaded"}
+    world.write_agent(agent_extra=IMPATIENT)
     world.store.kill()
     away = world.agent("once")
     assert away.returncode == 4 and away.stderr.count("store: ") == 1 and "Traceback" not in away.stderr
@@ -552,7 +554,7 @@ def notify_socket(folder: Path) -> Iterator[tuple[str, list[str]]]:
     messages: list[str] = []
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as receiver:
         receiver.bind(address)
-        receiver.settimeout(0.1)
+        receiver.settimeout(expiring(0.1))
         done = threading.Event()
 
         def receive() -> None:

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from etcd_client import Client
+from tests.limits import etcdctl_command, with_agent_limits
 from tests.servers import Server, available_servers, start_server, stores_of_plugins
 from tests.unit.agent.support import ROOT, write_tree
 from tests.waiting import WAIT_S, wait_until
@@ -49,7 +50,7 @@ cmd = "! grep -q FAILS {self.file}"
         write_tree(
             folder / name,
             {
-                "agent.toml": f"""
+                "agent.toml": with_agent_limits(f"""
 state_dir = "{folder}/{name}-state"
 runtime_dir = "{folder}/run"
 nodes = ["{url}"]
@@ -60,7 +61,7 @@ prefix = "/_schemas"
 backoff = "50ms"
 max_backoff = "500ms"
 {extra}
-""",
+"""),
                 "conf.d/app.toml": resource,
                 "templates/app.j2": '{{ host }} {{ labels.get("role", "-") }} {{ getv("/value") }}\n',
             },
@@ -107,7 +108,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
 
 @pytest.fixture
 def client(store: Server) -> Iterator[Client]:
-    with Client(store.url, timeout_s=WAIT_S) as made:
+    with Client(store.url) as made:
         yield made
 
 
@@ -200,7 +201,7 @@ def test_another_cluster_is_held_until_it_is_accepted(tmp_path: Path) -> None:
     second = start_server("3.4" if "3.4" in STORES else STORES[0], tmp_path / "new")
     host = Host(tmp_path, first.url)
     try:
-        with Client(first.url, timeout_s=WAIT_S) as old, Client(second.url, timeout_s=WAIT_S) as new:
+        with Client(first.url) as old, Client(second.url) as new:
             old.put(KEY, "one")
             new.put(KEY, "FAILS")
         assert host.run("once").returncode == 0
@@ -254,7 +255,11 @@ def test_a_user_with_two_ranges_is_enough(tmp_path: Path) -> None:
     def etcdctl(*arguments: str) -> None:
         environment = {**os.environ, "ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": server.url}
         subprocess.run(
-            ["etcdctl", *arguments], env=environment, check=True, capture_output=True, timeout=WAIT_S
+            [*etcdctl_command("etcdctl"), *arguments],
+            env=environment,
+            check=True,
+            capture_output=True,
+            timeout=WAIT_S,
         )
 
     (tmp_path / "password").write_text("s3cret\n")

@@ -14,7 +14,6 @@ from etcd_agent.errors import GuardError
 from etcd_client import Client, changeset
 from tests.integration.agent.test_agent_operation import KEY, Host
 from tests.servers import available_servers, start_server
-from tests.waiting import WAIT_S
 
 UNREAD = "/elsewhere/key"
 READ = [f"/prod/app/n/{number:03}" for number in range(200)]
@@ -24,7 +23,7 @@ READ = [f"/prod/app/n/{number:03}" for number in range(200)]
 def client(tmp_path_factory) -> Iterator[Client]:
     with (
         start_server("etcd-py", tmp_path_factory.mktemp("server")) as server,
-        Client(server.url, timeout_s=WAIT_S) as found,
+        Client(server.url) as found,
     ):
         yield found
 

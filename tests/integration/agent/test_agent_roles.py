@@ -22,7 +22,7 @@ from tests.integration.fleet_support import AgentFleet
 from tests.integration.secure_support import SecureEtcd, protect
 from tests.servers import Server, available_servers
 from tests.tls import Issuer
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import wait_until
 
 STORES = [kind for kind in available_servers() if kind != "3.4"]
 ROOT = {"user": "root", "password": "root's password"}
@@ -47,7 +47,7 @@ class Store:
         return [server.url for server in self.servers]
 
     def client(self, **user: str) -> Client:
-        return Client(self.urls, timeout_s=WAIT_S, **user, **self.tls)  # type: ignore[arg-type]
+        return Client(self.urls, **user, **self.tls)  # type: ignore[arg-type]
 
 
 def tls_flags(authority: Issuer) -> list[str]:

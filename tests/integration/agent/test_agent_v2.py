@@ -16,6 +16,7 @@ from etcd_agent.store.keyspace import Mirror
 from etcd_client import Client, Compacted, WatchBatch
 from etcd_client.v2.keys import KeysV2
 from etcd_client.v2.watch import WatchV2
+from tests.limits import REQUEST_S, expiring, with_agent_limits
 from tests.servers import EtcdPy, RealEtcd, Server, available_servers, free_ports, start_server
 from tests.tls import Issuer
 from tests.unit.agent.live import LiveAgent
@@ -34,7 +35,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=WAIT_S) as client:
+    with Client(server.url) as client:
         yield client
 
 
@@ -48,7 +49,9 @@ def configuration(folder: Path, server: Server, extra: str = 'backend = "etcd"')
     for name in ("conf.d", "templates"):
         (folder / name).mkdir()
     (folder / "agent.toml").write_text(
-        f'state_dir = "{folder}/state"\nruntime_dir = "{folder}"\nnodes = ["{server.url}"]\n{extra}\n'
+        with_agent_limits(
+            f'state_dir = "{folder}/state"\nruntime_dir = "{folder}"\nnodes = ["{server.url}"]\n{extra}\n'
+        )
     )
     (folder / "conf.d/web.toml").write_text(
         f'[resource]\nkeys = ["/site", "/web"]\n[[template]]\nsrc = "web.j2"\ndest = "{folder}/out"\n'
@@ -130,7 +133,7 @@ def test_a_quiet_directory_does_not_fall_behind(client: Client, keys: KeysV2) ->
     """A request without a change moves the watch forward, and a later one continues from there."""
     keys.request("PUT", "/quiet/a", value=1)
     began = keys.request("GET", "/quiet").index
-    watch = WatchV2(client.pages(), "/quiet", start_index=began + 1, idle_timeout_s=0.2)
+    watch = WatchV2(client.pages(), "/quiet", start_index=began + 1, idle_timeout_s=expiring(0.2))
     seen: list[str] = []
     follower = threading.Thread(target=lambda: seen.extend(change.node.value for change in watch))
     follower.start()
@@ -146,7 +149,7 @@ def test_a_quiet_directory_does_not_fall_behind(client: Client, keys: KeysV2) ->
 
 
 def test_the_server_is_away_and_back(tmp_path: Path) -> None:
-    with start_server("etcd-py", tmp_path) as server, Client(server.url, timeout_s=WAIT_S) as client:
+    with start_server("etcd-py", tmp_path) as server, Client(server.url) as client:
         keys = client.keys_v2()
         index = keys.request("PUT", "/a", value=1).node.modified_index
         watch = WatchV2(client.pages(), "/a", start_index=index + 1)
@@ -178,14 +181,14 @@ def test_tls_and_a_user(kind: str, tmp_path: Path) -> None:
     settings = f'client_cakeys = "{issuer.ca}"\nusername = "root"\npassword_file = "{password}"'
     path = configuration(tmp_path, server, f'{settings}\nbackend = "etcd"')
     path.write_text(path.read_text().replace(server.url, url))
-    with server, Client(server.url, timeout_s=WAIT_S) as client:
+    with server, Client(server.url) as client:
         client.keys_v2().request("PUT", "/site", value="1")
         pages = client.pages()
         root = {"user": "root", "password": "secret"}
         assert pages.fetch("PUT", "/v2/auth/users/root", root).status == 201
         assert pages.fetch("PUT", "/v2/auth/enable").status == 200
         rights = {"kv": {"read": ["/*"], "write": ["/*"]}}
-        with Client(server.url, timeout_s=WAIT_S, user="root", password="secret") as as_root:
+        with Client(server.url, user="root", password="secret") as as_root:
             guest = {"role": "guest", "revoke": rights}
             assert as_root.pages().fetch("PUT", "/v2/auth/roles/guest", guest).status == 200
         store = Store(load(str(path)))
@@ -203,7 +206,9 @@ def test_settings(tmp_path: Path) -> None:
         with pytest.raises(StoreError, match="a real etcd needs --enable-v2"):
             Store(load(str(path))).read(["/site"])
         text = path.read_text()
-        path.write_text(text.replace('backend = "etcd"', '[backend]\ntype = "etcd"\ndial_timeout = "1s"'))
+        path.write_text(
+            text.replace('backend = "etcd"', f'[backend]\ntype = "etcd"\ndial_timeout = "{REQUEST_S:g}s"')
+        )
         assert load(str(path)).backend.type == "etcd"
         path.write_text(text.replace('backend = "etcd"', 'backend = "etcdv3"'))
         assert Store(load(str(path))).read(["/site"]).entries == {}

@@ -17,9 +17,10 @@ from etcd_agent.model.settings import AgentConfig
 from etcd_agent.store.follower import Store, read_resource
 from etcd_client import Client
 from etcd_client.admin.gateway import call
+from tests.limits import with_agent_limits
 from tests.servers import Server, available_servers, start_server
 from tests.unit.agent.live import LiveAgent
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -32,9 +33,11 @@ def configure(folder: Path, server: Server, *names: str, kind: str = "etcd") -> 
     """For each name a resource that writes the values below /FOLDER/NAME into the file NAME."""
     (folder / "conf.d").mkdir(exist_ok=True)
     (folder / "agent.toml").write_text(
-        f'state_dir = "{folder}/state"\nruntime_dir = "{folder}"\nnodes = ["{server.url}"]\n'
-        f'prefix = "/{folder.name}"\n[backend]\ntype = "{kind}"\nrequest_timeout = "30s"\n'
-        f'[schema]\nprefix = "/schemas"\n'
+        with_agent_limits(
+            f'state_dir = "{folder}/state"\nruntime_dir = "{folder}"\nnodes = ["{server.url}"]\n'
+            f'prefix = "/{folder.name}"\n[backend]\ntype = "{kind}"\n'
+            f'[schema]\nprefix = "/schemas"\n'
+        )
     )
     for name in names:
         (folder / f"conf.d/{name}.toml").write_text(
@@ -70,7 +73,7 @@ def once(config: AgentConfig) -> tuple[str, ...]:
 
 def test_each_resource_follows_the_api_that_has_its_keys(server: Server, tmp_path: Path) -> None:
     top = f"/{tmp_path.name}"
-    with Client(server.url, timeout_s=WAIT_S) as client:
+    with Client(server.url) as client:
         v2 = client.keys_v2()
         v2.request("PUT", f"{top}/both/a", value="v2")
         client.put(f"{top}/both/a", "v3")

@@ -15,6 +15,7 @@ from etcd_client import Client, LiveConfig, ops
 from etcd_client.connection.runtime import finish
 from etcd_client.layers import readable_layers
 from tests.integration.secure_support import protect
+from tests.limits import with_agent_limits
 from tests.live import LiveServer
 from tests.waiting import WAIT_S
 
@@ -40,9 +41,11 @@ def once(server: LiveServer, folder: Path, label: str, layers: list[str]) -> tup
     (folder / "password").write_text("app's password")
     (folder / "password").chmod(0o600)
     (folder / "agent.toml").write_text(
-        f'nodes = ["{server.url}"]\nconfdir = "{folder}"\nstate_dir = "{folder}/state"\n'
-        f'runtime_dir = "{folder}/run"\nusername = "app"\npassword_file = "{folder}/password"\n'
-        f'[host]\nlabels = {{ env = "{label}" }}\n'
+        with_agent_limits(
+            f'nodes = ["{server.url}"]\nconfdir = "{folder}"\nstate_dir = "{folder}/state"\n'
+            f'runtime_dir = "{folder}/run"\nusername = "app"\npassword_file = "{folder}/password"\n'
+            f'[host]\nlabels = {{ env = "{label}" }}\n'
+        )
     )
     (folder / "conf.d/shop.toml").write_text(
         f"[resource]\nlayers = {layers}\n[[template]]\n"
@@ -74,7 +77,7 @@ def test_a_program_follows_both_spellings_that_it_may(server: LiveServer) -> Non
         client.put(f"/new/{LABEL}/a", "label")
         client.put("/app/live/a b/b", "as written")
         client.put("/app/live/a%20b/b", "encoded")
-        assert live.wait_for(client.put("/app/live/a%20b/c", "encoded").revision, 60)
+        assert live.wait_for(client.put("/app/live/a%20b/c", "encoded").revision, WAIT_S)
         assert dict(live) == {"a": "label", "b": "as written", "c": "encoded"}
 
 

@@ -6,21 +6,22 @@ import pytest
 
 from etcd_client import Client, LiveConfig
 from etcd_client.registry import Service
+from tests.limits import expiring
 from tests.servers import free_ports, start_server
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory):
     with (
         start_server("etcd-py", tmp_path_factory.mktemp("server")) as server,
-        Client(server.url, timeout_s=WAIT_S) as client,
+        Client(server.url) as client,
     ):
         yield client
 
 
 def test_only_a_user_needs_a_password(client):
-    with Client(client.endpoints, user=None, password=None, timeout_s=WAIT_S) as anonymous:
+    with Client(client.endpoints, user=None, password=None) as anonymous:
         assert anonymous.get("/missing") is None
     with pytest.raises(TypeError, match="password: expected"):
         Client(client.endpoints, user="app", password=None)
@@ -31,7 +32,7 @@ def test_a_service_starts_from_its_copy_while_the_store_is_down(client, tmp_path
     with Service(client, "/web/", cache_file=tmp_path / "copy"):
         wait_until((tmp_path / "copy").exists)
     with (
-        Client(f"http://127.0.0.1:{free_ports(1)[0]}", timeout_s=0.1) as cut_off,
+        Client(f"http://127.0.0.1:{free_ports(1)[0]}", timeout_s=expiring(0.1)) as cut_off,
         Service(cut_off, "/web/", cache_file=tmp_path / "copy") as web,
     ):
         assert web.pick().address == "h:1" and not web.healthy

@@ -33,7 +33,7 @@ def client(request):
     with ThreadingHTTPServer(("127.0.0.1", 0), Recorded) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
-            with Client(f"127.0.0.1:{server.server_port}", timeout_s=WAIT_S) as found:
+            with Client(f"127.0.0.1:{server.server_port}") as found:
                 yield found
         finally:
             server.shutdown()

@@ -11,7 +11,6 @@ import pytest
 from etcd_client import Client, changeset, compare, ops
 from etcd_client.changeset import MAX_CHANGES, MAX_TXN_OPS, KeyChange, KeysChanged, TooLarge
 from tests.servers import available_servers, start_server
-from tests.waiting import WAIT_S
 
 SIZES = [1, 60, 61, 100, 101, MAX_TXN_OPS, MAX_TXN_OPS + 1, 161, MAX_CHANGES - 1, MAX_CHANGES]
 _numbers = count()
@@ -25,7 +24,7 @@ def url(request, tmp_path_factory) -> Iterator[str]:
 
 @pytest.fixture
 def client(url: str) -> Iterator[Client]:
-    with Client(url, timeout_s=WAIT_S) as found:
+    with Client(url) as found:
         yield found
 
 
@@ -78,7 +77,7 @@ def test_a_concurrent_writer_loses_nothing(url: str, client: Client, top: bytes,
         action = ops.delete(theirs) if deletes else ops.put(theirs, b"theirs")
         expected = {key: value for key, value in before.items() if key != theirs}
         expected |= {} if deletes else {theirs: b"theirs"}
-        with Overtaken(url, timeout_s=WAIT_S) as writer:
+        with Overtaken(url) as writer:
             writer.overtake(lambda action=action: client.txn(success=[action]), at_the_write=turn % 2 == 0)
             if is_ours:
                 with pytest.raises(KeysChanged) as refusal:

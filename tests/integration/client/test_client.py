@@ -30,6 +30,7 @@ from etcd_client import (
     compare,
     ops,
 )
+from tests.limits import expiring
 from tests.servers import Server, available_servers, free_ports, start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -45,7 +46,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=WAIT_S) as made:
+    with Client(server.url) as made:
         yield made
 
 
@@ -209,7 +210,7 @@ def test_watch_filters(client: Client, prefix: str) -> None:
 
 
 def test_a_silent_watch_is_replaced_and_loses_nothing(client: Client, prefix: str) -> None:
-    with client.watch(prefix=prefix, idle_timeout_s=0.3) as watch:
+    with client.watch(prefix=prefix, idle_timeout_s=expiring(0.3)) as watch:
         timer = threading.Timer(1.0, lambda: client.put(f"{prefix}k", "late"))
         timer.start()
         try:
@@ -275,11 +276,11 @@ def test_a_server_that_restarts(kind: str, tmp_path: Path) -> None:
     dead_port = free_ports(1)[0]
     running = start_server(kind, tmp_path)
     try:
-        with Client([f"http://127.0.0.1:{dead_port}", running.url], timeout_s=5) as client:
+        with Client([f"http://127.0.0.1:{dead_port}", running.url]) as client:
             client.put("/app/a", "1")
-            with LiveConfig(client, "/app/", idle_timeout_s=5) as config:
+            with LiveConfig(client, "/app/", idle_timeout_s=expiring(5)) as config:
                 running.kill()
-                with pytest.raises((Unreachable, OutcomeUnknown)):
+                with pytest.raises((Unreachable, OutcomeUnknown)), client._session.limited(expiring(0.5)):
                     client.put("/app/a", "lost")
                 assert config["a"] == "1"
                 running.start()
@@ -299,7 +300,7 @@ def test_a_store_restored_from_a_backup(kind: str, tmp_path: Path) -> None:
     running = start_server(kind, tmp_path)
     backup = tmp_path / "backup"
     try:
-        with Client(running.url, timeout_s=WAIT_S) as client, Client(running.url, timeout_s=WAIT_S) as writer:
+        with Client(running.url) as client, Client(running.url) as writer:
             writer.put("/app/a", "1")
             running.stop()
             shutil.copytree(running.data_dir, backup)

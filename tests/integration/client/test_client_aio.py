@@ -14,6 +14,7 @@ import pytest
 import etcd_client
 from etcd_client import aio, registry
 from tests.integration.secure_support import SecureEtcd, protect
+from tests.limits import REQUEST_S, expiring
 from tests.servers import Server, free_ports
 from tests.tls import Issuer
 from tests.waiting import WAIT_S
@@ -74,7 +75,7 @@ def test_a_write_without_an_answer_is_not_sent_again(answer: bytes | None) -> No
     async def main() -> None:
         async with await asyncio.start_server(serve, "127.0.0.1", 0) as listener:
             url = f"127.0.0.1:{listener.sockets[0].getsockname()[1]}"
-            async with aio.Client(url, timeout_s=0.3 if answer is None else WAIT_S) as client:
+            async with aio.Client(url, timeout_s=expiring(0.3) if answer is None else REQUEST_S) as client:
                 # A loaded machine can miss the short limit while it connects.
                 late = (aio.Unreachable,) if answer is None else ()
                 with pytest.raises((aio.OutcomeUnknown, *late)):
@@ -100,7 +101,7 @@ def server(tmp_path_factory: pytest.TempPathFactory, authority: Issuer) -> Itera
 
 
 def client_of(url: str, authority: Issuer, user: str = "app", **options: Any) -> aio.Client:
-    options = {"ca_file": authority.ca, "timeout_s": WAIT_S, "connect_timeout_s": WAIT_S} | options
+    options = {"ca_file": authority.ca} | options
     return aio.Client(url, user=user, password=f"{user}'s password", **options)
 
 
@@ -150,7 +151,7 @@ def test_a_watch_resumes_after_a_time_limit_and_ends_with_its_client(
             watch = client.watch("/app/w", start_revision=first.revision)
             assert (await anext(watch)).revision == first.revision
             with pytest.raises(TimeoutError):
-                await asyncio.wait_for(anext(watch), 0.01)
+                await asyncio.wait_for(anext(watch), expiring(0.01))
             assert not watch.connected
             await client.put("/app/w", "2")
             assert [event.kv.value for event in (await anext(watch)).events] == [b"2"]

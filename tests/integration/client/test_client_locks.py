@@ -14,6 +14,7 @@ import pytest
 from etcd_client import Client, NotFound, Unavailable
 from etcd_client.connection.runtime import finish
 from etcd_client.recipes.waiting import Waiting
+from tests.limits import etcdctl_command, expiring
 from tests.servers import Server, available_servers, etcdctl_path, start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -28,7 +29,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=WAIT_S) as client:
+    with Client(server.url) as client:
         yield client
         assert client.get_prefix("").kvs == (), "nothing is left behind"
 
@@ -63,7 +64,7 @@ def test_a_lock_that_is_not_free_in_time(client: Client) -> None:
         assert client.get(lock.key) is not None
         with (
             pytest.raises(Unavailable, match=r"^lock job: not free within 2 s$"),
-            client.lock("job", timeout_s=2.0),
+            client.lock("job", timeout_s=expiring(2.0)),
         ):
             raise AssertionError("two holders")
         assert size_of(client, "job") == 1
@@ -134,7 +135,7 @@ def test_a_command_that_runs_with_a_lock(server: Server, client: Client) -> None
     key, revision = output.split()
     assert (status, errors) == (3, "Error: command sh ended with exit status 3\n")
     assert key.startswith("job/") and int(revision) > 1
-    assert end(begin(server, "lock", "job", "--ttl", "5", "true")) == (0, "", "")
+    assert end(begin(server, "lock", "job", "--ttl", "600", "true")) == (0, "", "")
     assert end(begin(server, "lock", "job", "no-such-program"))[0] == 1
 
 
@@ -153,10 +154,10 @@ def test_etcdctl_takes_part(server: Server, client: Client) -> None:
     if program is None:
         pytest.skip("etcdctl is not installed here")
     with client.lock("job"):
-        other = begin(server, "lock", "job", program=[program])
+        other = begin(server, "lock", "job", program=etcdctl_command(program))
         wait_until(lambda: size_of(client, "job") == 2, "the key of etcdctl", WAIT_S)
     assert first_line(other).startswith("job/")
-    with pytest.raises(Unavailable), client.lock("job", timeout_s=2.0):
+    with pytest.raises(Unavailable), client.lock("job", timeout_s=expiring(2.0)):
         raise AssertionError("two holders")
     assert end(other, signal.SIGINT)[0] == 0
 

@@ -30,6 +30,7 @@ from etcd_client.aio.over_aiohttp import AiohttpTransport
 from etcd_client.connection.plain import PlainTransport
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import AsyncResponse, ConnectionLost, Request, Response
+from tests.limits import etcdctl_command, expiring
 from tests.servers import Server, available_servers, etcdctl_path, start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -45,7 +46,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=WAIT_S, transport=PlainTransport(keep=True)) as client:
+    with Client(server.url, transport=PlainTransport(keep=True)) as client:
         yield client
         left = [kv.key for kv in client.delete_prefix("", prev_kv=True).prev_kvs]
     assert [key for key in left if not key.startswith(b"/")] == [], "the recipes leave no key behind"
@@ -65,7 +66,7 @@ def contend(
     """The results of three threads and three tasks that run at the same time."""
 
     async def tasks() -> list[Any]:
-        async with asyncio.timeout(WAIT_S), aio.Client(server.url, timeout_s=WAIT_S) as client:
+        async with asyncio.timeout(WAIT_S), aio.Client(server.url) as client:
             return await asyncio.gather(*(task(client) for _ in range(3)))
 
     with ThreadPoolExecutor(3) as pool:
@@ -183,7 +184,7 @@ def test_an_election_with_etcdctl(server: Server, client: Client) -> None:
         assert next(leaders) is None and election.leader() is None
         with election.campaign("one") as leadership:
             other = subprocess.Popen(
-                [program, "--dial-timeout=60s", "--endpoints", server.url, "elect", "boss", "two"]
+                [*etcdctl_command(program), "--endpoints", server.url, "elect", "boss", "two"]
             )
             stack.callback(other.wait, WAIT_S)
             stack.callback(other.kill)
@@ -193,7 +194,7 @@ def test_an_election_with_etcdctl(server: Server, client: Client) -> None:
         with pytest.raises(LeaseLost, match="election boss: not the leader"):
             leadership.proclaim("late")
         assert [next(leaders).value for _ in range(3)] == [b"one", b"still one", b"two"]
-        with pytest.raises(TimedOut), election.campaign("three", timeout_s=0.05):
+        with pytest.raises(TimedOut), election.campaign("three", timeout_s=expiring(0.05)):
             raise AssertionError("two leaders")
         client.existing_lease(election.leader().lease).revoke()
         assert next(leaders) is None
@@ -208,7 +209,7 @@ def test_a_barrier(client: Client) -> None:
     lease = client.lease(600)
     assert barrier.hold(lease=lease) and not barrier.hold()
     with pytest.raises(TimedOut, match=r"^barrier start: not released within 0.05 s$"):
-        barrier.wait(0.05)
+        barrier.wait(expiring(0.05))
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(barrier.wait, WAIT_S)
         lease.revoke()
@@ -323,7 +324,7 @@ def test_a_transaction_sees_its_writes_and_makes_them_together(client: Client) -
     with pytest.raises(RuntimeError, match="only inside"):
         transaction.put("/late")
     with pytest.raises(Conflict):
-        client.transact(lambda each: (increment(each), client.put("/n", "0")), timeout_s=0.05)
+        client.transact(lambda each: (increment(each), client.put("/n", "0")), timeout_s=expiring(0.05))
 
 
 # --- unknown outcomes ---------------------------------------------------------------------------------------
@@ -349,7 +350,7 @@ class Lossy(PlainTransport):
 def test_no_write_is_made_twice(server: Server, client: Client, arrives: bool) -> None:
     def outcome(word: str, function: Callable[[Client], object]) -> str:
         transport = Lossy(word, arrives)
-        with Client(server.url, timeout_s=WAIT_S, transport=transport) as lossy:
+        with Client(server.url, transport=transport) as lossy:
             try:
                 function(lossy)
             except OutcomeUnknown:
@@ -446,7 +447,7 @@ def test_a_cancelled_task_leaves_nothing_behind(
 ) -> None:
     async def cancel_at(step: int) -> None:
         transport = Cancelling(step)
-        async with aio.Client(server.url, timeout_s=WAIT_S, transport=transport) as cancelled:
+        async with aio.Client(server.url, transport=transport) as cancelled:
             transport.task = asyncio.ensure_future(work(cancelled))
             await asyncio.wait([transport.task], timeout=WAIT_S)
             with pytest.raises(asyncio.CancelledError):

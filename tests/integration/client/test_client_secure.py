@@ -31,6 +31,7 @@ from etcd_client import (
 from etcd_client.certificates.issue import Use
 from etcd_client.registry import Registration
 from tests.integration.secure_support import SecureEtcd, ask, protect
+from tests.limits import expiring
 from tests.servers import available_servers, free_ports
 from tests.tls import Issuer
 from tests.waiting import WAIT_S, wait_until
@@ -98,7 +99,7 @@ def test_the_password_file_is_read_again_for_each_token(server: SecureEtcd, tmp_
 def test_an_invalid_token_is_renewed(client: Client, server: SecureEtcd) -> None:
     """For calls and for new streams. A change of any role invalidates the tokens of all users."""
     revision = client.put("/app/a", "1").revision
-    watch = client.watch(prefix="/app/", start_revision=revision, idle_timeout_s=0.5)
+    watch = client.watch(prefix="/app/", start_revision=revision, idle_timeout_s=expiring(0.5))
     assert next(watch).events[0].kv.value == b"1"
     as_root = {"user": "root", "password": "root's password"}
     ask(server, "/v3/auth/role/add", {"name": f"role{time.monotonic_ns()}"}, **as_root)
@@ -111,7 +112,7 @@ def test_an_invalid_token_is_renewed(client: Client, server: SecureEtcd) -> None
     client.put("/app/a", "3")
     assert [next(watch).events[0].kv.value for _ in range(2)] == [b"2", b"3"]
     tokens._token = "expired.3"
-    assert client.lease(5).keep_alive_once() == 5
+    assert client.lease(600).keep_alive_once() == 600
 
 
 def test_an_unused_token_expires(server: SecureEtcd, client: Client) -> None:
@@ -234,7 +235,7 @@ def test_https_with_a_certificate_of_the_client(secure: SecureEtcd, authority: I
     with Client(secure.url, ca_file=authority.ca, cert=authority.issue("me")) as client:
         revision = client.put("/k", "v").revision
         assert next(client.watch("/k", start_revision=revision)).events[0].kv.value == b"v"
-        with client.lease(5) as lease:
+        with client.lease(600) as lease:
             assert lease.keep_alive_once() == 5
 
 
@@ -284,10 +285,13 @@ def test_changed_files_are_used_by_the_next_call(
     pair = str(tmp_path / "me.crt"), str(tmp_path / "me.key")
     good, expired = authority.issue("good"), authority.issue("past", days=99)
     replaced(pair, good)
-    with Client(secure.url, ca_file=authority.ca, cert=pair, timeout_s=3.0) as client:
+    with Client(secure.url, ca_file=authority.ca, cert=pair) as client:
         client.put("/k", "1")
         replaced(pair, expired)
-        with pytest.raises(Unreachable, match="this client's certificate expired on"):
+        with (
+            pytest.raises(Unreachable, match="this client's certificate expired on"),
+            client._session.limited(expiring(3.0)),
+        ):
             client.put("/k", "no")
         replaced(pair, good)
         client.put("/k", "2")
@@ -304,7 +308,7 @@ def test_changed_files_are_used_by_the_next_call(
 def refusal(url: str, authority: Issuer, **options: object) -> str:
     """The error of a put that fails before it is sent."""
     with (
-        Client(url, ca_file=authority.ca, timeout_s=1.5, **options) as client,  # type: ignore[arg-type]
+        Client(url, ca_file=authority.ca, timeout_s=expiring(1.5), **options) as client,  # type: ignore[arg-type]
         pytest.raises(Unreachable) as caught,
     ):
         client.put("/k", "no")
@@ -429,7 +433,7 @@ def test_the_command_line_over_https(secure: SecureEtcd, authority: Issuer) -> N
     without_scheme = secure.url.removeprefix("https://")
     done = run(without_scheme, "status", "--cacert", authority.ca, *shown)
     assert done.stdout.startswith(f"{without_scheme}, "), done.stderr
-    done = run(secure.url, "put", "/c", "1", *shown, "--command-timeout", "3s")
+    done = run(secure.url, "put", "/c", "1", *shown, f"--command-timeout={expiring(3)}s")
     assert done.returncode == 1 and "unknown issuer 'ca'" in done.stderr
     done = run(secure.url, "put", "/c", "1", *shown, "--insecure-skip-tls-verify")
     assert (done.returncode, done.stdout) == (0, "OK\n"), done.stderr

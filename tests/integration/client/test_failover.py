@@ -8,10 +8,8 @@ import pytest
 
 from benchmarks.failover import measure
 from benchmarks.servers import Binary
+from tests.limits import REQUEST_S
 from tests.servers import etcd_py_command
-
-# The goal is 2 s after the leader was killed; a test machine may be busy.
-LONGEST_S = 15.0
 
 
 @pytest.mark.parametrize("kill", [True, False], ids=["killed", "stopped"])
@@ -21,4 +19,4 @@ def test_clients_continue_without_the_old_leader(tmp_path: Path, kill: bool) -> 
         pytest.skip("etcd-py is not built here")
     pause = measure(Binary.of(command[0]), tmp_path, kill=kill)
     print(f"\nthe longest pause: {pause.longest_s:.2f} s, {pause.failed} puts failed")
-    assert pause.longest_s < LONGEST_S
+    assert pause.longest_s < REQUEST_S

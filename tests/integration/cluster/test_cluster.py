@@ -17,8 +17,9 @@ import requests
 
 from etcd_server.api.methods import METHODS
 from etcd_server.api.proto import rpc_pb2
+from tests.limits import STEADY, etcdctl_command
 from tests.live import GRANT, WATCH, WatchStream, assert_no_traceback, systemd_socket, watch_request
-from tests.live_cluster import STEADY, LiveCluster, LiveMember, Writer
+from tests.live_cluster import LiveCluster, LiveMember, Writer
 from tests.servers import etcdctl_path
 from tests.waiting import WAIT_S, wait_until
 
@@ -92,11 +93,15 @@ def test_etcdctl_sees_one_leader_and_two_followers(cluster: LiveCluster) -> None
     if etcdctl is None:
         pytest.skip("etcdctl is not installed here")
     cluster.start()
-    command = [etcdctl, "--endpoints", cluster.addresses, "endpoint"]
+    command = [*etcdctl_command(etcdctl), "--endpoints", cluster.addresses, "endpoint"]
 
     def run(*words: str) -> str:
         done = subprocess.run(
-            [*command, *words], capture_output=True, text=True, timeout=WAIT_S, env={"ETCDCTL_API": "3"}
+            [*command, *words],
+            capture_output=True,
+            text=True,
+            timeout=WAIT_S,
+            env={"ETCDCTL_API": "3"},
         )
         assert done.returncode == 0, done.stderr
         return done.stdout + done.stderr

@@ -13,8 +13,9 @@ import pytest
 import requests
 
 from etcd_server.api.proto import rpc_pb2
+from tests.limits import STEADY
 from tests.live import Calls, WatchStream, assert_no_traceback, watch_request
-from tests.live_cluster import STEADY, LiveCluster, LiveMember
+from tests.live_cluster import LiveCluster, LiveMember
 from tests.waiting import WAIT_S, wait_until
 
 PUT = "/etcdserverpb.KV/Put"

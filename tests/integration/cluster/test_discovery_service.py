@@ -27,7 +27,6 @@ from tests.tls import Issuer
 from tests.waiting import WAIT_S, wait_until
 
 HOUR_S = 3600
-PATIENT = ("--command-timeout", f"{WAIT_S}s")
 needs_etcd = pytest.mark.skipif("3.4" not in available_servers(), reason="etcd 3.4 is not installed")
 SERVICE = """
 import pathlib, sys, time
@@ -114,7 +113,7 @@ def wait_for_line(member: LiveServer, text: str) -> None:
 def assert_cluster(*members: LiveServer) -> None:
     for member in members:
         wait_for_line(member, "ready to serve client requests")
-    with Client(members[0].url, timeout_s=WAIT_S) as client:
+    with Client(members[0].url) as client:
         assert {each.name for each in client.member_list()} == {member.name for member in members}
 
 
@@ -155,7 +154,7 @@ def test_a_stop_is_repeated_if_a_finalizer_drops_it(service: Service, make: Make
 
 
 def test_v3_and_a_fourth_process_as_a_gateway(service: Service, make: Make) -> None:
-    token = run_ctl(service.address, *PATIENT, "discovery", "new", "--size", "3").stdout.strip()
+    token = run_ctl(service.address, "discovery", "new", "--size", "3").stdout.strip()
     flags = (f"--discovery-token={token}", f"--discovery-endpoints=127.0.0.1:1,{service.address}")
     members = [make(name, *flags) for name in ("m1", "m2", "m3")]
     for member in members:
@@ -166,9 +165,9 @@ def test_v3_and_a_fourth_process_as_a_gateway(service: Service, make: Make) -> N
     assert fourth.stop() == 0
     fourth.add_flags("--discovery-token=expired")
     fourth.start()
-    with Client(fourth.url, timeout_s=WAIT_S) as client:
+    with Client(fourth.url) as client:
         assert len(client.member_list()) == 3
-    with Client(service.url, timeout_s=WAIT_S) as client:
+    with Client(service.url) as client:
         keys = client.get_prefix(f"{REGISTRY}/{token}/").kvs
         assert len(keys) == 4 and len({each.lease for each in keys}) == 1
         assert client.existing_lease(keys[0].lease).ttl_s == 24 * HOUR_S
@@ -178,7 +177,7 @@ def test_v3_and_a_fourth_process_as_a_gateway(service: Service, make: Make) -> N
 def test_etcd_is_the_service(make: Make, tmp_path: Path) -> None:
     with (
         start_server("3.4", tmp_path, flags=["--enable-v2"]) as etcd,
-        Client(etcd.url, timeout_s=WAIT_S) as client,
+        Client(etcd.url) as client,
     ):
         kinds = (
             [f"--discovery={new_url(client, 2)}"],
@@ -281,7 +280,7 @@ def test_refusals(service: Service, make: Make) -> None:
 
 
 def test_what_the_url_of_a_token_permits(service: Service) -> None:
-    url = run_ctl(service.url, "--timeout=60s", "discovery", "new", ETCDCTL_API="2").stdout.strip()
+    url = run_ctl(service.url, "discovery", "new", ETCDCTL_API="2").stdout.strip()
     assert re.fullmatch(f"{service.url}/discovery/[0-9a-f]{{32}}", url)
     assert get(f"{url}/_config/size").json()["node"]["value"] == "3"
     assert [register(f"{url}/a"), register(f"{url}/a"), register(f"{url}/b", "x" * 3000)] == [201, 412, 400]

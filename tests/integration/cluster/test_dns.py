@@ -14,7 +14,8 @@ from etcd_server.config.tls import TlsFiles
 from etcd_server.startup.joining import FetchFailed, fetch_members
 from tests.ctl import run_ctl
 from tests.integration.cluster.test_tls_cluster import SecureCluster
-from tests.live_cluster import STEADY, LiveCluster
+from tests.limits import STEADY, expiring
+from tests.live_cluster import LiveCluster
 from tests.name_server import DOMAIN, PLAIN, TLS, NameServer, needs_dnsmasq
 from tests.servers import EtcdPy, Server, free_ports, start_server
 from tests.tls import Issuer
@@ -44,11 +45,13 @@ def test_the_command_line(name_server: NameServer, member: Server) -> None:
     assert run_ctl("127.0.0.1:1", *found, "put", "/dns", "1").stdout == "OK\n"
     done = run_ctl("127.0.0.1:1", "get", "/dns", ETCDCTL_DISCOVERY_SRV=DOMAIN)
     assert done.stdout == "/dns\n1\n"
-    v2 = ["-D", DOMAIN, "--insecure-discovery", f"--timeout={WAIT_S}s", "set", "/dns", "2"]
+    v2 = ["-D", DOMAIN, "--insecure-discovery", "set", "/dns", "2"]
     assert run_ctl("127.0.0.1:1", *v2, ETCDCTL_API="2").stdout == "2\n"
     done = run_ctl("127.0.0.1:1", *found, "endpoint", "status")
     assert done.stdout.startswith(f"http://localhost:{member.client_port}, ")
-    done = run_ctl("", *found, "--discovery-srv-name", "eu", "--command-timeout", "300ms", "get", "a")
+    done = run_ctl(
+        "", *found, "--discovery-srv-name", "eu", f"--command-timeout={expiring(0.3)}s", "get", "a"
+    )
     assert "http://localhost:1" in done.stderr
     for command in (["get", "/dns"], ["endpoint", "status"]):
         done = run_ctl("", *found, "--insecure-discovery=false", *command)
@@ -61,10 +64,10 @@ def test_a_client_and_an_agent_follow_the_records(
 ) -> None:
     """The records change while both are connected. When the old member is gone, both find the new one."""
     name_server.serve()
-    head = f'srv_domain = "{DOMAIN}"\n[backend]\nrequest_timeout = "{WAIT_S}s"\n'
+    head = f'srv_domain = "{DOMAIN}"\n'
     store = Store(configure(tmp_path, head=head))
     with (
-        Client(Srv(DOMAIN, insecure=True), timeout_s=WAIT_S) as client,
+        Client(Srv(DOMAIN, insecure=True)) as client,
         start_server("etcd-py", tmp_path) as old,
     ):
         with pytest.raises(Unreachable, match="there is no SRV record"):
@@ -94,12 +97,12 @@ def test_certificates_are_verified_against_the_domain(name_server: NameServer, t
         server.stop()
         server.add_flags("--listen-client-urls", f"{server.url},https://127.0.0.1:{port}")
         server.start()
-        with Client(Srv(DOMAIN), ca_file=issuer.ca, timeout_s=WAIT_S) as client:
+        with Client(Srv(DOMAIN), ca_file=issuer.ca) as client:
             client.put("a", "1")
-        found = ["-d", DOMAIN, "--cacert", issuer.ca, "--command-timeout", "5s", "get", "a"]
-        done = run_ctl("", *found, "--insecure-discovery=false", "--command-timeout", f"{WAIT_S}s")
+        found = ["-d", DOMAIN, "--cacert", issuer.ca, "get", "a"]
+        done = run_ctl("", *found, "--insecure-discovery=false")
         assert done.stdout == "a\n1\n", done.stderr
-        done = run_ctl("", *found)
+        done = run_ctl("", *found, f"--command-timeout={expiring(5)}s")
         assert "the server's certificate is for test.example, not for localhost" in done.stderr
 
 
@@ -113,7 +116,7 @@ def test_three_members_find_each_other(name_server: NameServer, tmp_path: Path) 
             member.add_flags("--initial-advertise-peer-urls", f"http://localhost:{member.peer_port}")
             member.add_flags("--discovery-srv", DOMAIN, "--discovery-srv-name", "blue")
         cluster.start()
-        with Client(cluster.members[0].url, timeout_s=WAIT_S) as client:
+        with Client(cluster.members[0].url) as client:
             members = client.member_list()
         assert {each.name for each in members} == {"infra0", "infra1", "infra2"}
         assert {url for each in members for url in each.peer_urls} == {

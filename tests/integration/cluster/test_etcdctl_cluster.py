@@ -12,8 +12,9 @@ import pytest
 
 from tests.ctl import run_ctl
 from tests.etcd_programs import programs
+from tests.limits import STEADY, etcdctl_command
 from tests.live import assert_no_traceback
-from tests.live_cluster import STEADY, LiveCluster
+from tests.live_cluster import LiveCluster
 from tests.waiting import WAIT_S
 
 PROGRAMS = programs("etcdctl")
@@ -32,7 +33,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
 
 def run(version: str, address: str, *words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [PROGRAMS[version], "--endpoints", address, *words],
+        [*etcdctl_command(PROGRAMS[version]), "--endpoints", address, *words],
         capture_output=True,
         text=True,
         timeout=WAIT_S,

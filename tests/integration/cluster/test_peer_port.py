@@ -11,8 +11,9 @@ from etcd_server.api.proto import rpc_pb2
 from etcd_server.raft.messages import AppendRequest, Entry, EntryKind, ForwardProposal, Heartbeat
 from etcd_server.transport.peer import frames as peer_frames
 from etcd_server.transport.peer.links import Handshake
+from tests.limits import STEADY
 from tests.live import assert_no_traceback
-from tests.live_cluster import STEADY, LiveCluster
+from tests.live_cluster import LiveCluster
 from tests.peer_link import PeerLink, link_frame
 from tests.waiting import wait_until
 

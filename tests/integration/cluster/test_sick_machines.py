@@ -90,7 +90,7 @@ def test_surplus_connections_are_refused_and_the_member_serves_on(tmp_path: Path
         with ExitStack() as crowd:
             for _ in range(350):
                 host, _, port = server.address.rpartition(":")
-                connection = crowd.enter_context(socket.create_connection((host, int(port)), 30))
+                connection = crowd.enter_context(socket.create_connection((host, int(port)), WAIT_S))
                 connection.sendall(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")
             wait_until(
                 lambda: metric(server.peer_url, "etcdpy_client_connections_refused_total") >= 200, "refusals"

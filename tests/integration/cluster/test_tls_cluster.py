@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from etcd_server.api.proto import rpc_pb2
+from tests.limits import STEADY
 from tests.live import assert_no_traceback
-from tests.live_cluster import STEADY, LiveCluster, LiveMember
+from tests.live_cluster import LiveCluster, LiveMember
 from tests.servers import available_servers
 from tests.tls import Issuer
 from tests.waiting import wait_until

@@ -18,12 +18,14 @@ from etcd_client.errors import EtcdError, NotNow, OutcomeUnknown, Unavailable
 from etcd_client.types import Member
 from etcd_client.v2.watch import WatchV2
 from tests.ctl import run_ctl
+from tests.limits import REQUEST_S, expiring
 from tests.live_cluster import LiveCluster
 from tests.servers import Server, available_servers, free_ports, start_server
 from tests.unit.agent.command import run as run_agent
 from tests.waiting import WAIT_S, wait_until
 
 FAST = ("--heartbeat-interval=20", "--election-timeout=200")
+IMPATIENT = f"--command-timeout={expiring(0.3)}s"
 WAY_OUT = "--force-new-cluster"
 NEVER_STARTED = "(added, never started); start it with --initial-cluster-state existing"
 
@@ -34,10 +36,7 @@ def has_no_leader(server: Server) -> bool:
 
 def waiting_for_a_second_member(kind: str, folder: Path) -> Iterator[Server]:
     with start_server(kind, folder, flags=FAST) as server:
-        added = run_ctl(
-            server.url, "member", "add", "m2", f"--peer-urls=http://127.0.0.1:{free_ports(1)[0]}",
-            "--command-timeout=60s",
-        )  # fmt: skip
+        added = run_ctl(server.url, "member", "add", "m2", f"--peer-urls=http://127.0.0.1:{free_ports(1)[0]}")
         assert added.returncode == 0, added.stderr
         wait_until(lambda: has_no_leader(server), "the leader steps down")
         yield server
@@ -51,21 +50,21 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 @pytest.fixture(autouse=True)
 def patient_probes(monkeypatch: pytest.MonkeyPatch) -> None:
     """The calls time out soon, but a busy machine must not lose their diagnosis."""
-    monkeypatch.setattr("etcd_client.connection.session._SHORTEST_PROBE_S", 60.0)
+    monkeypatch.setattr("etcd_client.connection.session._SHORTEST_PROBE_S", REQUEST_S)
 
 
 def test_the_library_keeps_its_errors_and_adds_the_cause(alone: Server) -> None:
     dead = f"http://127.0.0.1:{free_ports(1)[0]}"
-    with Client([alone.url, dead], timeout_s=0.3) as client:
+    with Client([alone.url, dead], timeout_s=expiring(0.3)) as client:
         with pytest.raises(Unavailable) as read:
             client.get("a")
         with pytest.raises(NotNow) as of_v2:
             client.keys_v2().tree("/")
-    with Client(alone.url, timeout_s=0.3) as client, pytest.raises(OutcomeUnknown) as write:
+    with Client(alone.url, timeout_s=expiring(0.3)) as client, pytest.raises(OutcomeUnknown) as write:
         client.put("a", "1")
 
     async def get() -> None:
-        async with aio.Client(alone.url, timeout_s=0.3) as client:
+        async with aio.Client(alone.url, timeout_s=expiring(0.3)) as client:
             await client.get("a")
 
     with pytest.raises(Unavailable) as awaited:
@@ -77,15 +76,19 @@ def test_the_library_keeps_its_errors_and_adds_the_cause(alone: Server) -> None:
 
 
 def test_a_watch_says_why_it_waits(alone: Server, caplog: pytest.LogCaptureFixture) -> None:
-    with caplog.at_level(logging.WARNING), Client(alone.url) as client, client.watch("a") as watch:
+    with (
+        caplog.at_level(logging.WARNING),
+        Client(alone.url, timeout_s=expiring(5)) as client,
+        client.watch("a") as watch,
+    ):
         threading.Thread(target=next, args=(watch, None), daemon=True).start()
         wait_until(lambda: NEVER_STARTED in str(watch.last_error), "the diagnosis")
     assert caplog.text.count(NEVER_STARTED) == 1
 
 
 def test_a_silent_watch_of_v2_finds_the_cause(alone: Server) -> None:
-    with Client(alone.url, timeout_s=WAIT_S) as client:
-        watch = WatchV2(client.pages(), "/a", start_index=1, idle_timeout_s=0.1)
+    with Client(alone.url) as client:
+        watch = WatchV2(client.pages(), "/a", start_index=1, idle_timeout_s=expiring(0.1))
         threading.Thread(target=next, args=(watch, None), daemon=True).start()
         try:
             wait_until(lambda: NEVER_STARTED in str(watch.last_error), "the diagnosis")
@@ -108,7 +111,7 @@ def test_a_silent_watch_of_v2_finds_the_cause(alone: Server) -> None:
     ],
 )
 def test_commands(alone: Server, words: str, status: int) -> None:
-    done = run_ctl(alone.url, *words.split(), "--command-timeout=0.3s")
+    done = run_ctl(alone.url, *words.split(), IMPATIENT)
     assert done.returncode == status
     assert NEVER_STARTED in done.stderr
     assert "cannot connect" not in done.stderr and "--command-timeout" not in done.stderr
@@ -116,8 +119,8 @@ def test_commands(alone: Server, words: str, status: int) -> None:
 
 @pytest.mark.parametrize(("words", "status"), [("set a 1", 2), ("get --quorum a", 2), ("member list", 1)])
 def test_commands_of_v2(alone: Server, words: str, status: int) -> None:
-    limit = "60s" if words == "member list" else "0.3s"
-    done = run_ctl(alone.url, f"--timeout={limit}", *words.split(), ETCDCTL_API="2")
+    limit_s = REQUEST_S if words == "member list" else expiring(0.3)
+    done = run_ctl(alone.url, f"--timeout={limit_s}s", *words.split(), ETCDCTL_API="2")
     assert done.returncode == status and NEVER_STARTED in done.stderr
 
 
@@ -125,7 +128,8 @@ def test_the_agent(alone: Server, tmp_path: Path) -> None:
     for name in ("conf.d", "templates"):
         (tmp_path / name).mkdir()
     (tmp_path / "agent.toml").write_text(
-        f'nodes = ["{alone.url}"]\nstate_dir = "{tmp_path}/state"\n[backend]\nrequest_timeout = "300ms"\n'
+        f'nodes = ["{alone.url}"]\nstate_dir = "{tmp_path}/state"\n'
+        f'[backend]\nrequest_timeout = "{expiring(0.3)}s"\n'
     )
     (tmp_path / "templates/a.j2").write_text('{{ getv("/a") }}')
     (tmp_path / "conf.d/a.toml").write_text(
@@ -138,7 +142,7 @@ def test_the_agent(alone: Server, tmp_path: Path) -> None:
 @pytest.mark.skipif("3.4" not in available_servers(), reason="etcd is not installed")
 def test_etcd_is_diagnosed_too(tmp_path: Path) -> None:
     for server in waiting_for_a_second_member("3.4", tmp_path):
-        assert NEVER_STARTED in run_ctl(server.url, "get", "a", "--command-timeout=0.3s").stderr
+        assert NEVER_STARTED in run_ctl(server.url, "get", "a", IMPATIENT).stderr
 
 
 def test_members_die_one_after_the_other(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -147,9 +151,9 @@ def test_members_die_one_after_the_other(tmp_path: Path, monkeypatch: pytest.Mon
         last = cluster.leader()
         first, second = cluster.followers()
         first.kill()
-        health = run_ctl(last.url, "--timeout=60s", "cluster-health", ETCDCTL_API="2")
+        health = run_ctl(last.url, "cluster-health", ETCDCTL_API="2")
         assert (health.returncode, health.stdout.splitlines()[-1]) == (5, "cluster is degraded")
-        with Client(last.url, timeout_s=WAIT_S) as client:
+        with Client(last.url) as client:
             Users(client).add_user("root", "secret")
             Users(client).enable()
         second.kill()
@@ -159,7 +163,7 @@ def test_members_die_one_after_the_other(tmp_path: Path, monkeypatch: pytest.Mon
         monkeypatch.undo()  # One of the pages is waited for in vain.
 
         def diagnosis() -> str:
-            with Client(last.url, timeout_s=0.3, user="root", password="secret") as client:
+            with Client(last.url, timeout_s=expiring(0.3), user="root", password="secret") as client:
                 with pytest.raises(EtcdError) as failed:
                     client.get("a")
                 return failed.value.diagnosis if "missing" in failed.value.diagnosis else ""

@@ -19,6 +19,7 @@ from etcd_client import Client, NotNow
 from etcd_client.connection.refusals import Attempt
 from etcd_client.connection.tls import Tls
 from tests.integration.secure_support import SecureEtcd
+from tests.limits import etcdctl_command, expiring
 from tests.servers import available_servers, etcdctl_path
 from tests.waiting import WAIT_S, wait_until
 
@@ -81,7 +82,7 @@ class Cluster:
 
     def refuses(self, name: str) -> bool:
         """Whether a new connection with this certificate is refused."""
-        with self.client(name, timeout_s=2.0) as client:
+        with self.client(name, timeout_s=expiring(2.0)) as client:
             try:
                 client.get("/k")
             except NotNow:  # etcd ends the connection after the handshake, without a reason
@@ -116,8 +117,9 @@ def test_the_members_find_each_other_and_serve(running: Cluster) -> None:
 @pytest.mark.skipif(etcdctl_path() is None, reason="etcdctl is not installed")
 def test_etcdctl_accepts_them(running: Cluster) -> None:
     flags = ["--cacert", "ca.crt", "--cert", "client.crt", "--key", "client.key"]
+    program = etcdctl_command(etcdctl_path())
     done = subprocess.run(
-        [str(etcdctl_path()), "--endpoints", running.members[1].url, *flags, "put", "/c", "1"],
+        [*program, "--endpoints", running.members[1].url, *flags, "put", "/c", "1"],
         cwd=running.folder, env={**os.environ, "ETCDCTL_API": "3"},
         capture_output=True, text=True, timeout=WAIT_S, check=False,
     )  # fmt: skip

@@ -24,8 +24,9 @@ from etcd_server.storage.archive import folder as archive
 from tests.ctl import Done, run_ctl
 from tests.integration.secure_support import protect
 from tests.integration.utl.test_restore_etcd import run
+from tests.limits import STEADY, expiring
 from tests.live import LiveServer
-from tests.live_cluster import STEADY, LiveCluster
+from tests.live_cluster import LiveCluster
 from tests.servers import available_servers, start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -164,7 +165,7 @@ def test_a_large_apply_and_its_revert_are_seen_whole(store: Store, tmp_path: Pat
         latest, before = log(store.client, store.top)
         assert (len(latest.events), len(before.events)) == (size, size)
         store.ctl("revert", "~/", "--change", latest.revision, "--yes")
-        assert live.wait_for(latest.revision + 1, 30)
+        assert live.wait_for(latest.revision + 1, WAIT_S)
     assert seen[-1] == {"first", str(size)} and all(
         each - {"first", "second"} == {str(size)} for each in seen
     )
@@ -194,7 +195,7 @@ def test_busy_keys_between_those_of_a_large_apply(store: Store, tmp_path: Path) 
     is_over = threading.Event()
 
     def beat() -> None:
-        while not is_over.wait(0.002):
+        while not is_over.wait(expiring(0.002)):
             store.write(**{"0255-alive": "1", "0377-alive": "1"})
 
     (thread := threading.Thread(target=beat)).start()
@@ -256,9 +257,9 @@ def test_layers_are_read_at_one_revision(store: Store) -> None:
     ) as live:
         for number in range(1, 50):
             revision = store.write(**{"host/h1/a": str(number), "env/test/b": str(number)})
-        assert live.wait_for(revision, 30) and dict(live) == {"a": "49", "b": "49"} and live.healthy
+        assert live.wait_for(revision, WAIT_S) and dict(live) == {"a": "49", "b": "49"} and live.healthy
         assert all(each["a"] == each["b"] for each in seen)
-        assert live.wait_for(store.write(**{"host/h1/a": None}), 30) and live["a"] == "0"
+        assert live.wait_for(store.write(**{"host/h1/a": None}), WAIT_S) and live["a"] == "0"
     assert not any(each.name == "etcd-layer" for each in threading.enumerate())
 
 
@@ -269,7 +270,7 @@ def test_layers_and_notes_with_asyncio(store: Store) -> None:
             aio.LiveConfig(client, layers=[f"{store.top}a", f"{store.top}b"]) as live,
         ):
             await client.put(f"{store.top}b/key", "later", note="why")
-            assert await live.wait_for((await client.put(f"{store.top}a/key", "earlier")).revision, 30)
+            assert await live.wait_for((await client.put(f"{store.top}a/key", "earlier")).revision, WAIT_S)
             assert dict(live) == {"key": "later"}
 
     asyncio.run(use())

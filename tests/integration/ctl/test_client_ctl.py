@@ -19,6 +19,7 @@ import pytest
 
 from etcd_ctl import commands
 from etcd_server.version import VERSION
+from tests.limits import expiring
 from tests.servers import EtcdPy, Server, available_servers, free_ports, start_server
 from tests.waiting import WAIT_S
 
@@ -186,7 +187,7 @@ def test_a_full_disk_is_reported(server: Server) -> None:
 
 
 def test_no_server() -> None:
-    done = run(f"http://127.0.0.1:{free_ports(1)[0]}", "--command-timeout", "300ms", "put", "k", "v")
+    done = run(f"http://127.0.0.1:{free_ports(1)[0]}", f"--command-timeout={expiring(0.3)}s", "put", "k", "v")
     assert done.returncode == 1
     assert b"Connection refused" in done.stderr and b"--endpoints" in done.stderr
 

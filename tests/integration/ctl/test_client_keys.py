@@ -18,6 +18,7 @@ import pytest
 from etcd_client import Client
 from etcd_client.past import revision_at, times_of
 from tests.ctl import Done, run_ctl
+from tests.limits import expiring
 from tests.servers import Server, available_servers, start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -259,7 +260,9 @@ def test_many_large_values_are_applied(store: Store, tmp_path: Path) -> None:
 def test_the_state_of_the_members(store: Store) -> None:
     table = store("top", "--interval", "0.1", "--count", "2")
     assert table.count("PUTS/S") == 2 and "leader" in table
-    done = store.run("--endpoints", "127.0.0.1:1", "top", "--interval", "0.1", "--command-timeout", "300ms")
+    done = store.run(
+        "--endpoints", "127.0.0.1:1", "top", "--interval", "0.1", f"--command-timeout={expiring(0.3)}s"
+    )
     assert "cannot connect" in done.stdout
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import subprocess
 import sys
@@ -24,18 +23,18 @@ from etcd_ctl.grpc.load import Load
 from etcd_ctl.settings import Settings
 from tests.ctl import Done, run_ctl
 from tests.integration.secure_support import SecureEtcd
+from tests.limits import expiring
 from tests.markdown import ROOT
 from tests.servers import RealEtcd, Server, available_servers, free_ports, start_server
 from tests.tls import Issuer
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import FOREVER_S, WAIT_S, wait_until
 
 KINDS = [kind for kind in available_servers() if kind != "3.5"]
-LIMITS = {"ETCDCTL_COMMAND_TIMEOUT": "60s", "ETCDCTL_DIAL_TIMEOUT": "60s"}
 OPTIONS = grpc.Options(0, 0, 0, 0)
 
 
 def ctl(server: Server, *words: str, stdin: bytes = b"", **variables: str) -> Done:
-    return run_ctl(server.url, *words, stdin=stdin, **LIMITS, **variables)
+    return run_ctl(server.url, *words, stdin=stdin, **variables)
 
 
 @pytest.fixture(scope="module", params=KINDS)
@@ -122,7 +121,7 @@ def test_the_hash_needs_no_page_of_the_gateway(server: Server) -> None:
 def test_progress_is_the_revision_of_the_server(server: Server) -> None:
     program = [sys.executable, "-c", "from etcd_ctl import main; main()", "watch", "-i"]
     with subprocess.Popen(
-        [*program, "--endpoints", server.url], cwd=ROOT, env=os.environ | LIMITS,
+        [*program, "--endpoints", server.url], cwd=ROOT,
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, bufsize=0,
     ) as process:  # fmt: skip
         assert process.stdin is not None and process.stdout is not None
@@ -149,11 +148,11 @@ def stopped(server: Server) -> Iterator[None]:
 def test_a_ping_finds_a_silent_server(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     settings = Settings(
         server.url, command_timeout_s=WAIT_S, dial_timeout_s=WAIT_S,
-        keepalive_time_s=0.3, keepalive_timeout_s=0.1,
+        keepalive_time_s=0.3, keepalive_timeout_s=expiring(0.1),
     )  # fmt: skip
     with settings.client() as client:
         start = client.put("pinged", "1").revision
-        watch = client.watch("pinged", start_revision=start, idle_timeout_s=3600)
+        watch = client.watch("pinged", start_revision=start, idle_timeout_s=FOREVER_S)
         next(watch)
         found = []
         reader = threading.Thread(target=lambda: found.append(next(watch)), daemon=True)
@@ -194,7 +193,7 @@ def test_a_load_renews_its_token(tmp_path: Path) -> None:
     with start_server("etcd-py", tmp_path, flags=["--bcrypt-cost=4"]) as server:
         for command in ("user add root:secret", "auth enable"):
             assert ctl(server, *command.split()).returncode == 0
-        with Client(server.url, user="root", password="secret", timeout_s=WAIT_S) as client:
+        with Client(server.url, user="root", password="secret") as client:
             client._session._tokens._token = "ended.1"  # type: ignore[union-attr]
             load = Load(client, Tls(), OPTIONS, "/load/", 1, 5)
             measured = load.run(lambda _, begun: 20 if begun < 20 else None)
@@ -215,7 +214,7 @@ class OnlyJson(BaseHTTPRequestHandler):
 def test_a_watch_behind_a_proxy_without_http2() -> None:
     with HTTPServer(("127.0.0.1", free_ports(1)[0]), OnlyJson) as proxy:
         threading.Thread(target=proxy.serve_forever, args=(0.01,), daemon=True).start()
-        done = run_ctl(f"127.0.0.1:{proxy.server_port}", "watch", "a", **LIMITS)
+        done = run_ctl(f"127.0.0.1:{proxy.server_port}", "watch", "a")
         proxy.shutdown()
     assert done.returncode == 5 and "the oldest revision is 7" in done.stderr
 
@@ -231,7 +230,7 @@ def test_a_port_for_grpc_alone() -> None:
     port = member.add_insecure_port("127.0.0.1:0")
     member.start()
     try:
-        assert run_ctl(f"127.0.0.1:{port}", "put", "a", "1", **LIMITS) == (0, "OK\n", "")
+        assert run_ctl(f"127.0.0.1:{port}", "put", "a", "1") == (0, "OK\n", "")
     finally:
         member.stop(0).wait()
     assert puts == [b"\n\x01a\x12\x011"]

@@ -14,6 +14,7 @@ import pytest
 
 from etcd_ctl.v2 import users as users_v2
 from tests.ctl import run_ctl
+from tests.limits import CTL_V2_FLAGS, expiring
 from tests.servers import EtcdPy, Server, start_server
 from tests.waiting import WAIT_S
 
@@ -149,7 +150,7 @@ def test_the_output_is_that_of_etcdctl(server: Server, tmp_path: Path) -> None:
     with start_server("etcd-py", tmp_path) as other:
         for line in SESSION.split("\n")[1:-1]:
             theirs = subprocess.run(
-                [program, *line.split()],
+                [program, *CTL_V2_FLAGS, *line.split()],
                 env=environment, capture_output=True, text=True, timeout=WAIT_S, check=False,
             )  # fmt: skip
             ours = run_ctl(other.url, *line.split(), ETCDCTL_API="2")
@@ -175,7 +176,7 @@ def test_the_commands_on_members_are_those_of_etcdctl(tmp_path: Path) -> None:
     with start_server("etcd-py", tmp_path / "one") as one, start_server("etcd-py", tmp_path / "two") as two:
         for line in MEMBERS.split("\n")[1:-1]:
             theirs = subprocess.run(
-                [program, *line.split()],
+                [program, *CTL_V2_FLAGS, *line.split()],
                 env={**os.environ, "ETCDCTL_API": "2", "ETCDCTL_ENDPOINTS": one.url},
                 capture_output=True, text=True, timeout=WAIT_S, check=False,
             )  # fmt: skip
@@ -192,17 +193,16 @@ def test_the_commands_on_users_are_those_of_etcdctl(tmp_path: Path, monkeypatch:
         pytest.skip("etcdctl is not installed")
     with EtcdPy(tmp_path, name="one", flags=flags) as one, EtcdPy(tmp_path, name="two", flags=flags) as two:
         for line in USERS.split("\n")[1:-1]:
-            words = ["--timeout=60s", "--total-timeout=60s", *line.split()]
             theirs = subprocess.run(
-                [program, *words],
+                [program, *CTL_V2_FLAGS, *line.split()],
                 env={**os.environ, "ETCDCTL_API": "2", "ETCDCTL_ENDPOINTS": one.url},
                 capture_output=True, text=True, timeout=WAIT_S, check=False,
             )  # fmt: skip
-            ours = run_ctl(two.url, *words, ETCDCTL_API="2")
+            ours = run_ctl(two.url, *line.split(), ETCDCTL_API="2")
             assert ours == (theirs.returncode, theirs.stdout, theirs.stderr), line
         monkeypatch.setattr(users_v2, "ask_password", lambda name: "new")
         for line in ("user passwd root", "auth enable", "-u root:new user list"):
-            assert run_ctl(two.url, "--timeout=60s", *line.split(), ETCDCTL_API="2").returncode == 0
+            assert run_ctl(two.url, *line.split(), ETCDCTL_API="2").returncode == 0
 
 
 def test_health_without_a_variable(server: Server) -> None:
@@ -211,7 +211,7 @@ def test_health_without_a_variable(server: Server) -> None:
     assert re.fullmatch(
         r"member \w+ is healthy: got healthy result from .*\ncluster is healthy\n", told.stdout
     )
-    away = run_ctl("http://127.0.0.1:1", "cluster-health")
+    away = run_ctl("http://127.0.0.1:1", "cluster-health", f"--command-timeout={expiring(0.3)}s")
     assert away.returncode == 4
     assert away.stdout == "cluster may be unhealthy: failed to list members\n"
 
@@ -245,7 +245,7 @@ def test_each_change_runs_a_command(server: Server, program: list[str]) -> None:
     # Debian's etcdctl takes the last argument as the key, also with a real etcd.
     words = [*command, "watched"] if program == ["etcdctl"] else ["watched", *command]
     with subprocess.Popen(
-        [*program, "exec-watch", "--after-index", after, *words],
+        [*program, *CTL_V2_FLAGS, "exec-watch", "--after-index", after, *words],
         env=environment, stdout=subprocess.PIPE, text=True,
     ) as process:  # fmt: skip
         emergency = threading.Timer(WAIT_S, process.kill)
@@ -264,7 +264,7 @@ def test_the_founding_commands_without_a_variable(server: Server) -> None:
 
 
 def test_no_server_and_no_v2_api(tmp_path: Path) -> None:
-    refused = run_ctl("http://127.0.0.1:1", "get", "site", ETCDCTL_API="2")
+    refused = run_ctl("http://127.0.0.1:1", f"--timeout={expiring(0.3)}s", "get", "site", ETCDCTL_API="2")
     assert refused.returncode == 2
     assert "cluster is unavailable or misconfigured; cannot connect: Connection refused" in refused.stderr
     with start_server("etcd-py", tmp_path, flags=["--enable-v2=false"]) as closed:
@@ -273,7 +273,7 @@ def test_no_server_and_no_v2_api(tmp_path: Path) -> None:
 
 
 def test_bodies_beyond_the_limit(server: Server) -> None:
-    told = run_ctl(server.url, "--timeout=60s", "set", "large", "x" * 1_600_000, ETCDCTL_API="2")
+    told = run_ctl(server.url, "set", "large", "x" * 1_600_000, ETCDCTL_API="2")
     assert told.returncode == 4
     assert "300: Raft Internal Error (etcdserver: request is too large)" in told.stderr
 

@@ -24,13 +24,14 @@ from tests.ctl import run_ctl
 from tests.integration.cluster.test_corrupt_members import change_behind_its_back
 from tests.integration.doctor_support import PASSWORD, Patient
 from tests.integration.fleet_support import AgentFleet
+from tests.limits import expiring
 from tests.live_cluster import LiveMember
 from tests.proxies import Proxy, free_address
 from tests.servers import available_servers, start_server
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 OTHER_VERSION = "import etcd_server.version as v; v.VERSION = '0.9.0'"
-IMPATIENT = ("--command-timeout", "2s")
+IMPATIENT = (f"--command-timeout={expiring(2)}s", f"--dial-timeout={expiring(2)}s")
 NO_SYNCS = "--unsafe-no-fsync"
 """After three slow syncs on a busy machine, the finding `disk` would stay."""
 
@@ -243,7 +244,7 @@ def test_a_total_outage_is_critical(single: Patient) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         silent, refusing = f"127.0.0.1:{listener.getsockname()[1]}", free_address()
         for endpoints in (refusing, silent, f"https://{silent},https://{refusing}"):
-            limits = ("--dial-timeout=0.2s", "--command-timeout=0.3s")
+            limits = (f"--dial-timeout={expiring(0.2)}s", f"--command-timeout={expiring(0.3)}s")
             assert single.findings("--endpoints", endpoints, *limits) == {"critical quorum"}, single.report
     without_tls = single.members[0].url.replace("http:", "https:")
     assert single.findings("--endpoints", f"{without_tls},https://{refusing}", *IMPATIENT) == {"unknown"}
@@ -259,7 +260,7 @@ def test_a_wrong_clock_and_too_many_clients(cluster: Patient) -> None:
     cluster.back_up(early)
     with ExitStack() as clients:
         for _ in range(400):
-            clients.enter_context(socket.create_connection(("127.0.0.1", crowded.client_port), 60))
+            clients.enter_context(socket.create_connection(("127.0.0.1", crowded.client_port), WAIT_S))
         cluster.expect("critical descriptors")
         assert cluster.finding("descriptors")["text"].startswith(crowded.folder.name)
     cluster.expect()

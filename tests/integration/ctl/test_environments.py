@@ -15,7 +15,6 @@ from etcd_client._tools.secrets import Secrets
 from etcd_ctl.data.environments import SharedSecrets
 from tests.ctl import run_ctl
 from tests.live import LiveServer
-from tests.waiting import WAIT_S
 
 ROOT = Path(__file__).parents[3]
 CASES = json.loads((ROOT / "tests/data/layers.json").read_text())
@@ -183,7 +182,7 @@ def test_more_keys_than_a_transaction_can_compare(store):
 
 def test_copy_is_never_split(store):
     store.put({f"/test/large/{number}": "x" * 900_000 for number in range(3)})
-    refused = store.run(f"copy /test /prod --yes --command-timeout {WAIT_S}s", 1)
+    refused = store.run("copy /test /prod --yes", 1)
     assert "--max-request-bytes" in refused.stderr
     assert store.keys("/prod/") == PRODUCTION
 

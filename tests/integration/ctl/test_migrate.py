@@ -37,7 +37,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=WAIT_S) as client:
+    with Client(server.url) as client:
         yield client
 
 
@@ -177,7 +177,7 @@ def test_a_lost_history_is_read_again(client: Client, monkeypatch: pytest.Monkey
 def test_the_command(server: Server, client: Client) -> None:
     client.keys_v2().request("PUT", "/once/a", value="1")
     client.put("/once/old", "1")
-    once = (f"--command-timeout={WAIT_S}s", "migrate", "--once")
+    once = ("migrate", "--once")
     done = run_ctl(server.url, *once, "--prune", "--prefix", "/once")
     assert done.returncode == 0
     assert re.search(r"copied up to index \d+: 1 written, 1 deleted, 0 skipped\n$", done.stdout)
@@ -199,7 +199,7 @@ def test_a_full_destination_is_waited_for(tmp_path: Path) -> None:
     troubles: list[EtcdError] = []
     with (
         start_server("etcd-py", tmp_path) as server,
-        Client(server.url, timeout_s=WAIT_S) as client,
+        Client(server.url) as client,
         Calls(server.address) as calls,
     ):
 
@@ -220,13 +220,13 @@ def test_a_full_destination_is_waited_for(tmp_path: Path) -> None:
 
 def test_the_server_is_away_and_back(tmp_path: Path) -> None:
     troubles: list[EtcdError] = []
-    with start_server("etcd-py", tmp_path) as server, Client(server.url, timeout_s=WAIT_S) as client:
+    with start_server("etcd-py", tmp_path) as server, Client(server.url) as client:
         to_v3 = ToV3(client, client, prefix="/v2", on_trouble=troubles.append)
         with running(to_v3), running(ToV2(client, client, prefix="/v3")):
             server.kill()
             wait_until(lambda: bool(troubles))
             server.start()
-            with Client(server.url, timeout_s=WAIT_S) as other:
+            with Client(server.url) as other:
                 other.keys_v2().request("PUT", "/v2/a", value="2")
                 other.put("/v3/a", "3")
                 wait_until(lambda: values(other, "/v2") == {b"/v2/a": b"2"})

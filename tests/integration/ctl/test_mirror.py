@@ -36,7 +36,7 @@ def values(client: Client, prefix: str) -> dict[bytes, bytes]:
 
 
 def test_a_copy_follows_its_source(servers: list[Server]) -> None:
-    source, copy = (Client(server.url, timeout_s=WAIT_S) for server in servers)
+    source, copy = (Client(server.url) for server in servers)
     source.put("/a/1", "one")
     source.put("/a/2", "two")
     source.put("/b", "not copied")

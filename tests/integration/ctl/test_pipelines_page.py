@@ -17,6 +17,7 @@ from etcd_ctl.setup import permissions
 from tests.ctl import run_ctl
 from tests.integration.ctl.test_proposals_page import assert_printed
 from tests.integration.fleet_support import AgentFleet
+from tests.limits import CTL_VARIABLES
 from tests.markdown import blocks, read
 from tests.servers import start_server
 from tests.waiting import WAIT_S, wait_until
@@ -49,7 +50,7 @@ def permit_as_invited(client, name, env):
 
 
 def test_each_command_of_the_page(tmp_path, monkeypatch):
-    environment = {"ETCDCTL_USER": "root", "ETCDCTL_PASSWORD": "pw", "ETCDCTL_COMMAND_TIMEOUT": "20s"}
+    environment = {"ETCDCTL_USER": "root", "ETCDCTL_PASSWORD": "pw", **CTL_VARIABLES}
 
     def ctl(command, status=0):
         done = run_ctl(url, *shlex.split(command.removeprefix("etcd-pyctl")), **environment)

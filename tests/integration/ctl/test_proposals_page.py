@@ -14,6 +14,7 @@ from urllib.request import urlopen
 from tests.ctl import Done, run_ctl
 from tests.integration.fleet.test_second_day import PASSWORD, member, running
 from tests.integration.fleet_support import AgentFleet
+from tests.limits import CTL_VARIABLES
 from tests.markdown import blocks, read
 from tests.tls import Issuer
 from tests.waiting import WAIT_S, wait_until
@@ -55,7 +56,7 @@ def test_each_command_of_the_page(tmp_path: Path) -> None:
         "ETCDCTL_ENDPOINTS": ",".join(urls),
         "ETCDCTL_CACERT": issuer.ca,
         "ETCDCTL_PASSWORD": PASSWORD,
-        "ETCDCTL_COMMAND_TIMEOUT": "20s",
+        **CTL_VARIABLES,
     }
 
     def ctl(*words: str) -> bool:

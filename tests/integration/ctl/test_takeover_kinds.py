@@ -22,6 +22,7 @@ from tests.ctl import Done, run_ctl
 from tests.etcd_programs import newest_utility
 from tests.integration.ctl.test_takeover import keeper_of
 from tests.integration.utl.test_restore_etcd import flags_of, run
+from tests.limits import expiring
 from tests.servers import EtcdPy, RealEtcd, Server, available_servers, free_ports
 from tests.waiting import WAIT_S, wait_until
 
@@ -36,9 +37,7 @@ class Pair(NamedTuple):
     new: Client
 
     def move(self, *more: str) -> Done:
-        return run_ctl(
-            self.source.url, "make-mirror", "--move", self.copy.url, "--command-timeout=60s", *more
-        )
+        return run_ctl(self.source.url, "make-mirror", "--move", self.copy.url, *more)
 
     def assert_equal(self) -> None:
         """Keys, history and revisions."""
@@ -71,7 +70,7 @@ def started(
 
     source_kind, copy_kind = kinds.split(">")
     source = stack.enter_context(server(source_kind, "source", *FLAGS))
-    old = stack.enter_context(Client(source.url, timeout_s=WAIT_S, user=user, password="first"))
+    old = stack.enter_context(Client(source.url, user=user, password="first"))
     fill(old)
     old.get("a")  # It logs in, if that is needed now.
     with (folder / "saved.db").open("wb") as file:
@@ -84,7 +83,7 @@ def started(
         source,
         copy,
         old,
-        stack.enter_context(Client(copy.url, timeout_s=WAIT_S, user=user, password="first")),
+        stack.enter_context(Client(copy.url, user=user, password="first")),
     )
 
 
@@ -309,7 +308,7 @@ def test_two_clusters_with_one_id_are_not_the_same(stack: ExitStack, tmp_path: P
     for name in ("source", "copy"):
         (tmp_path / name).mkdir()
         servers.append(stack.enter_context(EtcdPy(tmp_path / name, flags=(*FLAGS, *peers))))
-    old, new = (stack.enter_context(Client(each.url, timeout_s=WAIT_S)) for each in servers)
+    old, new = (stack.enter_context(Client(each.url)) for each in servers)
     assert old.put("a", "1").revision and old.range("a").cluster_id == new.range("a").cluster_id
     Takeover(old, new).run()
     assert new.get("a") == old.get("a")
@@ -343,8 +342,8 @@ def test_certificates_as_users_and_waiting_in_the_foreground(stack: ExitStack, t
     for number in range(20):
         pair.old.put("a", str(number))
     words = ("make-mirror", "--move", "--wait", urls[1])
-    assert "--dest-cacert" in run_ctl(urls[0], *words, *files[:3], "--command-timeout=5s").stderr
+    assert "--dest-cacert" in run_ctl(urls[0], *words, *files[:3], f"--command-timeout={expiring(5)}s").stderr
     pair.old.lease(5)
-    done = run_ctl(urls[0], *words, *files, "--command-timeout=60s")
+    done = run_ctl(urls[0], *words, *files)
     assert done.returncode == 0 and "process" not in done.stdout, done.stderr
     pair.assert_equal()

@@ -21,6 +21,7 @@ from etcd_client import Client
 from etcd_ctl import main as ctl
 from etcd_server.utl.main import main as utl
 from tests.ctl import run_ctl
+from tests.limits import with_agent_limits
 from tests.live import LiveServer
 from tests.waiting import WAIT_S, wait_until
 
@@ -58,8 +59,10 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveServer]:
         (folder / "conf.d").mkdir()
         (folder / "conf.d/a.toml").write_text(RESOURCE % (folder / "out"))
         (folder / "agent.toml").write_text(
-            f'nodes = ["{started.url}"]\nstate_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\n'
-            '[report]\nprefix = "/reports"\n[rollout]\nprefix = "/rollout"\n'
+            with_agent_limits(
+                f'nodes = ["{started.url}"]\nstate_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\n'
+                '[report]\nprefix = "/reports"\n[rollout]\nprefix = "/rollout"\n'
+            )
         )
         query = ["sql", "SELECT key FROM keys", "--data-dir", str(started.data_dir)]
         wait_until(lambda: "/last" in on_terminal(utl, query), "the commit of the state")

@@ -21,7 +21,7 @@ from etcd_client._fleet.protocol.reports import HostReports, hosts_of
 from tests.integration.fleet_support import AgentFleet
 from tests.live_cluster import LiveCluster
 from tests.servers import start_server, stores_of_plugins
-from tests.waiting import SCENARIO_S, WAIT_S, wait_until
+from tests.waiting import SCENARIO_S, wait_until
 
 HOSTS = int(os.environ.get("FLEET_HOSTS", "5"))
 STATUS, GROUP = "/_agents/status", "/_agents/rollout/web/"
@@ -95,7 +95,7 @@ def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
 def _world(tmp_path: Path, nodes: list[str], cluster: LiveCluster | None) -> Iterator[World]:
     folder = tmp_path / "hosts"
     folder.mkdir()
-    with Client(nodes, timeout_s=WAIT_S) as client:
+    with Client(nodes) as client:
         started = client.put("/app/value", "first").revision
         with AgentFleet(folder, HOSTS, nodes) as fleet:
             yield World(fleet, client, started, cluster)

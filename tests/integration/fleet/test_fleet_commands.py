@@ -15,6 +15,7 @@ import pytest
 from etcd_client import Client
 from etcd_client._fleet.protocol.paths import host_key, resource_key
 from tests.integration.fleet_support import run_agent
+from tests.limits import REQUEST_S, expiring
 from tests.servers import Server, available_servers, free_ports, start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -33,7 +34,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=WAIT_S) as made:
+    with Client(server.url) as made:
         made.delete_prefix("/_agents/")
         yield made
 
@@ -43,7 +44,7 @@ def config(server: Server, tmp_path: Path) -> Path:
     return written(tmp_path, server.url)
 
 
-def written(folder: Path, url: str, timeout_s: float = WAIT_S) -> Path:
+def written(folder: Path, url: str, timeout_s: float = REQUEST_S) -> Path:
     path = folder / "agent.toml"
     path.write_text(
         f'state_dir = "{folder}"\nnodes = ["{url}"]\n[rollout]\ngroup = "web"\n[report]\nenabled = true\n'
@@ -150,7 +151,7 @@ def test_rollout(client: Client, config: Path) -> None:
 
 
 def test_without_a_store(tmp_path: Path) -> None:
-    config = written(tmp_path, f"http://127.0.0.1:{free_ports(1)[0]}", timeout_s=1)
+    config = written(tmp_path, f"http://127.0.0.1:{free_ports(1)[0]}", timeout_s=expiring(1))
     for arguments in (("fleet",), ("rollout", "status"), ("rollout", "halt"), ("rollout", "resume")):
         done = run(config, *arguments)
         assert done.returncode == 4, arguments

@@ -46,6 +46,7 @@ from etcd_client._fleet.operator.actions import halt_group
 from etcd_client._fleet.protocol.codec import parse_object
 from etcd_client._fleet.protocol.entries import entries_of, revisions_of
 from etcd_client._fleet.protocol.paths import Paths, host_key, resource_key
+from tests.limits import REQUEST_S, expiring
 from tests.servers import Server, available_servers, start_server, stores_of_plugins
 from tests.waiting import FOREVER_S, WAIT_S, wait_until
 
@@ -67,7 +68,7 @@ class Fleet:
 
     def __init__(self, url: str, **rollout: object) -> None:
         self.number = next(_numbers)
-        self.client = Client(url, timeout_s=5.0)
+        self.client = Client(url)
         settings = {"lease_ttl_s": FOREVER_S, **rollout}
         self.rollout = Rollout(f"g{self.number}", **settings)  # type: ignore[arg-type]
         self.paths = Paths(self.rollout.prefix, self.rollout.group)
@@ -116,7 +117,7 @@ class Host:
     def __init__(self, fleet: Fleet, name: str) -> None:
         self.fleet = fleet
         self.name = name
-        self.client = Client(fleet.client.endpoints, timeout_s=5.0)
+        self.client = Client(fleet.client.endpoints)
         self.woken: list[str] = []
         self.files = dict.fromkeys(("web", "db"), HostFiles("old"))
         self.outcomes: dict[str, queue.Queue] = {}  # of the passes that have a slot
@@ -375,9 +376,11 @@ def test_a_rollback_is_recorded_before_the_slot_is_released(make: Make, server: 
     a, b = fleet.host("a"), fleet.host("b")
     assert (a.ask(), b.ask()) == (None, FULL)
     server.stop()
+    a.client._session.timeout_s = expiring(1.0)
     try:
         a.done(SICK)
     finally:
+        a.client._session.timeout_s = REQUEST_S
         server.start()
     wait_until(lambda: fleet.slots() == {}, "the slot is free once the store is back")
     assert fleet.client.get_prefix(fleet.paths.failures).kvs

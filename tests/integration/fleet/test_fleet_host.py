@@ -15,9 +15,10 @@ from etcd_client.certificates.issue import Use
 from etcd_client.registry import find
 from tests.integration.fleet_support import AgentFleet
 from tests.integration.secure_support import SecureEtcd, ask, protect
+from tests.limits import REQUEST_S
 from tests.servers import Server, available_servers, start_server
 from tests.tls import Issuer
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import wait_until
 
 STORES = [kind for kind in available_servers() if kind != "3.5"]
 SERVICE = '[service]\naddress = "10.0.0.7:{port}"\nttl = "1h"\nmetadata = {{ zone = "a" }}\n{check}'
@@ -31,7 +32,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 
 def test_services_are_registered_while_the_agent_runs(server: Server, tmp_path: Path) -> None:
-    with Client(server.url, timeout_s=WAIT_S) as client, AgentFleet(tmp_path, 1, [server.url]) as fleet:
+    with Client(server.url) as client, AgentFleet(tmp_path, 1, [server.url]) as fleet:
         client.put("/app/value", "v")
         files = tmp_path / "h00" / "services.d"
         files.mkdir()
@@ -60,7 +61,7 @@ def test_services_are_registered_while_the_agent_runs(server: Server, tmp_path: 
         fleet.signal("h00", signal.SIGHUP)
         wait_until(lambda: fleet.log("h00").count("configuration loaded again") == 2, "loaded again")
         assert find_keys(client) == kept, "other settings do not change the services"
-        fleet.config("h00").write_text(settings.replace('request_timeout = "10s"', 'request_timeout = "9s"'))
+        fleet.config("h00").write_text(settings.replace(f'"{REQUEST_S:g}s"', f'"{REQUEST_S + 1:g}s"', 1))
         fleet.signal("h00", signal.SIGHUP)
         wait_until(lambda: fleet.log("h00").count("configuration loaded again") == 3, "loaded again")
         wait_until(lambda: len(services()) == 2, "with another client to the store, at once")
@@ -109,7 +110,7 @@ def test_an_agent_over_https_as_a_user_whose_password_changes(tmp_path: Path) ->
         protect(server, "/app", "/_agents/", "/services/", "/_schemas/", **tls)
         (tmp_path / "hosts" / "h00" / "services.d").mkdir()
         (tmp_path / "hosts" / "h00" / "services.d" / "web.toml").write_text(SERVICE.format(port=80, check=""))
-        with Client(server.url, timeout_s=WAIT_S, **as_root) as client:  # type: ignore[arg-type]
+        with Client(server.url, **as_root) as client:  # type: ignore[arg-type]
             client.put("/app/value", "one")
             fleet.start("h00")
             wait_until(lambda: fleet.content("h00") == "one on h00\n", f"applied\n{fleet.log('h00')}")

@@ -20,6 +20,7 @@ from etcd_agent.model.settings import ServiceCheck, ServiceConfig
 from etcd_client import Client, NotNow
 from etcd_client.registry import Endpoint, NoEndpoint, Registration, Service, find
 from tests.ctl import run_ctl
+from tests.limits import REQUEST_S, expiring
 from tests.servers import Server, available_servers, free_ports, start_server
 from tests.waiting import FOREVER_S, WAIT_S, wait_until
 
@@ -38,7 +39,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=WAIT_S) as made:
+    with Client(server.url) as made:
         yield made
 
 
@@ -109,18 +110,18 @@ def test_a_key_of_another_host_is_not_changed(
 def test_a_store_that_is_replaced(tmp_path: Path) -> None:
     """The store is stopped for longer than the TTL, then started with an empty folder: followers keep their
     data, and the service is registered again."""
-    with start_server(STORES[-1], tmp_path) as server, Client(server.url, timeout_s=WAIT_S) as client:
+    with start_server(STORES[-1], tmp_path) as server, Client(server.url) as client:
         registration = Registration(client, "/services/web/a", "10.0.0.1:80", ttl_s=1)
         registration.start()
         assert registration.wait(WAIT_S)
-        with Service(client, "/services/web/", idle_timeout_s=2.0) as service:
+        with Service(client, "/services/web/", idle_timeout_s=expiring(2.0)) as service:
             assert service.wait_for(bool, WAIT_S)
-            client._session.timeout_s = 1.0  # Only the calls during the outage are to time out.
+            client._session.timeout_s = expiring(1.0)  # Only the calls during the outage are to time out.
             server.stop()
             wait_until(lambda: not registration.registered, "the loss is noticed")
             assert names(service) == ["a"] and not service.healthy
             wait_until(lambda: isinstance(registration.last_error, NotNow), "the reason")
-            client._session.timeout_s = WAIT_S
+            client._session.timeout_s = REQUEST_S
             server.start()
             wait_until(lambda: registration.registered, "registered again")
             server.stop()
@@ -138,7 +139,7 @@ def test_a_store_that_is_replaced(tmp_path: Path) -> None:
 def entry(prefix: str, name: str, **check: object) -> ServiceConfig:
     return ServiceConfig(
         name, f"{name}.toml", "10.0.0.1:80", f"{prefix}{name}", {}, LONG_TTL_S,
-        ServiceCheck(**{"interval_s": 0.05, "timeout_s": 0.5, **check}),  # type: ignore[arg-type]
+        ServiceCheck(**{"interval_s": 0.05, "timeout_s": REQUEST_S, **check}),  # type: ignore[arg-type]
     )  # fmt: skip
 
 
@@ -203,7 +204,7 @@ def test_a_check_that_fails_removes_the_service(
 
 
 def test_the_lease_removes_the_service_of_a_dead_host(server: Server, client: Client, prefix: str) -> None:
-    with Client(server.url, timeout_s=1.0) as dying:
+    with Client(server.url) as dying:
         registration = Registration(dying, f"{prefix}a", "10.0.0.1:80", ttl_s=1)
         registration.start()
         assert registration.wait(WAIT_S)
@@ -231,7 +232,7 @@ def test_the_key_outlasts_new_metadata_a_new_client_and_restarts(server, client,
         taken_over(second, replace(service, keep_on_stop=True, ttl_s=60))
         second.close()
         taken_over(first, service)
-        with Client(server.url, timeout_s=WAIT_S) as other, closing(Registrar(other)) as third:
+        with Client(server.url) as other, closing(Registrar(other)) as third:
             third.adopt(first)
             taken_over(third, service)
             assert client.get(service.key).create_revision == created

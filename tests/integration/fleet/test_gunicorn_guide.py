@@ -17,6 +17,7 @@ import pytest
 import requests
 
 from tests import markdown
+from tests.limits import expiring, with_agent_limits
 from tests.servers import free_ports, start_server
 from tests.waiting import SCENARIO_S, WAIT_S, wait_until
 
@@ -57,7 +58,9 @@ def save_files(blocks, root, store_url):
             )
             Path(named[1]).write_text(block.text + own)
     (root / "etc/etcd-py-agent/agent.toml").write_text(
-        f'nodes = ["{store_url}"]\nstate_dir = "{root}/state"\nruntime_dir = "{root}/run"\n'
+        with_agent_limits(
+            f'nodes = ["{store_url}"]\nstate_dir = "{root}/state"\nruntime_dir = "{root}/run"\n'
+        )
     )
 
 
@@ -97,7 +100,7 @@ def test_no_request_fails_while_the_instances_restart(tmp_path, spawn):
 
     def traffic():
         answers = []
-        while not done.wait(0.02):
+        while not done.wait(expiring(0.02)):
             answers.append(request())
         return answers
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from etcd_client import Client
 from etcd_client._discovery.grace import MAX_SILENCE_S
 from etcd_client.registry import Registration, Service, find
+from tests.limits import with_agent_limits
 from tests.servers import start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -67,7 +68,7 @@ def relay(url):
 def agent(folder, url):
     (folder / "conf.d").mkdir()
     (folder / "templates").mkdir()
-    (folder / "agent.toml").write_text(SETTINGS.format(folder=folder, url=url))
+    (folder / "agent.toml").write_text(with_agent_limits(SETTINGS.format(folder=folder, url=url)))
     (folder / "templates/names.j2").write_text('[{{ ls("/services/shop") | join }}]\n')
     for name, keys in KEYS.items():
         (folder / f"conf.d/{name}.toml").write_text(RESOURCE.format(keys=keys, dest=folder / name))

@@ -18,6 +18,7 @@ import requests
 from etcd_client import Client, PermissionDenied, changelog, ops
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet, run_agent
+from tests.limits import with_agent_limits
 from tests.plugin_load import NGINX
 from tests.servers import free_ports, start_server, stores_of_plugins
 from tests.waiting import WAIT_S, wait_until
@@ -81,7 +82,8 @@ class Site:
         for name, port in self.ports.items():
             folder = fleet.folder / name
             facts = {"folder": folder, "url": url, "name": name, "port": port, "metrics": self.metrics[name]}
-            for path, text in {"agent.toml": AGENT, "conf.d/app.toml": RESOURCE, "nginx.conf": MAIN}.items():
+            files = {"agent.toml": with_agent_limits(AGENT), "conf.d/app.toml": RESOURCE, "nginx.conf": MAIN}
+            for path, text in files.items():
                 (folder / path).write_text(text.format(**facts))
             (folder / "templates/app.j2").write_text(TEMPLATE)
             (folder / "password").touch(0o600)
@@ -132,7 +134,7 @@ def test_a_bad_day(kind, tmp_path):
         site = Site(fleet, server.url, stack)
         for words in USERS.split(", "):
             assert run_ctl(server.url, *words.split()).returncode == 0
-        client = stack.enter_context(Client(server.url, user="root", password="secret", timeout_s=WAIT_S))
+        client = stack.enter_context(Client(server.url, user="root", password="secret"))
         backends = {name: client.lease(600) for name in "abc"}
         for name, lease in backends.items():
             client.put(f"/services/{name}", "", lease=lease)

@@ -20,7 +20,7 @@ from etcd_client._fleet.state.last_good import LastGoodStore
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.servers import start_server
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import wait_until
 
 PATHS = Paths("/_agents/rollout", "web")
 TEMPLATE = "{% include 'part.j2' %} {{ getv('/app/value') }} {{ ls('/app/servers') | join }}"
@@ -80,7 +80,7 @@ def pair(tmp_path):
         (tmp_path / "hosts").mkdir()
         server = stack.enter_context(start_server("etcd-py", tmp_path))
         fleet = stack.enter_context(AgentFleet(tmp_path / "hosts", 2, [server.url]))
-        made = Pair(fleet, stack.enter_context(Client(server.url, timeout_s=WAIT_S)))
+        made = Pair(fleet, stack.enter_context(Client(server.url)))
         made.client.put("/app/value", "one")
         made.client.put("/app/servers/a", "")
         waves = "waves = [{ hosts = 1, pause = true }]\npause_templates = true"
@@ -178,6 +178,6 @@ def test_a_permission_for_a_prefix_reads_an_earlier_version(tmp_path):
             "role grant-permission ann read --prefix /app/", "user grant-role ann ann", "auth enable",
         ):  # fmt: skip
             assert run_ctl(server.url, *words.split()).returncode == 0
-        with Client(server.url, user="ann", password="secret", timeout_s=WAIT_S) as ann:
+        with Client(server.url, user="ann", password="secret") as ann:
             found = LastGoodStore(ann, PATHS, "app", "/_last_good").history(["/app"], revision)
     assert {key: each.value for key, each in found.items()} == {"/app/value": b"one"}

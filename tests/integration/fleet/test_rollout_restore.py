@@ -24,11 +24,11 @@ class Day:
         self.server, self.fleet = server, fleet
 
     def put(self, value, key="/app/value"):
-        with Client(self.server.url, timeout_s=WAIT_S) as client:
+        with Client(self.server.url) as client:
             client.put(key, value)
 
     def write_other_keys(self):
-        with Client(self.server.url, timeout_s=WAIT_S) as client:
+        with Client(self.server.url) as client:
             for _ in range(200):
                 client.put("/other", "")
 

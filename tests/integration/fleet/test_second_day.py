@@ -13,6 +13,7 @@ from pathlib import Path
 from etcd_client.certificates.issue import Use
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
+from tests.limits import CTL_VARIABLES
 from tests.live_cluster import LiveMember
 from tests.markdown import blocks, read
 from tests.tls import Issuer
@@ -82,7 +83,7 @@ def test_each_command_of_the_page(tmp_path: Path) -> None:
         "ETCDCTL_ENDPOINTS": urls,
         "ETCDCTL_CACERT": issuer.ca,
         "ETCDCTL_PASSWORD": PASSWORD,
-        "ETCDCTL_COMMAND_TIMEOUT": "20s",
+        **CTL_VARIABLES,
     }
 
     def ctl(*words: str) -> bool:

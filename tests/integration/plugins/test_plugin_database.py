@@ -23,6 +23,7 @@ from psycopg import sql
 from etcd_agent import Applied
 from etcd_client import Client
 from tests import postgres
+from tests.limits import REQUEST_S
 from tests.plugin_support import AgentProcess, plugin_module, rendered, resource_of
 from tests.postgres import Cluster, Pgbouncer
 from tests.servers import Server, free_ports, start_server, stores_of_plugins
@@ -70,7 +71,7 @@ class World:
         self.folder = folder
         self.store = store
         self.clusters = dict(zip(("one", "two"), clusters, strict=True))
-        self.client = Client(store.url, timeout_s=WAIT_S)
+        self.client = Client(store.url)
         (self.port,) = free_ports(1)
         self.agent = AgentProcess(folder)
         self.run = Path(tempfile.mkdtemp(prefix="etcd-py-pgbouncer-"))
@@ -148,7 +149,7 @@ interval = "100ms"
     ) -> psycopg.Connection[tuple[str]]:
         return psycopg.connect(
             host="127.0.0.1", port=self.port, user=user, password=password, dbname=dbname, autocommit=True,
-            connect_timeout=30, prepare_threshold=None,
+            connect_timeout=int(REQUEST_S), prepare_threshold=None,
         )  # fmt: skip
 
     def answer(self) -> str:
@@ -355,7 +356,12 @@ def test_psql_and_pgbouncer_read_the_files(clusters: tuple[Cluster, Cluster], tm
 def _logs_in(port: int, dbname: str, user: str, password: str) -> bool:
     try:
         with psycopg.connect(
-            host="127.0.0.1", port=port, user=user, password=password, dbname=dbname, connect_timeout=30
+            host="127.0.0.1",
+            port=port,
+            user=user,
+            password=password,
+            dbname=dbname,
+            connect_timeout=int(REQUEST_S),
         ) as connection:
             return connection.execute("SELECT current_user").fetchone() == (user,)
     except psycopg.OperationalError as error:
@@ -528,7 +534,7 @@ def test_pgbouncer_follows_patroni(
         )
     with ExitStack() as stack:
         store = stack.enter_context(start_server(STORES[-1], tmp_path, flags=["--enable-v2"]))
-        client = stack.enter_context(Client(store.url, timeout_s=WAIT_S))
+        client = stack.enter_context(Client(store.url))
 
         def write(key: str, value: str | None) -> None:
             if backend == "etcd":

@@ -17,7 +17,7 @@ from etcd_client import Client
 from tests.plugin_load import NGINX, Backends, HttpLoad, ask
 from tests.plugin_support import AgentProcess, ended, plugin_module
 from tests.servers import Server, free_ports, start_server, stores_of_plugins
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import wait_until
 
 HAPROXY = "/usr/sbin/haproxy"
 REQUESTS = 10_000
@@ -36,7 +36,7 @@ class World:
     def __init__(self, folder: Path, store: Server) -> None:
         self.folder = folder
         self.store = store
-        self.client = Client(store.url, timeout_s=WAIT_S)
+        self.client = Client(store.url)
         self.backends = Backends(folder / "backends", ("one", "two"))
         (self.port,) = free_ports(1)
         self.output = folder / "conf.d/etcd.cfg"
@@ -100,7 +100,7 @@ interval = "100ms"
 
     def answer(self) -> str:
         try:
-            return ask(self.port, timeout_s=10)
+            return ask(self.port)
         except (OSError, ValueError) as error:
             return str(error)
 

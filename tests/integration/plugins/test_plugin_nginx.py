@@ -15,7 +15,7 @@ from tests.plugin_load import NGINX, TEMPORARY, Backends, HttpLoad, ask
 from tests.plugin_support import AgentProcess, ended
 from tests.servers import free_ports, start_server, stores_of_plugins
 from tests.unit.agent.support import write_tree
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import wait_until
 
 REQUESTS = 10_000
 STORES = stores_of_plugins()
@@ -48,7 +48,7 @@ def test_no_request_of_ten_thousand_fails_while_traffic_moves(kind: str, tmp_pat
     port, marker_port = free_ports(2)
     backends = Backends(tmp_path / "backends", ("one", "two"))
     with start_server(kind, tmp_path) as store:
-        agent, client = AgentProcess(tmp_path), Client(store.url, timeout_s=WAIT_S)
+        agent, client = AgentProcess(tmp_path), Client(store.url)
         agent.write(
             store.url,
             {
@@ -79,7 +79,7 @@ interval = "100ms"
 
         def answer() -> str:
             try:
-                return ask(port, timeout_s=10)
+                return ask(port)
             except (OSError, ValueError) as error:
                 return str(error)
 

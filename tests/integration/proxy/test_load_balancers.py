@@ -15,6 +15,7 @@ import requests
 from etcd_agent.model.results import State
 from etcd_client import Client, LiveConfig, aio, lag
 from etcd_client.types import base64_text
+from tests.limits import expiring
 from tests.live import Calls, WatchStream, watch_request
 from tests.markdown import blocks, read, section
 from tests.proxies import Proxy, free_address
@@ -87,7 +88,7 @@ def test_the_configurations_of_the_manual(tmp_path, member, heading):
         front = serving(address, HAPROXY, "-db", "-f", tmp_path / "haproxy.cfg")
     else:
         front = nginx(tmp_path, address, **{"http" if "HTTP" in heading else "top": text})
-    with front as url, Client(url, timeout_s=WAIT_S) as client:
+    with front as url, Client(url) as client:
         client.put("/large", bytes(1_500_000))
         watch_works(url)
         assert requests.get(f"{url}/health?exclude=NOSPACE&exclude=DISKFULL", timeout=WAIT_S).ok
@@ -157,13 +158,16 @@ def test_the_agent_warns_and_catches_up_behind_a_proxy_that_buffers(tmp_path, ki
 
 def test_live_configurations_catch_up_behind_a_proxy_that_buffers(tmp_path, member, impatient, caplog):
     async def with_asyncio(url, direct):
-        async with aio.Client(url) as client, aio.LiveConfig(client, "/live/", idle_timeout_s=1) as config:
+        async with (
+            aio.Client(url) as client,
+            aio.LiveConfig(client, "/live/", idle_timeout_s=expiring(1)) as config,
+        ):
             assert await config.wait_for(direct.delete("/live/host/a").revision, WAIT_S)
             assert dict(config) == {}
 
     with plain_nginx(tmp_path, member.url, BUFFERING) as url, Client(member.url) as direct:
         layers = ["/live/default", "/live/host"]
-        with Client(url) as client, LiveConfig(client, layers=layers, idle_timeout_s=1) as config:
+        with Client(url) as client, LiveConfig(client, layers=layers, idle_timeout_s=expiring(1)) as config:
             wait_until(lambda: all(each._watch for each in config._follow._follows), "the watches")
             assert config.wait_for(direct.put("/live/host/a", "1").revision, WAIT_S)
             assert dict(config) == {"a": "1"}

@@ -88,7 +88,7 @@ def test_every_unary_rpc_ends_as_at_the_member(pair: Pair) -> None:
 
 def test_grpc_and_json_share_a_watch(pair: Pair) -> None:
     proxy = pair[1]
-    with Calls(proxy.address) as calls, Client(proxy.url, timeout_s=WAIT_S) as client:
+    with Calls(proxy.address) as calls, Client(proxy.url) as client:
         calls.metadata = (("hasleader", "true"),)  # as the library
         streams = [WatchStream(calls, watch_request(b"w", progress_notify=True)) for _ in range(3)]
         for stream in streams:
@@ -108,7 +108,7 @@ def test_grpc_and_json_share_a_watch(pair: Pair) -> None:
 def test_an_agent_follows_through_the_proxy(pair: Pair, tmp_path: Path) -> None:
     member, proxy = pair
     out = tmp_path / "out"
-    with Client(member.url, timeout_s=WAIT_S) as client:
+    with Client(member.url) as client:
         client.put("n//site", "first")
         agent = LiveAgent(load(str(configuration(tmp_path, proxy, extra=""))))  # type: ignore[arg-type]
         try:
@@ -186,7 +186,7 @@ def test_no_user_gets_what_only_another_may_read(pair: Pair) -> None:
         refused = [watch("app", b"secret"), watch("", b"secret"), watch("", b"app/a")]
         wait_until(lambda: metric(proxy, "etcdpy_proxy_member_watches") == 2, "a feed for each user")
         root, app = (
-            stack.enter_context(Client(proxy.url, user=user, password=f"{user}'s password", timeout_s=WAIT_S))
+            stack.enter_context(Client(proxy.url, user=user, password=f"{user}'s password"))
             for user in ("root", "app")
         )
         root.put("secret", "1")

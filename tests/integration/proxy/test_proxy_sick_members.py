@@ -5,9 +5,9 @@ import pytest
 from etcd_client import Client
 from etcd_client.errors import NoSpace
 from tests.integration.doctor_support import Patient
-from tests.live_cluster import STEADY
+from tests.limits import STEADY
 from tests.proxies import Proxy
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import wait_until
 
 
 def is_full(member):
@@ -20,7 +20,7 @@ def test_calls_avoid_the_sick_member(tmp_path):
         leader, (sick, other) = cluster.leader(), cluster.followers()
         with (
             Proxy("grpc-proxy", tmp_path, "--endpoints", cluster.addresses) as proxy,
-            Client(proxy.url, timeout_s=WAIT_S) as client,
+            Client(proxy.url) as client,
         ):
 
             def write_at_each_member():

@@ -155,7 +155,7 @@ def test_values(page: str) -> None:
 
 
 def test_the_durations_of_snapshots_and_of_released_space(tmp_path: Path) -> None:
-    with start_server("etcd-py", tmp_path) as server, Client(server.url, timeout_s=WAIT_S) as client:
+    with start_server("etcd-py", tmp_path) as server, Client(server.url) as client:
         client.put("large", bytes(1_000_000))
         client.compact(client.put("large", "").revision, physical=True)
         call(client, "Defragment")

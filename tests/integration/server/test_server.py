@@ -404,7 +404,7 @@ def test_a_failure_ends_the_process_with_one_line(tmp_path: Path, patch: str, sa
         calls.put(b"before", b"1")
         with pytest.raises(grpc.RpcError) as caught:
             for _ in range(100):
-                calls.put(b"poison", b"2", timeout_s=5)
+                calls.put(b"poison", b"2")
                 time.sleep(0.1)
         # The result is unknown, so the response must not say that the write failed.
         assert caught.value.code() == grpc.StatusCode.UNAVAILABLE

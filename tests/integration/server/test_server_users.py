@@ -15,6 +15,7 @@ import requests
 from etcd_client import Client
 from etcd_client.past import times_of
 from tests import servers
+from tests.limits import etcdctl_command
 from tests.waiting import WAIT_S, wait_until
 
 
@@ -138,9 +139,14 @@ def test_etcdctl(member: servers.Server) -> None:
         pytest.skip("etcdctl is not installed")
 
     def run(*arguments: str, user: str = "eve:eve") -> str:
-        command = [program, "--endpoints", member.address, "--user", user, *arguments]
+        command = [*etcdctl_command(program), "--endpoints", member.address, "--user", user, *arguments]
         done = subprocess.run(
-            command, capture_output=True, text=True, timeout=WAIT_S, check=False, env={"ETCDCTL_API": "3"}
+            command,
+            capture_output=True,
+            text=True,
+            timeout=WAIT_S,
+            check=False,
+            env={"ETCDCTL_API": "3"},
         )
         return (done.stdout + done.stderr).strip()
 

@@ -9,8 +9,9 @@ import requests
 
 from etcd_client import Client
 from etcd_server.api.proto import rpc_pb2
+from tests.limits import STEADY
 from tests.live import assert_no_traceback
-from tests.live_cluster import STEADY, LiveCluster
+from tests.live_cluster import LiveCluster
 from tests.markdown import code, read, rows, section
 from tests.waiting import WAIT_S, wait_until
 

@@ -14,6 +14,7 @@ import requests
 
 from etcd_client.certificates.issue import Use
 from tests.etcd_programs import programs
+from tests.limits import etcdctl_command, expiring
 from tests.live import LiveServer
 from tests.servers import available_servers, free_ports
 from tests.tls import Issuer
@@ -27,6 +28,9 @@ Identity = tuple[str, str]
 
 class SecureServer(LiveServer):
     """A member with `https://` for clients, and a listener without TLS for members."""
+
+    is_for_another_host = False
+    """Whether its certificate is, so that each client refuses it."""
 
     def __init__(self, folder: Path, issuer: Issuer, *flags: str) -> None:
         super().__init__(folder)
@@ -101,11 +105,11 @@ def curl(server: SecureServer, ca: str, identity: Identity | None, *more: str) -
 
 def etcdctl(program: str, server: SecureServer, ca: str, identity: Identity | None) -> tuple[int, str]:
     own = ("--cert", identity[0], "--key", identity[1]) if identity else ()
+    is_trusted = (ca, identity) == (server.issuer.ca, server.client) and not server.is_for_another_host
     # One attempt if it is refused: the log has at most ten such lines a minute.
-    limit = "5s" if (ca, identity) == (server.issuer.ca, server.client) else "900ms"
-    times = (f"--dial-timeout={limit}", f"--command-timeout={limit}")
-    command = (program, *times, "--endpoints", server.url, "--cacert", ca, *own)
-    return run("env", "ETCDCTL_API=3", *command, "put", "k", "v")
+    command = etcdctl_command(program) if is_trusted else etcdctl_command(program, expiring(0.9))
+    options = ("--endpoints", server.url, "--cacert", ca, *own)
+    return run("env", "ETCDCTL_API=3", *command, *options, "put", "k", "v")
 
 
 CLIENTS = {"openssl": openssl, "curl": curl, **{path: partial(etcdctl, path) for path in ETCDCTL}}
@@ -142,6 +146,7 @@ def test_a_server_for_another_host_and_old_versions(server: SecureServer) -> Non
     server.stop()
     certificate, key = issuer.issue("elsewhere", hosts=("elsewhere.invalid",))
     server.add_flags("--cert-file", certificate, "--key-file", key)
+    server.is_for_another_host = True
     server.launch()
     for name, client in CLIENTS.items():
         wait_until(lambda: server.count("ready to serve") == 2, "the start")

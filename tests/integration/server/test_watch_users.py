@@ -17,6 +17,7 @@ from etcd_client import Client, EtcdError
 from etcd_client.admin.users import Users
 from etcd_client.v2.watch import WatchV2
 from tests.etcd_programs import newest_utility
+from tests.limits import etcdctl_command
 from tests.proxies import Proxy
 from tests.servers import EtcdPy
 from tests.waiting import WAIT_S, wait_until
@@ -48,7 +49,7 @@ def of_the_library(
 def of_etcdctl(stack: ExitStack, url: str, output: Path) -> Callable[[], list[str]]:
     """As `of_the_library`, with the Go client."""
     assert GO is not None
-    command = [str(GO.folder / "etcdctl"), f"--endpoints={url}", "--user=app:secret", "--dial-timeout=60s"]
+    command = [*etcdctl_command(GO.folder / "etcdctl"), f"--endpoints={url}", "--user=app:secret"]
     with output.open("wb") as file:
         process = subprocess.Popen(
             [*command, "watch", "--rev=1", "k"],
@@ -71,8 +72,7 @@ def test_watches_go_on_until_the_permission_is_gone(tmp_path: Path) -> None:
         server = stack.enter_context(EtcdPy(tmp_path, flags=["--bcrypt-cost=4"]))
         proxy = stack.enter_context(Proxy("grpc-proxy", tmp_path, f"--endpoints={server.url}"))
         root, app = (
-            stack.enter_context(Client(server.url, user=name, password="secret", timeout_s=WAIT_S))
-            for name in ("root", "app")
+            stack.enter_context(Client(server.url, user=name, password="secret")) for name in ("root", "app")
         )
         users = Users(root)
         for name in ("root", "app"):

@@ -23,10 +23,10 @@ def test_a_member_starts_from_each_kind(tmp_path: Path) -> None:
     """`backup` reads the directory of a killed member, whose last change may only be in the log."""
     saved = tmp_path / "saved.db"
     restored, copied = EtcdPy(tmp_path, name="default"), EtcdPy(tmp_path, name="copied")
-    with EtcdPy(tmp_path) as server, Client(server.url, timeout_s=WAIT_S) as client:
+    with EtcdPy(tmp_path) as server, Client(server.url) as client:
         client.put("of v3", "3")
         client.keys_v2().request("PUT", "/a/b", value="1", ttl=1000)
-        assert run_ctl(server.url, "snapshot", "save", str(saved), "--command-timeout=60s").returncode == 0
+        assert run_ctl(server.url, "snapshot", "save", str(saved)).returncode == 0
         client.keys_v2().request("PUT", "/a/b", value="2", ttl=1000)
         server.kill()
     run("snapshot", "restore", saved, "--data-dir", restored.data_dir)
@@ -36,7 +36,7 @@ def test_a_member_starts_from_each_kind(tmp_path: Path) -> None:
     )  # fmt: skip
     copied.add_flags("--force-new-cluster")  # as the instructions for etcd say
     for member, value, index in ((restored, "1", 4), (copied, "2", 5)):
-        with member, Client(member.url, timeout_s=WAIT_S) as client:
+        with member, Client(member.url) as client:
             found = client.keys_v2().request("GET", "/a/b")
             assert (found.node.value, found.index) == (value, index)
             assert 0 < found.node.ttl_s <= 1000
@@ -52,7 +52,7 @@ def test_backup_prints_and_keeps_what_that_of_etcdctl_does(tmp_path: Path) -> No
     def transcript(program: list[str], server: Server, copy: Server) -> list[object]:
         with server:
             for line in ("set a/b 1", "mkdir c", "set d 2", "rm d"):
-                assert run_ctl(server.url, "--timeout=60s", *line.split(), **V2).returncode == 0
+                assert run_ctl(server.url, *line.split(), **V2).returncode == 0
         found: list[object] = []
         for source, target in ((server.data_dir, copy.data_dir), (tmp_path / "none", server.folder / "x")):
             command = [*program, "backup", "--with-v3", "--data-dir", source, "--backup-dir", target]
@@ -64,7 +64,7 @@ def test_backup_prints_and_keeps_what_that_of_etcdctl_does(tmp_path: Path) -> No
         copy.add_flags("--force-new-cluster")
         with copy:
             for line in ("ls -r -p --sort", "get a/b"):
-                found.append(run_ctl(copy.url, "--timeout=60s", *line.split(), **V2))
+                found.append(run_ctl(copy.url, *line.split(), **V2))
         return found
 
     real = [RealEtcd("3.4", tmp_path, name=name, flags=["--enable-v2"]) for name in ("real", "real-copy")]
@@ -76,16 +76,16 @@ def test_backup_prints_and_keeps_what_that_of_etcdctl_does(tmp_path: Path) -> No
 def test_an_open_snapshot_lacks_a_tree_that_needs_a_login(tmp_path: Path) -> None:
     def saved(*options: str) -> bytes:
         path = tmp_path / "saved.db"
-        done = run_ctl(server.url, "snapshot", "save", str(path), "--command-timeout=60s", *options)
+        done = run_ctl(server.url, "snapshot", "save", str(path), *options)
         assert done.returncode == 0, done.stderr
         return path.read_bytes()
 
     with EtcdPy(tmp_path, flags=["--bcrypt-cost=4"]) as server:
         for line in ("set key protected", "user add root:secret", "auth enable"):
-            assert run_ctl(server.url, "--timeout=60s", *line.split(), **V2).returncode == 0
+            assert run_ctl(server.url, *line.split(), **V2).returncode == 0
         content = saved()
         assert b"$04$" not in content and b"protected" not in content
         for line in ("user add root:other", "auth enable"):
-            assert run_ctl(server.url, *line.split(), "--command-timeout=60s").returncode == 0
+            assert run_ctl(server.url, *line.split()).returncode == 0
         assert b"protected" in saved("--user", "root:other")
     assert server.log_path.read_text().count("it lacks the tree of the v2 API") == 1

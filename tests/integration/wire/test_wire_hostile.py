@@ -26,6 +26,7 @@ from tests.integration.wire_support import (
     owner,
     read_to_end,
 )
+from tests.limits import expiring
 from tests.waiting import WAIT_S
 
 HEADERS, RST_STREAM, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 1, 3, 6, 7, 8, 9
@@ -349,14 +350,17 @@ def test_further_requests_of_a_client_that_does_not_read_are_refused(served: Own
 
 
 def test_a_silent_client_is_pinged_and_ended() -> None:
-    with owner(keepalive_interval_s=0.2, keepalive_timeout_s=0.2) as served, connect(served) as dead:
+    with (
+        owner(keepalive_interval_s=0.2, keepalive_timeout_s=expiring(0.2)) as served,
+        connect(served) as dead,
+    ):
         dead.sendall(PREFACE + SETTINGS)
         assert PING in [kind for kind, _, _, _ in frames_of(read_to_end(dead))]
 
 
 def test_a_client_that_answers_pings_stays() -> None:
     with (
-        owner(keepalive_interval_s=0.2, keepalive_timeout_s=1.5) as served,
+        owner(keepalive_interval_s=0.2, keepalive_timeout_s=expiring(1.5)) as served,
         Http2Client(served.address) as client,
     ):
         client.until(lambda: client.pings_answered >= 10)

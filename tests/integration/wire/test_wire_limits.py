@@ -69,8 +69,6 @@ def modest_owner() -> AbstractContextManager[Owner]:
         max_message_bytes=MESSAGE_BYTES,
         max_inbox_bytes=1_000_000,
         stream_buffer_bytes=50_000,
-        header_timeout_s=60.0,
-        link_timeout_s=60.0,
     )
 
 

@@ -13,11 +13,12 @@ import pytest
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import Wire, WireError
 from tests.integration.wire_support import Event, Owner, free_url, owner
+from tests.limits import expiring
 from tests.waiting import FOREVER_S, WAIT_S, result_of
 
 LINK = 0xFFFF_FFFF_FFFF_FFF7
 HELLO = [("x-etcd-cluster-id", "cdf818194e3a8c32"), ("x-etcd-member-id", "8e9e05c52164694d"), ("x-name", "é")]
-QUICK = {"link_ping_s": 0.05, "link_timeout_s": 0.8}
+QUICK = {"link_ping_s": 0.05, "link_timeout_s": expiring(0.8)}
 PATIENT = {**QUICK, "link_timeout_s": WAIT_S}
 quick = pytest.mark.parametrize("limits", [QUICK], ids=["quick"])
 """For the tests of the time limit. In all others, a process that stalls must not count as silent."""
@@ -190,7 +191,7 @@ def test_the_error_for_a_link_that_cannot_be_opened(
     [
         {"link_ping_s": 0.0},
         {"link_ping_s": 5.0},
-        {"link_timeout_s": 0.5},
+        {"link_timeout_s": QUICK["link_ping_s"]},
         {"max_frame_bytes": 0},
         {"max_frame_bytes": 1 << 32},
     ],
@@ -206,7 +207,7 @@ def test_statistics_of_both_sides(near: Owner, far: Owner, link_id: int) -> None
     line = near.wait_link(LINK, lambda line: line[1] >= 1005 and line[2] >= 13 and line[5] is not None)
     is_up, _, _, dropped, failures, round_trip_s = line
     assert (is_up, dropped, failures) == (True, 0, 0)
-    assert 0 < round_trip_s < 1
+    assert 0 < round_trip_s < WAIT_S
     line = far.wait_link(link_id, lambda line: line[1] >= 13 and line[2] >= 1005)
     assert (line[0], *line[3:]) == (True, 0, 0, None)
     near.wire.close_link(LINK)

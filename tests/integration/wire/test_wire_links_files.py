@@ -16,6 +16,7 @@ import pytest
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import WireError
 from tests.integration.wire_support import Owner, RawPeer, free_url, owner, read_head, read_to_end
+from tests.limits import expiring
 from tests.waiting import FOREVER_S, WAIT_S, result_of, wait_until
 
 FILE = 42
@@ -352,7 +353,7 @@ def test_a_sender_that_disconnects_at_the_end_changes_nothing(far: Receiver) -> 
 
 
 def test_a_file_is_rejected_if_the_owner_does_not_answer(tmp_path: Path) -> None:
-    far = Receiver(tmp_path / "target", header_timeout_s=0.2)
+    far = Receiver(tmp_path / "target", header_timeout_s=expiring(0.2))
     try:
         far.rules[_wire.FILE_ASKED] = lambda event: []
         with socket.create_connection(far.address, timeout=WAIT_S) as client:

@@ -29,6 +29,7 @@ from tests.integration.wire_support import (
     read_head,
     read_to_end,
 )
+from tests.limits import expiring
 from tests.waiting import WAIT_S, result_of
 
 LINK = 7
@@ -167,7 +168,7 @@ def test_a_peer_that_disconnects_before_the_response_is_reported() -> None:
 
 
 def test_a_link_is_rejected_if_the_owner_does_not_answer(served: Owner) -> None:
-    with owner(header_timeout_s=0.2) as silent:
+    with owner(header_timeout_s=expiring(0.2)) as silent:
         silent.rules[_wire.LINK_ASKED] = lambda event: []
         with connect(silent) as client:
             client.sendall(LINK_HEAD)

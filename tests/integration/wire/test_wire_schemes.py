@@ -11,6 +11,7 @@ import pytest
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import WireError
 from tests.integration.wire_support import ECHO, owner, read_to_end
+from tests.limits import expiring
 from tests.tls import Issuer
 from tests.waiting import WAIT_S
 
@@ -42,7 +43,7 @@ def test_both_schemes_on_one_address(tmp_path: Path, schemes: tuple[str, str]) -
 
 def test_a_silent_client_is_closed(tmp_path: Path) -> None:
     certificate, key = (Path(path).read_bytes() for path in Issuer(tmp_path).issue("server"))
-    with owner(header_timeout_s=0.1) as served:
+    with owner(header_timeout_s=expiring(0.1)) as served:
         served.wire.configure_tls("t", certificate=certificate, key=key)
         served.wire.listen(f"https://{served.target}", "clients", "t")
         with socket.create_connection(served.address, timeout=WAIT_S) as client:

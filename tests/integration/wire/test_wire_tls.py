@@ -17,10 +17,12 @@ from etcd_client.certificates.issue import Use
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import WireError
 from tests.integration.wire_support import ECHO, Owner, owner, read_to_end
+from tests.limits import REQUEST_S, expiring
 from tests.tls import Issuer
 from tests.waiting import WAIT_S
 
-QUICK = {"link_ping_s": 0.05, "link_timeout_s": 2.0}
+QUICK = {"link_ping_s": 0.05}
+impatient = pytest.mark.parametrize("secure", [expiring(1.0)], indirect=True, ids=["impatient"])
 FRAMES = [bytes([number]) * size for number, size in enumerate((0, 1, 9000, 300_000, 2_000_000, 5))]
 
 
@@ -67,8 +69,8 @@ def issuer(tmp_path_factory: pytest.TempPathFactory) -> Issuer:
 
 
 @pytest.fixture
-def secure(issuer: Issuer) -> Iterator[Secure]:
-    with owner(header_timeout_s=1.0, **QUICK) as served:
+def secure(issuer: Issuer, request: pytest.FixtureRequest) -> Iterator[Secure]:
+    with owner(header_timeout_s=getattr(request, "param", REQUEST_S), **QUICK) as served:
         yield Secure(served, issuer)
 
 
@@ -195,6 +197,7 @@ def test_versions_and_cipher_suites(secure: Secure) -> None:
     assert secure.reason() == "it offers no TLS version that is allowed here"
 
 
+@impatient
 def test_a_slow_handshake_ends(secure: Secure) -> None:
     with socket.create_connection(("127.0.0.1", secure.port), WAIT_S) as plain:
         plain.sendall(b"\x16\x03\x01")
@@ -202,6 +205,7 @@ def test_a_slow_handshake_ends(secure: Secure) -> None:
     assert secure.reason() == "it has not finished the TLS handshake within 1s"
 
 
+@impatient
 def test_a_connection_without_a_byte_is_not_reported(secure: Secure) -> None:
     socket.create_connection(("127.0.0.1", secure.port), WAIT_S).close()
     secure.owner.wait_statistic("connections_total", lambda count: count == 1)

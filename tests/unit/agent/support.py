@@ -19,6 +19,7 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Applied, Entry, Event, Problem, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
+from tests.limits import with_agent_limits, with_limits
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -44,7 +45,8 @@ def load_config(
     agent.toml."""
     write_tree(folder, {f"conf.d/{name}.toml": text for name, text in resources.items()})
     write_tree(folder, {f"templates/{name}": text for name, text in templates.items()})
-    write_tree(folder, {"agent.toml": f'state_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\n{head}'})
+    settings = f'state_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\n{head}'
+    write_tree(folder, {"agent.toml": with_agent_limits(settings)})
     return agent_file.load(str(folder / "agent.toml"))
 
 
@@ -144,6 +146,7 @@ dest = "{folder}/a.conf"
 retries = 0
 {extra}
 """
+    resource = with_limits(resource, "health", "timeout")
     return load_config(folder, {"app": resource}, {"a.j2": '{{ getv("/value") }}\n'}, head)
 
 

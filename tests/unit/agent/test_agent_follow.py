@@ -15,6 +15,7 @@ from etcd_agent.model.settings import Retry
 from etcd_agent.store.follower import Follower, Store, changes
 from etcd_agent.store.keyspace import Mirror
 from etcd_client import Compacted, Event, EventKind, KeyValue, PermissionDenied, WatchBatch
+from tests.limits import expiring
 from tests.unit.agent.support import snapshot
 from tests.waiting import WAIT_S, wait_until
 
@@ -190,7 +191,7 @@ def test_relist_finds_changes_that_the_watch_missed(follow: Callable[..., Follow
     assert followed.values() == {"/a/x": "2"}
     followed.follower.relist()
     wait_until(lambda: len(store.read_at_s) == 3)
-    assert not followed.changes.acquire(timeout=0.05), "the same keys are not reported again"
+    assert not followed.changes.acquire(timeout=expiring(0.05)), "the same keys are not reported again"
 
 
 def test_without_watch_only_relist_reads(follow: Callable[..., Followed]) -> None:

@@ -368,7 +368,7 @@ def test_strangers_get_few_threads_and_no_lines_in_the_log(capfd: pytest.Capture
         return Page(b"x")
 
     def ask(target: bytes) -> socket.socket:
-        connection = stack.enter_context(socket.create_connection(("127.0.0.1", listener.port), 60))
+        connection = stack.enter_context(socket.create_connection(("127.0.0.1", listener.port), WAIT_S))
         connection.sendall(b"GET %s HTTP/1.0\r\n\r\n" % target)
         return connection
 

@@ -42,7 +42,8 @@ FILE = '[template]\nsrc = "a"\ndest = "/x/a"\n'
     ],
 )
 def test_what_confd_accepts(tmp_path: Path, lines: str, field: str, value: object) -> None:
-    (resource,) = load_config(tmp_path, {"app": f"\ufeff{FILE}{lines}"}, {}).resources
+    defaults = "commands = {}"
+    (resource,) = load_config(tmp_path, {"app": f"\ufeff{FILE}{lines}"}, {}, defaults).resources
     assert attrgetter(field)(resource) == value
 
 

@@ -21,11 +21,12 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Entry
 from etcd_agent.model.settings import RenderLimits
 from etcd_agent.render.isolation import Isolated
+from tests.limits import expiring
 from tests.unit.agent.support import configure, load_config, snapshot
 from tests.waiting import WAIT_S, wait_until
 
 GENEROUS = RenderLimits(timeout_s=WAIT_S)
-SHORT = RenderLimits(timeout_s=0.5)
+SHORT = RenderLimits(timeout_s=expiring(0.5))
 SMALL = RenderLimits(timeout_s=WAIT_S, memory_bytes=32 * 2**20)
 BACKTRACKING = "^(a+)+$"
 HOSTILE = "a" * 40 + "!"
@@ -113,7 +114,7 @@ def test_children_do_not_keep_descriptors_of_the_agent(isolated: Callable[..., I
     reading, writing = os.pipe()
     assert isolated(pow)(2, 2) == 4
     os.close(writing)
-    assert select.select([reading], [], [], 30)[0]
+    assert select.select([reading], [], [], WAIT_S)[0]
     assert os.read(reading, 1) == b""
     os.close(reading)
 
@@ -145,7 +146,7 @@ def test_close_ends_a_running_call(isolated: Callable[..., Isolated], tmp_path: 
 
 def test_a_schema_cannot_block_the_agent(tmp_path: Path) -> None:
     """Its patterns come from a key, and ``re`` can take exponential time for them."""
-    config = replace(configure(tmp_path), render=RenderLimits(timeout_s=2.0))
+    config = replace(configure(tmp_path), render=RenderLimits(timeout_s=expiring(2.0)))
     applier = make_applier(config, PluginSet(config.plugins, builtin_plugins()))
     schema = Entry(f'{{"pattern": "{BACKTRACKING}"}}'.encode(), 1)
     try:

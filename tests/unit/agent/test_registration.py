@@ -18,6 +18,7 @@ from etcd_agent.errors import ConfigError
 from etcd_agent.fleet.registrar import HealthState, problem
 from etcd_agent.model.settings import ServiceCheck, ServiceConfig
 from tests import markdown
+from tests.limits import expiring
 from tests.unit.agent.support import write_tree
 from tests.waiting import WAIT_S
 
@@ -136,7 +137,7 @@ def test_checks() -> None:
     assert problem(ServiceCheck(tcp=address)) == f"{address}: Connection refused"
     assert problem(ServiceCheck(cmd=("/bin/true",))) is None
     assert "exit status 1" in str(problem(ServiceCheck(cmd=("/bin/false",))))
-    assert "ran longer than 0.1 s" in str(problem(ServiceCheck(cmd="sleep 5", timeout_s=0.1)))
+    assert "ran longer than 0.1 s" in str(problem(ServiceCheck(cmd="sleep 5", timeout_s=expiring(0.1))))
     assert problem(ServiceCheck()) is None
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from etcd_client import Client, Event, EventKind, Follow, KeyValue, Lease, LiveConfig, compare, ops, registry
 from etcd_client.ops import RangeOptions
+from tests.limits import REQUEST_S
 from tests.unit.client.fakes import A, FakeTransport, fake_client, ok, refused
 
 # Valid values for the required arguments, by name, used while another argument is wrong.
@@ -23,7 +24,7 @@ RIGHT: dict[str, Any] = {
     "name": "n",
     "metadata": {},
     "revision": 1,
-    "timeout_s": 1,
+    "timeout_s": REQUEST_S,
     "ttl_s": 5,
     "lease_id": 7,
     "limit": 2,
@@ -34,6 +35,8 @@ RIGHT: dict[str, Any] = {
 }
 # The transport is an argument only for tests.
 UNCHECKED = {"transport"}
+# As in any mapping, a key of another type is only missing.
+LOOKUPS = {"bytes_of", "get"}
 
 
 class Wrong:
@@ -49,7 +52,8 @@ def functions() -> Iterator[Callable[..., Any]]:
     registration = registry.Registration(client, "k", "h:1")
     for owner in (client, lease, config, service, registration):
         for name, member in inspect.getmembers(type(owner), inspect.isfunction):
-            if member.__module__.startswith("etcd_client") and name[0] != "_" and name != "bytes_of":
+            is_lookup = owner is config and name in LOOKUPS
+            if member.__module__.startswith("etcd_client") and name[0] != "_" and not is_lookup:
                 yield getattr(owner, name)
     for module in (ops, compare):
         for name, member in vars(module).items():

@@ -11,6 +11,7 @@ from base64 import b64decode
 import pytest
 
 from etcd_client import Follow, Listing, LiveConfig, lag
+from tests.limits import expiring
 from tests.unit.client.fakes import (
     A,
     FakeResponse,
@@ -98,7 +99,7 @@ def store(monkeypatch, caplog):
 
 
 def live(store, on_change=None):
-    return LiveConfig(fake_client(store, A), "/app/", on_change, idle_timeout_s=0.01)
+    return LiveConfig(fake_client(store, A), "/app/", on_change, idle_timeout_s=expiring(0.01))
 
 
 def warnings(caplog):
@@ -202,7 +203,7 @@ def test_a_store_that_was_replaced_behind_a_silent_watch_is_listed(store):
 
 
 def test_no_check_runs_for_a_caller_that_does_not_wait(store, caplog):
-    with Follow(fake_client(store, A), "/app/", idle_timeout_s=0.01) as follow:
+    with Follow(fake_client(store, A), "/app/", idle_timeout_s=expiring(0.01)) as follow:
         assert isinstance(next(follow), Listing)
         with store.no_check:
             revision = store.write("/app/a", "2")

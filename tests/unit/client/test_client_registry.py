@@ -11,6 +11,7 @@ import pytest
 from etcd_client import Client
 from etcd_client.registry import Endpoint, NoEndpoint, Service, check_address, dump, find, parse
 from tests.unit.client.fakes import A, FakeTransport, Stream, created, delete_event, kv, ok, put_events
+from tests.waiting import WAIT_S
 
 PREFIX = "/services/web/"
 
@@ -45,7 +46,7 @@ def service_of(*frames: Any, kvs: list[Any]) -> tuple[Service, Client]:
 def test_endpoints_are_followed_and_picked_in_turn(caplog: pytest.LogCaptureFixture) -> None:
     here = [kv(f"{PREFIX}a", "h:1", 3), kv(f"{PREFIX}b", "h:2", 4), kv(f"{PREFIX}c", "nonsense", 4)]
     service, client = service_of(put_events((f"{PREFIX}d", "h:4", 6)), kvs=here)
-    assert service.wait_for(lambda endpoints: len(endpoints) == 3, 5.0)
+    assert service.wait_for(lambda endpoints: len(endpoints) == 3, WAIT_S)
     assert [each.name for each in service.endpoints] == ["a", "b", "d"]
     picked = [service.pick().address for _ in range(6)]
     assert picked[:3] == picked[3:] and sorted(picked[:3]) == ["h:1", "h:2", "h:4"]
@@ -56,7 +57,7 @@ def test_endpoints_are_followed_and_picked_in_turn(caplog: pytest.LogCaptureFixt
 
 def test_iteration_returns_the_endpoints_now_and_after_each_change() -> None:
     service, client = service_of(delete_event(f"{PREFIX}a", 6), kvs=[kv(f"{PREFIX}a", "h:1", 3)])
-    assert service.wait_for(lambda endpoints: not endpoints, 5.0)
+    assert service.wait_for(lambda endpoints: not endpoints, WAIT_S)
     found = iter(service)
     assert next(found) == ()
     with pytest.raises(NoEndpoint, match="no endpoint under /services/web/"):
@@ -73,7 +74,7 @@ def test_the_endpoints_of_a_restored_store_replace_those_of_the_old_one() -> Non
     script = [old, Stream(created(20)), Stream(created(5)), ok(5), new, Stream(created(5), end=Stream.hold)]
     client = Client(A, transport=FakeTransport(a=script), random=Random(1))
     with client, Service(client, PREFIX) as service:
-        assert service.wait_for(lambda endpoints: len(endpoints) == 1, 5.0)
+        assert service.wait_for(lambda endpoints: len(endpoints) == 1, WAIT_S)
         assert service.healthy
 
 

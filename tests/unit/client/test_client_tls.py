@@ -15,6 +15,7 @@ import pytest
 
 from etcd_client import Client, Unreachable
 from etcd_client.connection.refusals import _listed
+from tests.limits import expiring
 from tests.waiting import WAIT_S
 
 OPENSSL = shutil.which("openssl")
@@ -110,7 +111,7 @@ def test_nothing_is_sent_to_a_server_that_cannot_be_verified(server: TlsServer, 
     certificate = issued(tmp_path, "me", server.ca)
     other = authority(tmp_path, "other")
     with (
-        Client(server.url, ca_file=str(other), cert=certificate, timeout_s=3.0) as client,
+        Client(server.url, ca_file=str(other), cert=certificate, timeout_s=expiring(3.0)) as client,
         pytest.raises(Unreachable, match="unknown issuer 'ca'"),
     ):
         client.put("k", "v")

@@ -21,6 +21,7 @@ from etcd_client.connection.transport import (
     Transport,
     TransportError,
 )
+from tests.limits import expiring
 from tests.waiting import FOREVER_S, WAIT_S
 
 Make = Callable[[], Transport]
@@ -106,7 +107,7 @@ def test_after_a_connection_ends_the_result_is_unknown(make: Make) -> None:
 
 def test_after_a_timeout_the_result_is_unknown(make: Make) -> None:
     with served(lambda connection: connection.recv(1)) as url, pytest.raises(IdleTimeout):
-        make().send(request(url, read_timeout_s=0.2))
+        make().send(request(url, read_timeout_s=expiring(0.2)))
 
 
 def test_an_incomplete_response_is_a_lost_connection(make: Make) -> None:
@@ -163,7 +164,7 @@ def test_the_body_of_a_stream_has_its_own_time_limit(make: Make) -> None:
         connection.recv(1)
 
     with served(answer) as url:
-        response = make().send(request(url, read_timeout_s=FOREVER_S, body_timeout_s=0.2))
+        response = make().send(request(url, read_timeout_s=FOREVER_S, body_timeout_s=expiring(0.2)))
         chunks = response.chunks()
         assert next(chunks) == b"a"
         with pytest.raises(IdleTimeout):
@@ -210,7 +211,10 @@ def test_the_client_reports_both_failures() -> None:
     with served(lambda connection: None) as url, Client(url) as client, pytest.raises(OutcomeUnknown):
         client.put("k", "v")
     dead = f"127.0.0.1:{closed_port()}"
-    with Client(dead, timeout_s=0.3) as client, pytest.raises(Unreachable, match="Connection refused"):
+    with (
+        Client(dead, timeout_s=expiring(0.3)) as client,
+        pytest.raises(Unreachable, match="Connection refused"),
+    ):
         client.put("k", "v")
 
 

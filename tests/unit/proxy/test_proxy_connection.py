@@ -18,10 +18,11 @@ from etcd_server.api import errors
 from etcd_server.proxy.connection import WINDOW_BYTES, Connection, Options
 from etcd_server.proxy.core.calls import News, Open
 from etcd_server.proxy.endpoints import Endpoint
+from tests.waiting import WAIT_S
 
 
 def in_a_loop(test: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], None]:
-    return wraps(test)(lambda: asyncio.run(asyncio.wait_for(test(), 60)))
+    return wraps(test)(lambda: asyncio.run(asyncio.wait_for(test(), WAIT_S)))
 
 
 def framed(message: bytes) -> bytes:

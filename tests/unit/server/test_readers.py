@@ -22,6 +22,7 @@ from etcd_server.runtime.readers import LONG_JOURNAL_BYTES, MAX_UNHANDLED_READS,
 from etcd_server.services.turn.state import NoGuard
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
+from tests.limits import expiring
 from tests.waiting import WAIT_S
 
 EVERYTHING = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
@@ -91,7 +92,7 @@ def test_reads_wait_for_a_long_journal_but_not_for_ever(world: World) -> None:
     readers.follow_journal(LONG_JOURNAL_BYTES)
     readers.read([(1, EVERYTHING)])
     with pytest.raises(queue.Empty):
-        world.news.get(timeout=0.05)
+        world.news.get(timeout=expiring(0.05))
     readers.follow_journal(1)
     world.next()
     readers.follow_journal(LONG_JOURNAL_BYTES)
