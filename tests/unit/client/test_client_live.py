@@ -9,6 +9,7 @@ import pytest
 
 from etcd_client import Changes, Follow, Listing, LiveConfig, errors
 from etcd_client.connection.transport import ConnectFailed
+from tests.limits import expiring
 from tests.unit.client.fakes import (
     A,
     FakeTransport,
@@ -32,7 +33,7 @@ def listing(revision: int, **values: str) -> Any:
 
 
 class Recorder:
-    """Records the callbacks; `wait(n)` waits until there are n."""
+    """Records the callbacks; `first(n)` waits until there are n."""
 
     def __init__(self) -> None:
         self.seen: list[Changes] = []
@@ -43,7 +44,7 @@ class Recorder:
             self.seen.append(changes)
             self._more.notify_all()
 
-    def wait(self, count: int) -> list[Changes]:
+    def first(self, count: int) -> list[Changes]:
         with self._more:
             assert self._more.wait_for(lambda: len(self.seen) >= count, WAIT_S), self.seen
             return self.seen
@@ -58,13 +59,13 @@ def test_it_loads_then_follows_and_reports_changes() -> None:
     )
     told = Recorder()
     with LiveConfig(fake_client(transport), "/app/", told) as config:
-        first, second = told.wait(2)
+        first, second = told.first(2)
         assert first == Changes(6, {"a": "9"}, frozenset())
         assert second == Changes(7, {}, frozenset({"b"}))
         assert dict(config) == {"a": "9"}
         assert (config["a"], config.revision, len(config), config.get("b", "none")) == ("9", 7, 1, "none")
         assert config.wait_for(7, WAIT_S)
-        assert not config.wait_for(8, 0.01)
+        assert not config.wait_for(8, expiring(0.01))
         assert config.healthy
     assert not config.healthy
     assert dict(config) == {"a": "9"}, "readable after close"
@@ -77,7 +78,7 @@ def test_a_transaction_is_one_change() -> None:
     told = Recorder()
     with LiveConfig(fake_client(transport), "/app/", told) as config:
         before = config.snapshot()
-        assert told.wait(1) == [Changes(6, {"x": "new", "y": "new"}, frozenset())]
+        assert told.first(1) == [Changes(6, {"x": "new", "y": "new"}, frozenset())]
         assert config.snapshot().values == {"x": "new", "y": "new"}
         assert before.values in ({"x": "old", "y": "old"}, {"x": "new", "y": "new"})
 
@@ -93,7 +94,7 @@ def test_after_a_compaction_it_lists_again_and_reports_the_difference_once() -> 
     )
     told = Recorder()
     with LiveConfig(fake_client(transport), "/app/", told) as config:
-        assert told.wait(1) == [Changes(50, {"b": "changed", "d": "new"}, frozenset({"c"}))]
+        assert told.first(1) == [Changes(50, {"b": "changed", "d": "new"}, frozenset({"c"}))]
         assert config.wait_for(50, WAIT_S)
         assert config.revision == 50
 
@@ -117,9 +118,9 @@ def test_a_store_restored_from_a_backup_is_listed_again(caplog: pytest.LogCaptur
         assert second.asked.wait(WAIT_S)
         assert not config.healthy, "the current values are no longer in the store"
         assert isinstance(config.last_error, errors.StoreReplaced)
-        assert not config.wait_for(6, 0.01), "revision 6 of the restored store is a different one"
+        assert not config.wait_for(6, expiring(0.01)), "revision 6 of the restored store is a different one"
         second.release.set()
-        assert told.wait(2) == [
+        assert told.first(2) == [
             Changes(6, {"a": "old", "c": "2"}, frozenset({"b"})),
             Changes(7, {"a": "next"}, frozenset()),
         ]
@@ -144,7 +145,7 @@ def test_the_last_values_stay_valid_without_a_server() -> None:
         assert stream.reached_end.wait(WAIT_S)
         waiting = threading.Event()
         while config.healthy:
-            waiting.wait(0.01)
+            waiting.wait(expiring(0.01))
         assert isinstance(config.last_error, errors.NotNow)
         assert dict(config) == {"a": "1"}
 
@@ -171,7 +172,7 @@ def test_a_failing_callback_does_not_stop_the_updates() -> None:
             raise RuntimeError("the callback's own trouble")
 
     with LiveConfig(fake_client(FakeTransport(a=[listing(5, a="1"), stream])), "/app/", fail_once) as config:
-        assert [changes.revision for changes in told.wait(2)] == [6, 7]
+        assert [changes.revision for changes in told.first(2)] == [6, 7]
         assert config["a"] == "3"
 
 

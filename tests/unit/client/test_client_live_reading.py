@@ -11,6 +11,7 @@ from etcd_client import Client, LiveConfig, PermissionDenied, Unreachable, _vers
 from etcd_client._local_copy import LocalCopy
 from etcd_client._versioned_mapping import VersionedMapping
 from etcd_client.connection.transport import ConnectFailed
+from tests.limits import expiring
 from tests.unit.client.fakes import A, FakeTransport, Held, Stream, cancelled, created, put_events
 from tests.unit.client.test_client_live import Recorder, denied, listing
 from tests.waiting import FOREVER_S, WAIT_S
@@ -134,12 +135,13 @@ def test_no_lookup_is_older_than_a_revision_that_the_program_has_seen(ask):
     with started(None, *script, on_change=told) as config:
         assert ",".join(config.keys()) == "a"
         change.release.set()
-        told.wait(1)
+        told.first(1)
         assert ask(config) and config["a"] == "new"
 
 
 def started(path, *script, prefix="/app/", on_change=None):
-    client = Client(A, transport=FakeTransport(a=list(script)), timeout_s=0.05)  # one attempt for each call
+    # Each call gets one attempt.
+    client = Client(A, transport=FakeTransport(a=list(script)), timeout_s=expiring(0.05))
     return LiveConfig(client, prefix, on_change, cache_file=path)
 
 
@@ -155,7 +157,7 @@ def test_a_program_starts_from_the_copy_and_catches_up(tmp_path):
         assert (dict(config), config.revision) == ({"a": "2", "b": "ö"}, 6)
         assert config.stale and not config.healthy and isinstance(config.last_error, Unreachable)
         back.release.set()
-        [changes] = told.wait(1)
+        [changes] = told.first(1)
         assert (changes.changed, changes.removed) == ({"a": "3"}, {"b"})
         assert not config.stale
 

@@ -25,7 +25,7 @@ from tests.unit.client.fakes import (
     put_events,
     refused,
 )
-from tests.waiting import WAIT_S
+from tests.waiting import FOREVER_S, WAIT_S
 
 
 def start_revisions(transport: FakeTransport) -> list[int]:
@@ -85,9 +85,9 @@ def test_no_change_before_the_first_event_is_lost() -> None:
 
 def test_a_watch_requires_a_leader_and_requests_progress() -> None:
     transport = FakeTransport(a=[Stream(created(5), put_events(("k", "1", 6)))])
-    next(watching(transport, start_revision=3, prev_kv=True, deletes=False, idle_timeout_s=44))
+    next(watching(transport, start_revision=3, prev_kv=True, deletes=False, idle_timeout_s=FOREVER_S))
     assert transport.raw[0].headers["Grpc-Metadata-hasleader"] == "true"
-    assert transport.raw[0].body_timeout_s == 44
+    assert transport.raw[0].body_timeout_s == FOREVER_S
     assert transport.requests[0][2] == {
         "create_request": {
             "key": "aw==",
