@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tools.surface import library, programs, recorded
+import etcd_client
+from tools.surface import library, listed, programs, recorded
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -34,9 +35,44 @@ def test_the_programs_of_all_releases() -> None:
 
 
 def test_the_next_release_can_be_recorded() -> None:
-    lines = set(library.lines(ROOT))
-    assert "all etcd_client Client" in lines
-    assert [line for line in lines if library.objection(line)] == []
+    lines = set(library.lines(listed(ROOT), recorded()))
+    assert lines and [line for line in lines if library.objection(line)] == []
+
+
+def test_the_list_has_no_released_name() -> None:
+    """A class that stayed in the list would make its later members public."""
+    released = {library.parts(line)[1] for line in filter(is_python, recorded())}
+    assert released.intersection(listed(ROOT)) == set()
+
+
+def test_a_new_name_is_recorded_only_if_it_is_listed(monkeypatch: pytest.MonkeyPatch) -> None:
+    before = set(library.lines([], recorded()))
+    monkeypatch.setattr("etcd_client.ops.novel", lambda key: None, raising=False)
+    monkeypatch.setattr("etcd_client.novel", 1, raising=False)
+    monkeypatch.setattr("etcd_client.__all__", [*etcd_client.__all__, "novel"])
+    monkeypatch.setattr("etcd_client.Client.novel", lambda self: None, raising=False)
+    assert set(library.lines([], recorded())) == before
+    names = ["etcd_client.ops.novel", "etcd_client.novel", "etcd_client.Client.novel"]
+    assert set(library.lines(names, recorded())).difference(before, recorded()) == {
+        "call etcd_client.ops.novel(key)",
+        "name etcd_client.novel",
+        "all etcd_client novel",
+        "call etcd_client.Client.novel(self)",
+    }
+
+
+def test_a_listed_class_includes_its_members_but_a_module_does_not() -> None:
+    assert set(library.lines(["etcd_client.ops"], [])) <= set(recorded())
+    assert not any("delete" in line for line in library.lines(["etcd_client.ops"], []))
+    lines = set(library.lines(["etcd_client.Lease", "etcd_client.NotFound"], []))
+    assert {"name etcd_client.Lease.lost", "base etcd_client.NotFound RequestError"} <= lines
+
+
+def test_a_new_argument_of_a_released_function_is_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("etcd_client.ops.delete", lambda key, novel=1: None)
+    assert list(library.lines([], ["call etcd_client.ops.delete(key)"])) == [
+        "call etcd_client.ops.delete(key, novel=_)"
+    ]
 
 
 @pytest.mark.parametrize(

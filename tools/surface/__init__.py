@@ -11,5 +11,14 @@ RECORD = Path(__file__).with_name("released.txt")
 
 
 def recorded() -> list[str]:
-    """The lines of the record, without its comments."""
-    return [line for line in RECORD.read_text().splitlines() if not line.startswith("#")]
+    """The lines of the record."""
+    return _entries(RECORD)
+
+
+def listed(checkout: Path) -> list[str]:
+    """The Python names that the checkout's release makes public."""
+    return _entries(checkout / "tools/surface/public.txt")
+
+
+def _entries(path: Path) -> list[str]:
+    return [line for line in path.read_text().splitlines() if line and not line.startswith("#")]

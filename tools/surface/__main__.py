@@ -11,7 +11,7 @@ import sys
 from importlib.metadata import distribution
 from pathlib import Path
 
-from tools.surface import RECORD, library, programs
+from tools.surface import RECORD, library, listed, programs
 
 
 def main() -> None:
@@ -23,7 +23,7 @@ def main() -> None:
     sys.path[0] = str(checkout)
     before = RECORD.read_text().splitlines()
     comments = dict.fromkeys([*(line for line in before if line.startswith("#")), f"# release {name}"])
-    added = {*library.lines(checkout), *programs.lines(checkout)}.difference(before)
+    added = {*library.lines(listed(checkout), before), *programs.lines(checkout)}.difference(before)
     lines = sorted(added.union(before).difference(comments))
     RECORD.write_text("\n".join([*comments, *lines, ""]))
     print(f"{RECORD}: {len(added)} lines added")

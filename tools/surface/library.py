@@ -8,18 +8,15 @@
     await etcd_client.aio.Client.close(self)       the same for a coroutine function
     base etcd_client.NotFound RequestError         an `except` or `isinstance` with that class matches
 
-A name is public if the manual or the files of `plugin new` name it or its module, if it is in the `__all__`
-of such a module, or if it is the type of a field of a public class.
+A name is public if it is recorded, or listed in `public.txt`. Neither the manual nor `__all__` makes it so.
 """
 
 from __future__ import annotations
 
-import ast
-import dataclasses
 import inspect
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from importlib import import_module
 from inspect import Parameter, Signature
 from pathlib import Path
@@ -27,20 +24,8 @@ from pkgutil import resolve_name
 from types import ModuleType
 from typing import Any
 
-from tools.surface.layouts import find
-
 KINDS = ("import", "run", "all", "name", "call", "await", "base")
 _OURS = ("etcd_agent", "etcd_client")
-_DOTTED = re.compile(r"(?<![\w/])etcd_(?:agent|agent_plugins|client)(?:\.\w+)+")
-_FROM = re.compile(r"^from (etcd_(?:agent|client)[\w.]*) import ([\w, ]+)$", re.MULTILINE)
-_RUN = re.compile(r'"-m", "(etcd_[\w.]+)"')
-_FILE = re.compile(r"`(etcd_agent/[\w/]+|plugins/(?:common/)?\w+)\.py`")
-_UNNAMED = (
-    *(f"etcd_client.{name}" for name in ("auth", "session", "tls", "transport", "lease", "types")),
-    "etcd_client.v2.keys.KeysV2",
-    "etcd_client.connection.pages.Pages",
-)
-"""What the arguments and results of `Client` need, although the manual has no path for it."""
 _PROTOCOLS = {
     f"__{name}__"
     for name in ("enter", "exit", "aenter", "aexit", "iter", "aiter", "next", "anext", "getitem", "contains")
@@ -49,91 +34,45 @@ _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 _VARIABLE = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
-def lines(checkout: Path) -> Iterator[str]:
-    """The lines of the importable release, whose manual is in `checkout`."""
-    seen: set[int] = set()
-    text = _manual(checkout)
-    yield from (f"run {module}" for module in _RUN.findall(text))
-    for path in sorted(_named(checkout, _RUN.sub("", text)), key=lambda path: (path.count("."), path)):
-        try:
-            value = resolve_name(path)
-        except (ImportError, AttributeError):
-            continue  # of another release, or the name of a metric or a logger
-        module = path if isinstance(value, ModuleType) else path.rpartition(".")[0]
-        if module in sys.modules:
-            yield f"import {module}"
-        yield from _lines_of(path, value, seen)
+def lines(listed: Iterable[str], recorded: Iterable[str]) -> Iterator[str]:
+    """The lines of the importable release: those of the listed names, and the present recorded signatures."""
+    for path in listed:
+        yield from _lines_of(path)
+    for path in {parts(line)[1] for line in recorded if line.startswith(("call ", "await "))}:
+        yield _call(path, resolve_name(path))
 
 
-def _manual(checkout: Path) -> str:
-    """With the files of `plugin new`."""
-    manual = (path for path in checkout.glob("docs/**/*.md") if path.parent.name != "adr")
-    pages = [checkout / "README.md", *manual, *checkout.glob("plugins/*/README.md")]
-    skeleton = find("etcd_agent.cli.new:files", "etcd_agent.skeleton:files")("name")
-    return "\n".join([*(page.read_text() for page in pages), *skeleton.values()])
+def parts(line: str) -> list[str]:
+    """The kind, the dotted name and the rest of a line."""
+    return re.split(r" |(?=\()|$", line, maxsplit=2)
 
 
-def _named(checkout: Path, text: str) -> set[str]:
-    imported = {f"{module}.{name}" for module, names in _FROM.findall(text) for name in names.split(", ")}
-    files = _FILE.findall("".join(page.read_text() for page in checkout.glob("docs/**/plugin*.md")))
-    modules = {file.replace("/", ".").replace("plugins.", "etcd_agent_plugins.") for file in files}
-    return {*_OURS, *_UNNAMED, *imported, *modules, *_DOTTED.findall(_FROM.sub("", text))}
-
-
-def _lines_of(path: str, value: Any, seen: set[int]) -> Iterator[str]:
-    """A class or module that has several paths is described at the first one."""
-    is_new = id(value) not in seen
-    if not isinstance(value, ModuleType | type) and not inspect.isfunction(value):
-        yield f"name {path}"
+def _lines_of(path: str) -> Iterator[str]:
+    """The lines of a listed name. A class includes its members; a module includes none of its names."""
+    parent, _, name = path.rpartition(".")
+    owner = resolve_name(parent) if parent else None
+    if isinstance(owner, type) and name in _members(owner):
+        yield _member(path, owner, name)
         return
-    seen.add(id(value))
+    value = resolve_name(path)
+    if isinstance(owner, ModuleType):
+        yield f"import {parent}"
+        if name in getattr(owner, "__all__", ()):
+            yield f"all {parent} {name}"
     if isinstance(value, ModuleType):
         yield f"import {path}" if path in sys.modules else f"name {path}"
-        if is_new:
-            yield from _module(path, value, seen)
-        return
-    yield _call(path, value) if is_new else f"name {path}"
-    if is_new and isinstance(value, type):
-        yield from _class(path, value, seen)
+    elif isinstance(value, type):
+        yield _call(path, value)
+        yield from (_member(f"{path}.{member}", value, member) for member in _members(value))
+        if issubclass(value, BaseException):
+            yield from (f"base {path} {base.__name__}" for base in value.__mro__[1:-3])
+    else:
+        yield _call(path, value) if inspect.isfunction(value) else f"name {path}"
 
 
-def _module(path: str, module: ModuleType, seen: set[int]) -> Iterator[str]:
-    exported = getattr(module, "__all__", ())
-    for name in exported or _defined(module):
-        value = getattr(module, name)
-        yield from _lines_of(f"{path}.{name}", value, seen)
-        if exported:
-            yield f"all {path} {name}"
-            # Tracebacks, editors and pickle use the path of the definition.
-            if isinstance(value, type) or inspect.isfunction(value):
-                yield from (f"import {value.__module__}", f"name {value.__module__}.{value.__name__}")
-
-
-def _defined(module: ModuleType) -> Iterator[str]:
-    """Its own classes, functions and constants."""
-    for node in ast.parse(Path(str(module.__file__)).read_text()).body:
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
-            names = [node.name]
-        elif isinstance(node, ast.Assign | ast.AnnAssign):
-            targets = node.targets if isinstance(node, ast.Assign) else [node.target]
-            names = [each.id for target in targets for each in ast.walk(target) if isinstance(each, ast.Name)]
-        else:
-            continue
-        yield from (name for name in names if name[0] != "_" and len(name) > 1 and name != "logger")
-
-
-def _class(path: str, kind: type, seen: set[int]) -> Iterator[str]:
-    if issubclass(kind, BaseException):
-        yield from (f"base {path} {base.__name__}" for base in kind.__mro__[1:-3])
-    for name in _members(kind):
-        value = getattr(kind, name, None)
-        yield _call(f"{path}.{name}", value) if inspect.isroutine(value) else f"name {path}.{name}"
-    for field in dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ():
-        for word in re.findall(r"\w+", str(field.type)):
-            inner = getattr(sys.modules[kind.__module__], word, None)
-            if isinstance(inner, type) and inner.__module__.startswith(_OURS) and id(inner) not in seen:
-                yield f"import {inner.__module__}"
-                yield from _lines_of(f"{inner.__module__}.{word}", inner, seen)
+def _member(path: str, kind: type, name: str) -> str:
+    value = getattr(kind, name, None)
+    return _call(path, value) if inspect.isroutine(value) else f"name {path}"
 
 
 def _members(kind: type) -> set[str]:
@@ -167,7 +106,7 @@ def _call(path: str, value: Any) -> str:
 
 def objection(line: str) -> str:
     """Why a line of one of the KINDS does not hold; "" if it does."""
-    kind, path, rest = re.split(r" |(?=\()|$", line, maxsplit=2)
+    kind, path, rest = parts(line)
     owner, _, name = path.rpartition(".")
     try:
         if kind == "import":
