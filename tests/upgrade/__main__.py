@@ -11,11 +11,15 @@ import os
 import shutil
 import subprocess
 import sys
+import sysconfig
+import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASES = ("7cd90b6", "8e58883", "0b0d05f9", "39896998")
+RELEASES = ("7cd90b6", "8e58883", "0b0d05f9", "39896998", "c8cd30a3")
 PROGRAM = ".venv/bin/etcd-py"
+RUST = ("wire", "rows", ".cargo", ":!*.md")
+DEPENDENCIES = ("packaging/rpm/requirements.txt", "packaging/rpm/build-requirements.txt")
 
 
 def checkout_of(name: str) -> Path:
@@ -33,7 +37,7 @@ def checkout_of(name: str) -> Path:
         )
     folder = ROOT / "build" / "releases" / commit
     if not (folder / "built").exists():
-        print(f"test-upgrade: building {commit} in {folder} (some minutes, once)", file=sys.stderr)
+        print(f"test-upgrade: building {commit} in {folder} (once)", file=sys.stderr)
         try:
             build(commit, folder)
         except subprocess.CalledProcessError as error:
@@ -49,8 +53,35 @@ def shared_crates() -> Path:
     return shared
 
 
+def is_unchanged(commit: str, paths: tuple[str, ...]) -> bool:
+    """Whether the working tree has the commit's files at these paths."""
+    return subprocess.call(["git", "diff", "--quiet", commit, "--", *paths], cwd=ROOT) == 0
+
+
+def copy_libraries(folder: Path) -> None:
+    """Put today's Rust libraries where the checkout expects its own."""
+    for module in tomllib.loads((folder / "pyproject.toml").read_text())["tool"]["setuptools-rust"][
+        "ext-modules"
+    ]:
+        target = folder / f"{module['target'].replace('.', '/')}.abi3.so"
+        (built,) = ROOT.glob(f"etcd_server/**/{target.name}")
+        shutil.copy(built, target)
+
+
+def share_dependencies(folder: Path) -> None:
+    """Let the checkout import today's third-party packages.
+
+    Python reads no .pth file in a folder that is added in this way, so today's product stays out of reach.
+    """
+    (packages,) = folder.glob(".venv/lib/python*/site-packages")
+    (packages / "shared.pth").write_text(sysconfig.get_path("purelib"))
+
+
 def build(commit: str, folder: Path) -> None:
-    """Install the commit in a virtual environment of its own, without optimisation and without a console."""
+    """Install the commit in a virtual environment of its own, without optimisation and without a console.
+
+    Rust libraries and dependencies that have not changed since are taken from today's build.
+    """
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     files = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
@@ -62,14 +93,22 @@ def build(commit: str, folder: Path) -> None:
         "PATH": f"{os.environ['PATH']}:{Path.home()}/.cargo/bin",
         "SETUPTOOLS_RUST_CARGO_PROFILE": "dev",
         "CARGO_PROFILE_DEV_DEBUG": "false",
-        "CARGO_TARGET_DIR": str(shared_crates()),
     }
-    if (folder / "scripts/build_crates.sh").exists():
-        # As in that commit's `make test`, so most of the crates are compiled already.
-        subprocess.run([folder / "scripts/build_crates.sh", "dev"], env=environment, check=True)
+    if is_unchanged(commit, RUST):
+        copy_libraries(folder)
         environment["ETCD_PY_IN_PLACE"] = "1"
+    else:
+        environment["CARGO_TARGET_DIR"] = str(shared_crates())
+        if (folder / "scripts/build_crates.sh").exists():
+            # As in that commit's `make test`, so most of the crates are compiled already.
+            subprocess.run([folder / "scripts/build_crates.sh", "dev"], env=environment, check=True)
+            environment["ETCD_PY_IN_PLACE"] = "1"
+    install = ["install", "--quiet", "--editable", "."]
+    if is_unchanged(commit, DEPENDENCIES):
+        share_dependencies(folder)
+        install += ["--no-deps", "--no-build-isolation", "--ignore-installed"]
     pip = [sys.executable, "-m", "pip", "--python", ".venv/bin/python", "--disable-pip-version-check"]
-    subprocess.run([*pip, "install", "--quiet", "--editable", "."], cwd=folder, env=environment, check=True)
+    subprocess.run([*pip, *install], cwd=folder, env=environment, check=True)
     (folder / "built").touch()
 
 
@@ -77,6 +116,8 @@ def main(arguments: list[str]) -> int:
     end = arguments.index("--") if "--" in arguments else len(arguments)
     checkouts = os.pathsep.join(str(checkout_of(name)) for name in arguments[:end] or RELEASES)
     command = [sys.executable, "-m", "pytest", "tests/upgrade", *arguments[end + 1 :]]
+    # Without the bytecode, each start of an earlier program would compile its modules again.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     return subprocess.call(command, cwd=ROOT, env={**os.environ, "UPGRADE_FROM": checkouts})
 
 
