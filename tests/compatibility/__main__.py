@@ -1,7 +1,8 @@
-"""`make test-compatibility`: python -m tests.compatibility [PART | PATTERN ...] [-- OPTIONS OF PYTEST]
+"""`make test-compatibility`: python -m tests.compatibility [--all] [PART | PATTERN ...] [-- PYTEST OPTIONS]
 
 Runs the latest release's tests of public behaviour, unchanged, on today's programs, plugins and library.
 A part is a name in PARTS, or `quick`. A pattern matches the release's `FILE::TEST`, as `*test_doctor*` does.
+Without --all, a test that equals one of today's is left out.
 """
 
 from __future__ import annotations
@@ -14,25 +15,25 @@ import tempfile
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from tests.compatibility.comparison import Comparison
 from tests.compatibility.selection import Suite
 from tests.upgrade.__main__ import RELEASES, ROOT
 
 HERE = Path(__file__).parent
 PARTS = {
     "plugins": "plugins/* */test_plugin_* */test_database_*",
-    "rollouts": "*/test_fleet_* */test_rollout_*",
-    "agent": "*/agent/* */convert/* */test_agent_* *_nginx.py* */test_backends_* */test_layers.py*",
-    "library": "*/client/* */test_client* */certificates/* */test_changeset.py* */test_load_balancers.py*",
-    "commands": "*/test_ctl_* */test_doctor* */test_proposal* */test_environ* */test_history* */test_docs* "
-    "*/test_apply_* */test_changes.py* */test_causes_* */test_terminal_* */test_second_day*",
+    "rollouts": "*/fleet/* */test_fleet_* */test_rollout_*",
+    "agent": "*/agent/* */convert/* */plugins/*",
+    "library": "*/client/* */certificates/* */test_load_balancers.py*",
+    "commands": "*/ctl/* */test_docs.py*",
     "server": "*",
 }
 """A test belongs to the first part that has a pattern for it."""
 QUICK = """
 tests/unit/* plugins/*_model.py* plugins/*_plugin.py* plugins/*_readme.py* plugins/*_options.py*
-*/test_files_found.py* */test_docs.py* */test_agent_first_hour.py* */test_fleet_commands.py*
-*/test_apply_files.py*
+*/test_files_found.py*
 """
+"""Patterns for files whose tests are cheap even if none is left out, as after a change of a common helper."""
 FILES = (
     "plugins/*/tests/test_*.py",
     "tests/certificates/test_*.py",
@@ -46,7 +47,8 @@ FILES = (
 ABOUT_THE_SOURCE = """
 */test_client_wheel.py* */test_encryption.py* */test_shared_objects.py* */test_wire* */test_growth.py*
 *::test_links_have_a_target *::test_mentioned_files_exist *::test_every_target_of_the_makefile
-*::test_the_index_lists_every_document *::test_releases_are_named_by_version *_links_to_its_test
+*::test_the_indexes_list_every_document *::test_releases_are_named_by_version *_links_to_its_test
+*::test_the_pages_that_the_product_names_exist *_use_the_standard_terms
 *::test_every_hook_has_a_test_here* *::test_the_excerpts_are_those_of_logrotate
 *::test_no_other_module_creates_verbatim_text
 *::test_help_lists_every_command *::test_the_commands_of_the_agent *::test_every_setting_of_*
@@ -81,21 +83,43 @@ def is_in(test: str, wanted: str) -> bool:
     return matches(test, QUICK if wanted == "quick" else wanted)
 
 
+def public_tests(folder: Path, selection: list[str]) -> list[str]:
+    """The public tests of the release in `folder` that are in these parts or patterns."""
+    suite = Suite(folder)
+    paths = [path for pattern in FILES for path in sorted(folder.glob(pattern))]
+    if selection == ["quick"]:  # Reading all other files would take several seconds.
+        paths = [path for path in paths if matches(str(path.relative_to(folder)), QUICK)]
+    public = [test for path in paths for test in suite.public_tests(path)]
+    public = [test for test in public if not matches(test, ABOUT_THE_SOURCE)]
+    chosen: list[str] = []
+    for wanted in selection:
+        if not (tests := [test for test in public if is_in(test, wanted)]):
+            sys.exit(f'test-compatibility: no test is in "{wanted}"; parts: quick, {", ".join(PARTS)}')
+        chosen += tests
+    return list(dict.fromkeys(chosen))
+
+
+def those_that_differ(folder: Path, tests: list[str]) -> list[str]:
+    """The tests of the release in `folder` that equal none of today's."""
+    comparison = Comparison(folder, ROOT, FILES)
+    differing = [test for test in tests if not comparison.is_kept(test)]
+    left_out = f"{len(tests) - len(differing)} of {len(tests)} tests equal one of today's and are left out"
+    print(f"test-compatibility: {left_out}; {len(differing) or 'none'} to run", flush=True)
+    return differing
+
+
 def main(arguments: list[str]) -> int:
     end = arguments.index("--") if "--" in arguments else len(arguments)
+    selection = [word for word in arguments[:end] if word != "--all"]
     with tempfile.TemporaryDirectory(prefix="etcd-py-release-") as temporary:
         folder = Path(temporary)
         folder.chmod(0o755)  # Some tests run a program as another user.
         lay_out(RELEASES[-1], folder)
-        suite = Suite(folder)
-        paths = [path for pattern in FILES for path in sorted(folder.glob(pattern))]
-        public = [test for path in paths for test in suite.public_tests(path)]
-        public = [test for test in public if not matches(test, ABOUT_THE_SOURCE)]
-        chosen: list[str] = []
-        for wanted in arguments[:end] or PARTS:
-            if not (tests := [test for test in public if is_in(test, wanted)]):
-                sys.exit(f'test-compatibility: no test is in "{wanted}"; parts: quick, {", ".join(PARTS)}')
-            chosen += tests
+        chosen = public_tests(folder, selection or [*PARTS])
+        if "--all" not in arguments[:end]:
+            chosen = those_that_differ(folder, chosen)
+        if not chosen:
+            return 0
         (folder / "chosen").write_text("\n".join(chosen))
         files = dict.fromkeys(test.partition("::")[0] for test in chosen)
         # Without the bytecode, each process of pytest would compile all tests again.

@@ -12,9 +12,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 from types import SimpleNamespace
 
-RENAMED = {
-    "etcd_agent.apply.executor.Executor": "etcd_agent.apply.context.ApplyContext",
-}
+RENAMED: dict[str, str] = {}
 """The release's dotted name -> today's, for those that the search below does not find."""
 _TODAY = Path(__file__).resolve().parents[2]
 _DEFINITION = re.compile(r"^(?:class |def |async def |(?=\w+(?:: .*)? = ))(\w+)", re.MULTILINE)

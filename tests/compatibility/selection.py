@@ -14,7 +14,7 @@ from pathlib import Path
 from tools.surface import recorded
 
 DRIVERS = (
-    "etcd_agent.apply.render.Renderer",
+    "etcd_agent.render.renderer.Renderer",
     "etcd_agent.cli.main.cli",
     "etcd_agent.cli.main.main",
     "etcd_agent.config.agent_file",
