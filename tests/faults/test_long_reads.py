@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import requests
-
 from etcd_server.api.proto import rpc_pb2
 from tests.faults.test_large import fill
 from tests.live import RANGE, LiveServer, WatchStream, assert_no_traceback, watch_request
@@ -19,29 +17,20 @@ KEYS = 20_000
 READS = 40
 EVERYTHING = rpc_pb2.RangeRequest(key=b"many/", range_end=b"many0")
 WITH_HELD_READERS = """
-import os, sys, time
+import sys, time
+from pathlib import Path
 from etcd_server.cli import main
 from etcd_server.runtime.readers import Reader
 
 def held(reader, request, read=Reader.read):
-    while os.path.exists({hold!r}):
+    while Path({hold!r}).exists():
+        Path({hold!r}).with_name("held").touch()
         time.sleep(0.01)
     return read(reader, request)
 
 Reader.read = held
 sys.exit(main(sys.argv[1:]))
 """
-
-
-def reads(server: LiveServer, kind: str) -> int:
-    """The number of ranges that the server has started or answered."""
-    page = requests.get(f"{server.url}/metrics", timeout=WAIT_S).text
-    line = next(
-        line
-        for line in page.splitlines()
-        if line.startswith(f"grpc_server_{kind}_total") and '"Range"' in line
-    )
-    return int(float(line.rpartition(" ")[2]))
 
 
 def test_a_watch_event_does_not_wait_for_large_ranges(tmp_path: Path) -> None:
@@ -55,10 +44,10 @@ def test_a_watch_event_does_not_wait_for_large_ranges(tmp_path: Path) -> None:
         range_ = calls.function(RANGE)
         hold.touch()
         running = [range_.future(EVERYTHING, timeout=WAIT_S) for _ in range(READS)]
-        wait_until(lambda: reads(server, "started") == READS, "the ranges")
+        wait_until((tmp_path / "held").exists, "the ranges")
         others.put(b"event", b"v")
         stream.wait(lambda stream: len(stream.events) == 1)
-        assert reads(server, "handled") == 0
+        assert not any(each.done() for each in running)
         hold.unlink()
         for each in running:
             response = each.result()

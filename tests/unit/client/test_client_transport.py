@@ -40,9 +40,9 @@ def make(request: pytest.FixtureRequest) -> Make:
 
 
 def read_request(connection: socket.socket) -> bool:
-    """Read one request, whose body is always {}; False if the client has closed the connection."""
+    """Read one request, whose body is a flat JSON object; False if the client has closed the connection."""
     read = b""
-    while not (b"\r\n\r\n" in read and read.endswith(b"{}")):
+    while not (b"\r\n\r\n" in read and read.endswith(b"}")):
         piece = connection.recv(65536)
         if not piece:
             return False
