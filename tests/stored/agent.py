@@ -55,21 +55,19 @@ class Agent:
         self.environment = {**os.environ, "FIXTURE": str(folder)}
         folder.mkdir(exist_ok=True)
         settings = _SETTINGS.format(url=url, folder=folder)
-        self._write("agent.toml", settings + _GROUP if has_group else settings)
+        self.write("agent.toml", settings + _GROUP if has_group else settings)
 
     def add_resources(self) -> None:
         """`app` and `steady`, whose reload fails for the value "bad", and a service."""
         self.add_resource("app")
         self.add_resource("steady")
-        self._write("services.d/web.toml", _SERVICE)
+        self.write("services.d/web.toml", _SERVICE)
 
     def add_resource(self, name: str, more_tables: str = "") -> None:
-        self._write(
-            f"conf.d/{name}.toml", _RESOURCE.format(name=name, folder=WORKING_DIRECTORY) + more_tables
-        )
-        self._write("templates/value.j2", '{{ getv("/value") }}\n')
+        self.write(f"conf.d/{name}.toml", _RESOURCE.format(name=name, folder=WORKING_DIRECTORY) + more_tables)
+        self.write("templates/value.j2", '{{ getv("/value") }}\n')
 
-    def _write(self, name: str, text: str) -> None:
+    def write(self, name: str, text: str) -> None:
         (self.folder / name).parent.mkdir(exist_ok=True)
         (self.folder / name).write_text(text)
 

@@ -63,7 +63,7 @@ def unpack(name: str, folder: Path) -> Any:
 
 
 def _is_text(name: str) -> bool:
-    return name.startswith("agent/") or name == EXPECTED
+    return name.startswith(("agent/", "invited/")) or name == EXPECTED
 
 
 def _up_to_the_last_commit(journal: bytes) -> bytes:

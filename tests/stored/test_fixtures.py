@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ import apsw
 import pytest
 
 from etcd_agent.disk import manifest
+from etcd_client._setup.invitation import Kind, decode
 from etcd_server.storage import raftlog
 from etcd_server.storage.directory.datadir import FORMAT
 from etcd_server.storage.extensions.checksums import PLAIN_VFS
@@ -22,9 +24,10 @@ from etcd_server.storage.schema import STATE_SCHEMA_VERSION
 from etcd_server.storage.verify import verify
 from tests import markdown
 from tests.live import ROOT, LiveServer
-from tests.stored import content, holds, proposals
+from tests.stored import content, holds, proposals, unfinished
 from tests.stored.agent import Agent
 from tests.stored.content import Api
+from tests.stored.invitations import Site
 from tests.stored.packing import FIXTURES, unpack
 from tests.stored.waves import HOSTS, Group
 from tests.waiting import WAIT_S, wait_until
@@ -37,6 +40,7 @@ RELEASES = [name for name in NAMES if name not in BETWEEN]
 WITH_ALL_FEATURES = [name for name in RELEASES if name != "7cd90b6"]
 WITH_WAVES = [name for name in WITH_ALL_FEATURES if name != "8e58883"]
 WITH_PROPOSALS = [name for name in WITH_WAVES if name != "0b0d05f9"]
+WITH_INVITATIONS = [name for name in WITH_PROPOSALS if name != "39896998"]
 ENDS = ("stopped", "killed")
 
 
@@ -204,6 +208,50 @@ def test_proposals_can_be_approved_unless_they_are_outdated(tmp_path: Path, name
             assert proposals.ctl(PROGRAMS, server.url, "proposal", *words).returncode == status
         keys = proposals.ctl(PROGRAMS, server.url, "get", "--prefix", "/shop/").stdout
     assert keys.splitlines() == ["/shop/mode", "changed meanwhile", "/shop/pool", "größer"]
+
+
+@pytest.mark.parametrize("name", WITH_INVITATIONS)
+def test_a_rollout_keeps_its_changes_and_can_be_completed(tmp_path: Path, name: str) -> None:
+    expected = unpack(name, tmp_path)["changes"]
+    notes = ("the first note", "the second note")
+    assert all(note in json.dumps(expected["status"]) for note in notes)
+    with LiveServer(tmp_path, name="changes") as server:
+        group = Group(PROGRAMS, tmp_path / "agent/changes", server.url)
+        assert with_the_fields_of(expected, group.records()) == expected
+        with group.running(*HOSTS):
+            group.promote_until("second", len(HOSTS))
+        history = group.rollout("history", "--json")
+    assert all(note in history for note in notes)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="the hash of a held content includes its owner, which is root")
+@pytest.mark.parametrize("name", WITH_INVITATIONS)
+def test_an_agent_goes_on_with_unfinished_work_as_its_release_does(tmp_path: Path, name: str) -> None:
+    expected = unpack(name, tmp_path)["unfinished"]
+    with LiveServer(tmp_path, name="unfinished") as server:
+        assert unfinished.resume(unfinished.agent_of(PROGRAMS, tmp_path, server.url)) == expected
+    assert not list(tmp_path.rglob("*.damaged"))
+
+
+@pytest.mark.parametrize("name", WITH_INVITATIONS)
+def test_saved_logins_work_and_open_invitations_can_be_used(tmp_path: Path, name: str) -> None:
+    unpack(name, tmp_path)
+    server = LiveServer(tmp_path, name="invited")
+    site = Site(PROGRAMS, tmp_path, server)
+    site.follow_the_port()
+    for invited, kind in (("bob", Kind.OPERATOR), ("web2", Kind.AGENT), ("pool", Kind.AGENT)):
+        path = site.folder / f"{invited}.invite"
+        path.write_text(replace(decode(path.read_bytes(), kind), endpoints=[site.url]).encode())
+    with server:
+        assert "* default: ann" in site.ctl("profile", "list")
+        site.ctl("put", "/shop/value", "of ann")
+        assert site.applied_by("web1") == "of ann"
+        assert "agent-web1" in site.ctl("--profile", "admin", "user", "list")
+        site.ctl("join", "--profile", "bob", "bob.invite")
+        site.ctl("--profile", "bob", "put", "/shop/value", "of bob")
+        for host in ("web2", "pool"):
+            site.join_agent(host)
+            assert site.applied_by(host) == "of bob"
 
 
 def test_a_manifest_of_the_first_format() -> None:

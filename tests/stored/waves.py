@@ -7,6 +7,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import Any
 
 from tests.stored.packing import WORKING_DIRECTORY
 from tests.waiting import WAIT_S, wait_until
@@ -61,9 +62,13 @@ class Group:
         status = json.loads(done.stdout or "{}")
         return bool(status.get("alive") and status["ready"])
 
-    def rollout(self, command: str) -> str:
-        words = [self._program, "rollout", command, "web", "--endpoints", self._url]
+    def rollout(self, command: str, *options: str) -> str:
+        words = [self._program, "rollout", command, "web", *options, "--endpoints", self._url]
         return subprocess.run(words, capture_output=True, text=True, timeout=WAIT_S, check=False).stdout
+
+    def records(self) -> dict[str, Any]:
+        """What the commands show of the open rollout and of the earlier ones."""
+        return {command: json.loads(self.rollout(command, "--json")) for command in ("status", "history")}
 
     def values(self) -> list[str]:
         """What the hosts' files contain, sorted."""

@@ -16,9 +16,10 @@ from pathlib import Path
 from typing import Any
 
 from tests.servers import Server
-from tests.stored import content, holds, proposals
+from tests.stored import content, holds, proposals, unfinished
 from tests.stored.agent import Agent
 from tests.stored.content import PASSWORDS, Api, encoded
+from tests.stored.invitations import Site
 from tests.stored.packing import EXPECTED, pack
 from tests.stored.waves import HOSTS, Group
 from tests.waiting import WAIT_S, wait_until
@@ -175,6 +176,37 @@ def write_pending(programs: Path, folder: Path) -> dict[str, Any]:
         return {"holds": holds.read(agent), "proposals": proposals.read(programs, server.url)}
 
 
+def write_changes(programs: Path, folder: Path) -> dict[str, Any]:
+    """A completed rollout, and a paused one that carries two changes with notes; returns their records."""
+    with Server([str(programs / "etcd-py")], folder, name="changes") as server:
+        group = Group(programs, folder / "agent/changes", server.url)
+        Api(server.url).call("kv/put", key=b"/app/value", value=b"good")
+        with group.running(*HOSTS):
+            group.promote_until("good", len(HOSTS))
+            for value in ("first", "second"):
+                put = ("put", "/app/value", value, "-m", f"the {value} note")
+                proposals.ctl(programs, server.url, *put).check_returncode()
+                wait_until(lambda: group.hosts_with(value) and "PAUSED" in group.rollout("status"), value)  # noqa: B023
+        return group.records()
+
+
+def write_unfinished(programs: Path, folder: Path) -> dict[str, Any]:
+    """Probations, pending reloads and retries; returns how the release goes on with a copy of them."""
+    with Server([str(programs / "etcd-py")], folder, name="unfinished") as server:
+        unfinished.write(unfinished.agent_of(programs, folder, server.url), Api(server.url))
+        with tempfile.TemporaryDirectory() as copy:
+            shutil.copytree(folder / "agent/unfinished", Path(copy, "agent/unfinished"))
+            return unfinished.resume(unfinished.agent_of(programs, Path(copy), server.url))
+
+
+def write_invitations(programs: Path, folder: Path) -> None:
+    server = Server([str(programs / "etcd-py")], folder, name="invited")
+    site = Site(programs, folder, server)
+    site.issue_certificates()
+    with server:
+        site.write()
+
+
 def has_command(program: Path, *words: str) -> bool:
     asked = [program, *words, "--help"]
     return subprocess.run(asked, capture_output=True, timeout=WAIT_S, check=False).returncode == 0
@@ -193,6 +225,10 @@ def main(programs: Path, name: str) -> None:
             expected["exposed"] = write_waves(programs, folder)
         if has_command(programs / "etcd-pyctl", "proposal", "list"):
             expected |= write_pending(programs, folder)
+        if has_command(programs / "etcd-pyctl", "invite", "operator"):
+            write_invitations(programs, folder)
+            expected["changes"] = write_changes(programs, folder)
+            expected["unfinished"] = write_unfinished(programs, folder)
         (folder / EXPECTED).write_text(json.dumps(expected, indent=1))
         print(pack(folder, name))
 
