@@ -34,6 +34,8 @@ tests/unit/* plugins/*_model.py* plugins/*_plugin.py* plugins/*_readme.py* plugi
 */test_files_found.py*
 """
 """Patterns for files whose tests are cheap even if none is left out, as after a change of a common helper."""
+NOT_QUICK = "*_read_back *::test_any_* *::test_no_value_can_add_*"
+"""The tests among them that try many generated inputs."""
 FILES = (
     "plugins/*/tests/test_*.py",
     "tests/certificates/test_*.py",
@@ -80,7 +82,9 @@ def matches(test: str, patterns: str) -> bool:
 def is_in(test: str, wanted: str) -> bool:
     if wanted in PARTS:
         return wanted == next(part for part, patterns in PARTS.items() if matches(test, patterns))
-    return matches(test, QUICK if wanted == "quick" else wanted)
+    if wanted == "quick":
+        return matches(test, QUICK) and not matches(test, NOT_QUICK)
+    return matches(test, wanted)
 
 
 def public_tests(folder: Path, selection: list[str]) -> list[str]:
