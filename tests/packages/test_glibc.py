@@ -16,7 +16,6 @@ from tests.markdown import ROOT, read
 from tests.waiting import SCENARIO_S
 
 pytestmark = [
-    pytest.mark.skipif(os.environ.get("TEST_GLIBC") != "1", reason="`make test-glibc` runs this"),
     pytest.mark.skipif(not shutil.which("micromamba"), reason="there is no micromamba to get EL 8's glibc"),
     pytest.mark.timeout(3 * SCENARIO_S),
 ]

@@ -15,6 +15,7 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.limits import CTL_VARIABLES, etcdctl_command
 from tests.packages.booted.network import Host
 from tests.waiting import SCENARIO_S, wait_until
 
@@ -25,6 +26,8 @@ ENVIRONMENT = (
     "env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/tmp", "LANG=C.UTF-8", "TERM=dumb",
     "SYSTEMD_PAGER=", "SYSTEMD_COLORS=0", "ETCDCTL_API=3",
 )  # fmt: skip
+ETCDCTL = " ".join(etcdctl_command("etcdctl"))
+"""The program of etcd, with the time limits of all tests."""
 LONGEST_PAUSE_S = 1.0
 """Between the attempts of a wait. Each starts programs, which take the processor from what it waits for."""
 POWER_OFF = signal.SIGRTMIN + 4
@@ -148,11 +151,16 @@ class Computer:
 
     # --- commands -----------------------------------------------------------------------------------------
 
+    def _entering(self) -> list[str]:
+        """The words before a command that is to run on this machine, with the time limits of all tests."""
+        namespaces = ("-m", "-u", "-i", "-n", "-p", "-C")
+        limits = (f"{name}={value}" for name, value in CTL_VARIABLES.items())
+        return ["nsenter", "-t", str(self._leader()), *namespaces, "--", *ENVIRONMENT, *limits]
+
     def run(self, *command: str) -> subprocess.CompletedProcess[str]:
         """Run a command as root; any exit status is accepted."""
-        entered = ["nsenter", "-t", str(self._leader()), "-m", "-u", "-i", "-n", "-p", "-C", "--"]
         return subprocess.run(
-            [*entered, *ENVIRONMENT, *command],
+            [*self._entering(), *command],
             capture_output=True, text=True, timeout=SCENARIO_S, stdin=subprocess.DEVNULL, check=False,
         )  # fmt: skip
 
@@ -166,9 +174,8 @@ class Computer:
 
     def spawn(self, script: str) -> subprocess.Popen[str]:
         """Run a shell script in the background."""
-        entered = ["nsenter", "-t", str(self._leader()), "-m", "-u", "-i", "-n", "-p", "-C", "--"]
         return subprocess.Popen(
-            [*entered, *ENVIRONMENT, "sh", "-c", script],
+            [*self._entering(), "sh", "-c", script],
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
         )  # fmt: skip
 

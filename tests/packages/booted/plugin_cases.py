@@ -200,4 +200,3 @@ CASES = {
         **_ADDRESS,
     ),
 }
-IN_CI = ("nginx", "haproxy", "database")

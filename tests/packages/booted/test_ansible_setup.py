@@ -1,6 +1,5 @@
 """The Ansible role with `etcd_py_setup`, and with hosts that are off. `make test-setup` runs it."""
 
-import os
 import shutil
 
 import pytest
@@ -17,7 +16,6 @@ from tests.packages.booted.test_ansible import (
     reaches,
 )
 
-pytestmark = pytest.mark.skipif(not os.environ.get("TEST_SETUP"), reason="only in make test-setup")
 HOSTS = """
 [all:vars]
 ansible_python_interpreter=/usr/bin/python3

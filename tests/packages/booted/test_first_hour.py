@@ -7,7 +7,7 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 
 from tests import markdown
-from tests.packages.booted.computer import LONGEST_PAUSE_S, Computer
+from tests.packages.booted.computer import ETCDCTL, LONGEST_PAUSE_S, Computer
 from tests.waiting import SCENARIO_S, wait_until
 
 PAGE = markdown.read("docs/tutorials/first-hour.md").replace(
@@ -16,8 +16,8 @@ PAGE = markdown.read("docs/tutorials/first-hour.md").replace(
 PLACES = {"On `m1`:": ("m1",), "On each host:": ("m1", "m2", "m3")}
 CA = "/etc/etcd-py-agent/agent.login/ca.crt"
 AS_AGENT = (
-    f"env ETCDCTL_USER=agent-app1:$(cat /etc/etcd-py-agent/agent.login/password) etcdctl --cacert {CA} "
-    "--endpoints https://10.0.0.2:2379 --dial-timeout 60s --command-timeout 60s"
+    "env ETCDCTL_USER=agent-app1:$(cat /etc/etcd-py-agent/agent.login/password) "
+    f"{ETCDCTL} --cacert {CA} --endpoints https://10.0.0.2:2379"
 )
 
 

@@ -3,7 +3,6 @@
 `make test-setup` runs it. The tests run in the order of this file.
 """
 
-import os
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -13,8 +12,6 @@ import pytest
 from tests import markdown
 from tests.waiting import WAIT_S
 
-pytestmark = pytest.mark.skipif(not os.environ.get("TEST_SETUP"), reason="only in make test-setup")
-CONTROL = "etcd-pyctl --command-timeout 30s"
 # Kills its caller after the call of systemctl that has the number $KILL_AT among those that change something.
 KILLING_SYSTEMCTL = """#!/bin/sh
 /usr/bin/systemctl "$@" || exit
@@ -38,7 +35,7 @@ def killed_at_each_step(computer, command):
 
 
 def invite(site, name):
-    text = site["m1"].shell(f"{CONTROL} invite member {name}={site[name].host.address}")
+    text = site["m1"].shell(f"etcd-pyctl invite member {name}={site[name].host.address}")
     site[name].write("/srv/invitation", text, 0o600)
 
 
@@ -46,13 +43,13 @@ def test_setup_keeps_keys_and_admits_no_stranger_between_kills(site):
     with ThreadPoolExecutor() as at_once:
         list(at_once.map(lambda host: host.shell("yum -y install etcd-py etcd-py-agent"), site.values()))
     first = site["m1"]
-    first.shell(f"systemctl start etcd-py && {CONTROL} put /shop/motd tried")
+    first.shell("systemctl start etcd-py && etcd-pyctl put /shop/motd tried")
     assert "not an address of this host" in first.refuses("etcd-py setup --address 10.0.0.2 --yes")
     for _ in killed_at_each_step(first, "etcd-py setup --address 10.0.0.1 --yes"):
         for url in ("https://10.0.0.1", "https://127.0.0.1", "http://127.0.0.1"):
             first.refuses(f"""curl -fsk {url}:2379/v3/kv/range -d '{{"key": "YQ=="}}'""")
-    assert "tried" in first.shell(f"{CONTROL} get /shop/motd")
-    first.shell(f"{CONTROL} invite agent app --group shop --read /shop/ | ssh 10.0.0.4 etcd-py-agent join")
+    assert "tried" in first.shell("etcd-pyctl get /shop/motd")
+    first.shell("etcd-pyctl invite agent app --group shop --read /shop/ | ssh 10.0.0.4 etcd-py-agent join")
     site["admin"].shell("etcd-py-agent init --plugin files --prefix /shop --target /etc/shop/a.json --start")
 
 
@@ -70,15 +67,15 @@ def test_a_failed_join_changes_nothing(site):
         second.shell("nft delete table ip t; ls /etc/etcd-py; ls /var/lib/etcd-py")
         == "etcd-py.conf\netcd-py.toml\n"
     )
-    assert site["m1"].shell(f"{CONTROL} member list").count("\n") == 1
+    assert site["m1"].shell("etcd-pyctl member list").count("\n") == 1
 
 
 def test_joins_keep_the_quorum_between_kills(site):
     for _ in killed_at_each_step(site["m2"], "etcd-py join /srv/invitation"):
-        site["m1"].shell(f"{CONTROL} put /shop/motd joined")
+        site["m1"].shell("etcd-pyctl put /shop/motd joined")
     invite(site, "m3")
     site["m3"].shell("etcd-py join /srv/invitation && etcd-py join /srv/invitation")
-    assert "in use" in site["m3"].refuses(f"{CONTROL} invite member m2=10.0.0.4")
+    assert "in use" in site["m3"].refuses("etcd-pyctl invite member m2=10.0.0.4")
     site["admin"].wait_for("etcd-py-agent status | grep 10.0.0.3")
 
 
@@ -108,12 +105,12 @@ def test_twelve_years_later_without_the_first_member(site, tmp_path):
         computer.shut_down()
     with ThreadPoolExecutor() as at_once:
         list(at_once.map(lambda computer: computer.start(), left))
-    site["m3"].wait_for(f"{CONTROL} put /shop/motd later")
+    site["m3"].wait_for("etcd-pyctl put /shop/motd later")
     site["admin"].wait_for("grep later /etc/shop/a.json")
     site["m2"].shell(f"openssl x509 -checkend {12 * 365 * 86400} -in /etc/etcd-py/certificates/peer.crt")
     for command in ("doctor", "member replace m1 --yes"):
-        site["m3"].wait_for(f"{CONTROL} {command} 2>&1 | grep 'revoke member m1'")
-    site["m3"].wait_for(f"{CONTROL} revoke member m1 --yes")
+        site["m3"].wait_for(f"etcd-pyctl {command} 2>&1 | grep 'revoke member m1'")
+    site["m3"].wait_for("etcd-pyctl revoke member m1 --yes")
 
 
 def test_a_restore_on_new_machines(site, make):
@@ -133,6 +130,6 @@ def test_a_restore_on_new_machines(site, make):
         site["m1"].shell(line.removeprefix("$ "))
     invite(site, "m2")
     site["m2"].shell("etcd-py join /srv/invitation")
-    assert "member-m3" not in site["m2"].shell(f"{CONTROL} user list")
+    assert "member-m3" not in site["m2"].shell("etcd-pyctl user list")
     agent.shell("systemctl start etcd-py-agent")
     agent.wait_for("etcd-py-agent accept-cluster; grep joined /etc/shop/a.json")

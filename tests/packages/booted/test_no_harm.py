@@ -1,7 +1,8 @@
 """The judge of the agent's guarantees: each kind of service meets each event, under a real systemd.
 
 It looks only at what a user sees: the answers that a client gets, the starts of each unit, the files, and
-`etcd-py-agent status`. The tests run in the order of this file. `make test-no-harm` runs all events.
+`etcd-py-agent status`. The tests run in the order of this file. `make test-no-harm` runs all events, and CI
+those in tests/levels/ci.toml.
 """
 
 import json
@@ -12,11 +13,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.packages.booted.computer import ETCDCTL
 from tests.packages.booted.judge.services import (
     JOBS,
     KEY,
     KINDS,
     NGINX,
+    PORTS,
     RECORDS,
     RESTARTING,
     SERVERS,
@@ -27,9 +30,8 @@ from tests.packages.booted.judge.services import (
 from tests.packages.booted.network import Network
 from tests.waiting import WAIT_S, wait_until
 
-whole_table = pytest.mark.skipif(not os.environ.get("EVERY_EVENT"), reason="make test-no-harm runs it")
 # How long the judge goes on counting after all is well, for a retry that must not come.
-AFTERMATH_S = 20 if os.environ.get("EVERY_EVENT") else 2
+AFTERMATH_S = 2 if os.environ.get("TEST_LEVEL") == "ci" else 20
 
 
 class Judge:
@@ -38,7 +40,7 @@ class Judge:
         self.value = ""
 
     def put(self, value):
-        self.store.shell(f"etcdctl put {KEY} {value}")
+        self.store.shell(f"{ETCDCTL} put {KEY} {value}")
 
     def lines(self, path):
         with suppress(FileNotFoundError):
@@ -139,13 +141,11 @@ def test_a_bad_change(judge):
         judge.put("bad")
 
 
-@whole_table
 def test_a_restart_of_the_agent_after_a_bad_change(judge):
     with judge.event("bad", starts=0, state="ROLLED_BACK"):
         judge.host.shell("systemctl restart etcd-py-agent")
 
 
-@whole_table
 def test_a_good_change(judge):
     with judge.event("good", starts=1):
         judge.put("good")
@@ -158,7 +158,6 @@ def test_a_change_while_the_agent_is_stopped(judge):
         judge.host.shell("systemctl start etcd-py-agent")
 
 
-@whole_table
 def test_a_burst(judge):
     """More changes than systemd's start limit allows, each as soon as the one before is written."""
     with judge.event("burst7", starts=8):
@@ -167,14 +166,12 @@ def test_a_burst(judge):
             judge.host.wait_for(f"grep -q burst{number} /etc/judge/crashing.env")
 
 
-@whole_table
 @pytest.mark.parametrize("command", ["systemctl restart etcd-py-agent", "yum -y reinstall etcd-py-agent"])
 def test_a_restart_or_an_upgrade_of_the_agent(judge, command):
     with judge.event(judge.value, starts=0):
         judge.host.shell(command)
 
 
-@whole_table
 def test_a_restart_of_the_agent_while_applications_start(judge):
     with judge.event("interrupted", starts=1):
         judge.put("interrupted")
@@ -182,7 +179,6 @@ def test_a_restart_of_the_agent_while_applications_start(judge):
         judge.host.shell("systemctl restart etcd-py-agent")
 
 
-@whole_table
 def test_a_restart_of_the_agent_during_a_bad_change(judge):
     with judge.event("bad1", starts=4, state="ROLLED_BACK"):
         judge.put("bad1")
@@ -191,7 +187,6 @@ def test_a_restart_of_the_agent_during_a_bad_change(judge):
     assert "not finished" not in judge.host.shell("journalctl -u etcd-py-agent")
 
 
-@whole_table
 def test_a_reboot_during_a_bad_change(judge):
     """The boot adds its own start to the agent's four."""
     with judge.event("bad2", starts=5, state="ROLLED_BACK", boots=True):
@@ -201,7 +196,6 @@ def test_a_reboot_during_a_bad_change(judge):
         judge.host.start()
 
 
-@whole_table
 def test_a_boot_after_a_change(judge):
     with judge.event("rotated", starts=1, boots=True):
         judge.shut_down()
@@ -209,7 +203,6 @@ def test_a_boot_after_a_change(judge):
         judge.host.start()
 
 
-@whole_table
 def test_a_boot_without_the_store(judge):
     with judge.event(judge.value, starts=1, state="UNKNOWN", boots=True):
         judge.shut_down()
@@ -219,18 +212,17 @@ def test_a_boot_without_the_store(judge):
         judge.store.shell("systemctl start etcd-py")
 
 
-@whole_table
 def test_a_socket_is_opened_again_after_a_bad_change(judge):
-    host, units = judge.host, "/etc/systemd/system"
-    host.write(f"{units}/lazy.socket", "[Socket]\nListenStream=127.0.0.1:8008\n")
+    host, units, port = judge.host, "/etc/systemd/system", next(PORTS)
+    host.write(f"{units}/lazy.socket", f"[Socket]\nListenStream=127.0.0.1:{port}\n")
     host.write(f"{units}/lazy.service", Kind("lazy", 0, "0 1").unit)
-    host.write("/etc/etcd-py-agent/conf.d/lazy.toml", Kind("lazy", 8008).resource.replace(KEY, "/lazy"))
+    host.write("/etc/etcd-py-agent/conf.d/lazy.toml", Kind("lazy", port).resource.replace(KEY, "/lazy"))
     host.write("/etc/judge/lazy.env", "VALUE=old")
-    judge.store.shell("etcdctl put /lazy good")
+    judge.store.shell(f"{ETCDCTL} put /lazy good")
     host.shell("systemctl start lazy.socket && systemctl reload etcd-py-agent && etcd-py-agent apply lazy")
-    judge.store.shell("etcdctl put /lazy bad")
+    judge.store.shell(f"{ETCDCTL} put /lazy bad")
     host.wait_for("journalctl -u etcd-py-agent | grep 'lazy: rolled back'")
-    assert host.shell("curl -fs 127.0.0.1:8008") == "good"
+    assert host.shell(f"curl -fs 127.0.0.1:{port}") == "good"
 
 
 @contextmanager
@@ -240,25 +232,24 @@ def one_more_service(judge, name, settings, start):
     resource = f"/etc/etcd-py-agent/conf.d/{name}.toml"
     host.write(f"/etc/systemd/system/{name}.service", kind.unit)
     host.write(resource, kind.resource.replace(KEY, f"/{name}"))
-    judge.store.shell(f"etcdctl put /{name} old")
+    judge.store.shell(f"{ETCDCTL} put /{name} old")
     host.shell("systemctl reload etcd-py-agent")
     host.wait_for(f"grep old {kind.dest}")
     host.shell(start)
     host.wait_for(f"systemctl is-active {name}")
-    judge.store.shell(f"etcdctl put /{name} new")
+    judge.store.shell(f"{ETCDCTL} put /{name} new")
     yield kind
     host.shell(f"rm {resource} && systemctl reload etcd-py-agent && systemctl stop {name}")
 
 
-@whole_table
 def test_a_daemon_that_a_timer_starts_once_is_no_job(judge):
     judge.host.write("/etc/systemd/system/delayed.timer", TIMER)
-    settings = "ExecStart=/usr/bin/python3 /srv/application.py 8009 0 1\nRestart=on-failure"
+    port = next(PORTS)
+    settings = f"ExecStart=/usr/bin/python3 /srv/application.py {port} 0 1\nRestart=on-failure"
     with one_more_service(judge, "delayed", settings, "systemctl start delayed.timer"):
-        wait_until(lambda: judge.host.run("curl", "-s", "127.0.0.1:8009").stdout == "new")
+        wait_until(lambda: judge.host.run("curl", "-s", f"127.0.0.1:{port}").stdout == "new")
 
 
-@whole_table
 @pytest.mark.parametrize("pause", ["100ms", "3s"])
 def test_a_worker_that_exits_by_design_has_not_crashed(judge, pause):
     name = f"worker{pause}"
@@ -269,12 +260,11 @@ def test_a_worker_that_exits_by_design_has_not_crashed(judge, pause):
         judge.host.wait_for(f"etcd-py-agent status | grep '{name} .*APPLIED'")
         starts = judge.starts(worker)
         wait_until(lambda: judge.starts(worker) > starts)
-        judge.store.shell(f"etcdctl put /{name} bad")
+        judge.store.shell(f"{ETCDCTL} put /{name} bad")
         judge.host.wait_for(f"journalctl -u etcd-py-agent | grep '{name}: rolled back'")
         assert judge.lines(worker.dest) == ["VALUE=new"]
 
 
-@whole_table
 def test_a_new_host_of_a_rollout_group(judge):
     """Its many resources ask for the slot at once. A crash after the bake time counts for the group."""
     host = judge.host
@@ -287,12 +277,12 @@ def test_a_new_host_of_a_rollout_group(judge):
         judge.put("grouped")
         host.start()
     host.shell(f"sed -i s,{KEY},/late, /etc/etcd-py-agent/conf.d/unchecked.toml")
-    judge.store.shell("etcdctl put /late grouped")
+    judge.store.shell(f"{ETCDCTL} put /late grouped")
     host.shell("systemctl reload etcd-py-agent && etcd-py-agent apply unchecked")
-    judge.store.shell("etcdctl put /late bad")
+    judge.store.shell(f"{ETCDCTL} put /late bad")
     host.wait_for("sleep 1; etcd-py-agent rollout status web --resource unchecked | grep HALTED")
     with judge.event("grouped", starts=0):
-        judge.store.shell("etcdctl put /late grouped")
+        judge.store.shell(f"{ETCDCTL} put /late grouped")
 
 
 def test_a_mistake_in_a_resource_file(judge):

@@ -1,11 +1,10 @@
 """One contract for all plugins, with the packaged unit and the distribution's configuration of each service.
 
 It follows `init` and the README as printed, and asks the service after each event. The machines have a
-network of their own. `make test-plugins` runs all cases.
+network of their own. `make test-plugins` runs it.
 """
 
 import json
-import os
 import subprocess
 import tomllib
 from pathlib import Path
@@ -15,10 +14,9 @@ import pytest
 
 from tests import markdown
 from tests.packages.booted.network import Network
-from tests.packages.booted.plugin_cases import APPLICATION, BACKEND, CASES, IN_CI, UNITS
+from tests.packages.booted.plugin_cases import APPLICATION, BACKEND, CASES, UNITS
 from tests.waiting import SCENARIO_S, wait_until
 
-EVERY_PLUGIN = bool(os.environ.get("EVERY_PLUGIN"))
 RESOURCES = "/etc/etcd-py-agent/conf.d"
 
 
@@ -124,9 +122,7 @@ def put_example_keys(host, case):
     host.shell("set -e\n" + blocks[min(case.example, len(blocks) - 1)])
 
 
-@pytest.mark.parametrize(
-    "case", [pytest.param(case, id=name) for name, case in CASES.items() if EVERY_PLUGIN or name in IN_CI]
-)
+@pytest.mark.parametrize("case", CASES.values(), ids=list(CASES))
 def test_the_service_follows_its_keys(host, case):
     def serves(pattern):
         await_success(host, answers(case, pattern))
@@ -176,7 +172,6 @@ def test_the_service_follows_its_keys(host, case):
         host.shell(f"systemctl is-active {unit}")
 
 
-@pytest.mark.skipif(not EVERY_PLUGIN, reason="make test-plugins runs it")
 @pytest.mark.parametrize("case", [CASES["keepalived"]], ids=["keepalived"])
 def test_failover(host, case, network, make, services):
     def only(holder, other):

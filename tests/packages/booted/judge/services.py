@@ -1,9 +1,12 @@
 """The kinds of service that the judge runs side by side. Each has a unit, and a resource for one key."""
 
+import itertools
 from dataclasses import dataclass
 
 RECORDS = "/var/lib/judge"
 KEY = "/judge/value"
+PORTS = itertools.count(8000)
+"""Each service takes the next one, because all of them run on one machine."""
 
 
 @dataclass(frozen=True)
@@ -51,18 +54,18 @@ class Kind:
         )
 
 
-NGINX = Kind("nginx", 8000, reload="[plugins.nginx]")
-RESTARTING = Kind("restarting", 8004, "0 1", "Restart=always\nRestartSec=2")
+NGINX = Kind("nginx", next(PORTS), reload="[plugins.nginx]")
+RESTARTING = Kind("restarting", next(PORTS), "0 1", "Restart=always\nRestartSec=2")
 SERVERS = (
     NGINX,
-    Kind("slow", 8001, "8 sick", "TimeoutStartSec=30"),
-    Kind("notifying", 8002, "3 1", "Type=notify"),
-    Kind("crashing", 8003, "0 1"),
+    Kind("slow", next(PORTS), "8 sick", "TimeoutStartSec=30"),
+    Kind("notifying", next(PORTS), "3 1", "Type=notify"),
+    Kind("crashing", next(PORTS), "0 1"),
     RESTARTING,
-    Kind("exiting", 8005, "0 0"),
-    Kind("unchecked", 8006, "5 1", has_health_check=False),
-    Kind("commanded", 8007, "0 1", reload='[reload]\ncmd = "systemctl try-restart {name}"'),
-    Kind("paired", 8009, "0 1", reload='[reload]\ncmd = "systemctl try-restart {name} stopped"'),
+    Kind("exiting", next(PORTS), "0 0"),
+    Kind("unchecked", next(PORTS), "5 1", has_health_check=False),
+    Kind("commanded", next(PORTS), "0 1", reload='[reload]\ncmd = "systemctl try-restart {name}"'),
+    Kind("paired", next(PORTS), "0 1", reload='[reload]\ncmd = "systemctl try-restart {name} stopped"'),
 )
 STOPPED = Kind("stopped", arguments="0 1")
 FAILED_JOB = Kind(
