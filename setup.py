@@ -1,7 +1,8 @@
 """What pyproject.toml cannot declare: the version of a build, the console, and the check for Rust.
 
 scripts/setup.sh sets ETCD_PY_IN_PLACE. It builds the crates and the console itself, and its installation
-follows the working tree, so that has no commit in its version.
+follows the working tree, so that has no commit in its version. ETCD_PY_LIBRARIES_FROM names a working tree
+whose compiled libraries a wheel takes, instead of compiling them again.
 """
 
 import contextlib
@@ -70,7 +71,11 @@ class BuildPython(build_py):
 
 class BuildRust(build_rust):
     def run(self) -> None:
-        if not IN_PLACE:
+        if tree := os.environ.get("ETCD_PY_LIBRARIES_FROM"):
+            for extension in self.extensions:
+                library = f"{extension.name.replace('.', '/')}.abi3.so"
+                shutil.copy(Path(tree, library), Path(self.get_finalized_command("build").build_lib, library))
+        elif not IN_PLACE:
             super().run()
 
 

@@ -7,11 +7,14 @@
 #   RELEASE     the release of the packages; the time of the commit, see scripts/version.py
 #   BASEURL     the URL in the .repo file, file://REPOSITORY
 #   SIGN_AS     a secret key of the user's GnuPG; by default a key in OUTPUT, which is only suitable for tests
+#   UNOPTIMISED if set, the packages take the Rust libraries that `make test` has built, and are only suitable for tests
+#               on this distribution; OUTPUT is build/rpm-unoptimised then
 # This script uses the network to collect wheels and crates with known hashes. rpmbuild then needs none.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
-SOURCE=${SOURCE:-$(cd "$here/../.." && pwd)}
-OUTPUT=$(realpath -m "${OUTPUT:-$SOURCE/build/rpm}")
+tree=$(cd "$here/../.." && pwd)
+SOURCE=${SOURCE:-$tree}
+OUTPUT=$(realpath -m "${OUTPUT:-$tree/build/rpm${UNOPTIMISED:+-unoptimised}}")
 top=$OUTPUT/top
 PYTHONS="3.11 3.12 3.13 3.14"
 GLIBC=2.28
@@ -107,8 +110,8 @@ copy_source() {
     version_as time >"$OUTPUT/source/packaging/commit-time"
     # console/build.sh tells by hashes whether these were built from the copy's source, and then does nothing.
     for built in console/node_modules etcd_server/transport/http/console/static; do
-        [ ! -d "$here/../../$built" ] || cp -a --link -T "$here/../../$built" "$OUTPUT/source/$built" 2>/dev/null ||
-            cp -a -T "$here/../../$built" "$OUTPUT/source/$built"
+        [ ! -d "$tree/$built" ] || cp -a --link -T "$tree/$built" "$OUTPUT/source/$built" 2>/dev/null ||
+            cp -a -T "$tree/$built" "$OUTPUT/source/$built"
     done
     "$OUTPUT/source/console/build.sh"
     find "$OUTPUT/source/console/node_modules" -mindepth 1 -maxdepth 1 ! -name '.built-*' -exec rm -rf {} +
@@ -151,17 +154,28 @@ build_source_package() {
 
 # Unlike a rebuild of the source RPM, which is for the distribution that does it, these packages are for all: zig links
 # the Rust libraries against the symbols of an old glibc.
-build_packages() {
-    say "building packages $version-$RELEASE for glibc $GLIBC (some minutes the first time)"
+link_with_zig() {
     printf '#!/bin/sh\nPATH="%s/bin:$PATH" exec cargo-zigbuild zig cc -- -target %s-linux-gnu.%s "$@"\n' \
         "$tools" "$machine" "$WHEEL_GLIBC" >"$OUTPUT/linker"
     chmod 755 "$OUTPUT/linker"
-    rm -rf "$OUTPUT/own"
-    mkdir "$OUTPUT/own"
     export "CARGO_TARGET_$(printf '%s' "$machine" | tr '[:lower:]' '[:upper:]')_UNKNOWN_LINUX_GNU_LINKER=$OUTPUT/linker"
     export CARGO_TARGET_DIR="$OUTPUT/target" CARGO_BUILD_TARGET="$machine-unknown-linux-gnu"
-    run_rpmbuild -bb --define "max_glibc $GLIBC" --define "wheel_folder $OUTPUT/own" \
-        --define "_rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm" --define "_binary_payload w6.zstdio"
+}
+
+build_packages() {
+    if [ -n "${UNOPTIMISED:-}" ]; then
+        say "building packages $version-$RELEASE for tests, with the libraries of the working tree"
+        export ETCD_PY_LIBRARIES_FROM="$tree"
+        set -- --define "_binary_payload w1.zstdio"
+    else
+        say "building packages $version-$RELEASE for glibc $GLIBC (some minutes the first time)"
+        link_with_zig
+        set -- --define "_binary_payload w6.zstdio" --define "max_glibc $GLIBC"
+    fi
+    rm -rf "$OUTPUT/own"
+    mkdir "$OUTPUT/own"
+    run_rpmbuild -bb "$@" --define "wheel_folder $OUTPUT/own" \
+        --define "_rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm"
     grep '^check_glibc' "$OUTPUT/rpmbuild.log" >&2 || true
 }
 
@@ -181,7 +195,7 @@ if [ "${1:-}" != source ]; then
     require gpg gnupg gnupg2
     require objdump binutils binutils
 fi
-cd "$here/../.." && . scripts/toolchains.sh && cd "$OLDPWD"
+cd "$tree" && . scripts/toolchains.sh && cd "$OLDPWD"
 if ! has_rust || ! has_node; then
     say "expected Rust $RUST_VERSION and Node.js 20.19, or newer; run: scripts/setup.sh packages"
     exit 1
