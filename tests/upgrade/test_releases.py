@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 from etcd_server.api.levels import FIRST_LEVEL_NESTED
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.version import VERSION
+from tests.limits import expiring
 from tests.live import CALL_S, COMPACT, GRANT, TXN, Calls, LiveServer, assert_no_traceback
 from tests.live_cluster import STEADY, LiveCluster, LiveMember, Writer
 from tests.servers import etcd_py_command
@@ -116,7 +117,7 @@ class Sender:
         for number, member in enumerate(itertools.cycle(self._members)):
             if not self._send(member, f"n{number}"):
                 self.answered.append(f"n{number}")
-            if self.over.wait(0.05):
+            if self.over.wait(expiring(0.05)):
                 return
 
 
