@@ -12,7 +12,6 @@ import grpc
 
 from etcd_server.api.proto import rpc_pb2
 from tests.integration.secure_support import protect
-from tests.limits import STEADY as STEADY
 from tests.limits import expiring
 from tests.live import STATUS, Calls, LiveServer
 from tests.waiting import wait_until

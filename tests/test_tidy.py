@@ -12,6 +12,7 @@ import subprocess
 import tomllib
 from collections.abc import Iterator
 from functools import cache
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -132,18 +133,6 @@ def test_no_notes_of_unfinished_work() -> None:
     assert_none(found, "notes of unfinished work")
 
 
-def test_tests_share_their_time_limits() -> None:
-    """A limit of its own lets a test fail on a slow machine; `tests/waiting.py` has the generous ones."""
-    found = [
-        show(path, number)
-        for path in tracked()
-        if path.suffix == ".py" and "tests" in path.relative_to(ROOT).parts
-        for number, line in enumerate(text_of(path).splitlines(), 1)
-        if re.search(r"(?<![\w-])timeout=\d\d|\.(wait|join|result)\(\d\d", line)
-    ]
-    assert_none(found, "time limits other than WAIT_S and SCENARIO_S")
-
-
 def test_every_package_is_installed() -> None:
     """An editable installation also finds those that `packages` in pyproject.toml omits; an RPM does not."""
     names = ("etcd_agent", "etcd_client", "etcd_common", "etcd_ctl", "etcd_server")
@@ -164,6 +153,99 @@ def test_white_space() -> None:
         if text and not text.endswith("\n"):
             found.append(f"{show(path)}: no line feed at its end")
     assert_none(found, "tabs, spaces at the end of a line")
+
+
+# --- the time limits of tests -----------------------------------------------------------------------------
+
+WITHOUT_A_CLOCK = (
+    "tests/cluster.py", "tests/golden/", "tests/properties/", "tests/sim/", "tests/unit/services/",
+    "tests/unit/storage/",     "tests/unit/agent/test_rollout_rules.py", "tests/unit/client/fakes.py",
+    "tests/unit/client/test_client_dns.py", "tests/unit/client/test_client_time_limits.py",
+)  # fmt: skip
+"""Tests in virtual time, or in which nothing waits."""
+ONLY_SETTINGS = (
+    "plugins/", "tests/test_tidy.py", "tests/unit/agent/test_agent_config.py",
+    "tests/unit/agent/test_confd_files.py", "tests/unit/server/test_config.py",
+    "tests/unit/server/test_rendezvous.py",
+)  # fmt: skip
+"""Their limits are values that are parsed and compared."""
+NAME_OF_A_LIMIT = re.compile(r"(?!start_)(\w+_)?(timeout(_s)?|limit_s)")
+"""`start_timeout_s` is a property of a unit, which a stand-in for systemd reports."""
+PLACE_OF_THE_LIMIT = {
+    "communicate": 1, "create_connection": 1, "join": 0, "result": 0, "select": 3, "set_default_timeout": 0,
+    "settimeout": 0, "wait": 0, "wait_for": 1, "wait_for_exit": 0, "wait_until": 2,
+}  # fmt: skip
+"""For each function that waits, the index of the argument."""
+LIMIT_IN_A_TEXT = re.compile(r'--(command|dial|total)-timeout[= ]\d|\b(dial|request)_timeout = "\d')
+
+
+def test_tests_share_their_time_limits() -> None:
+    """A limit of its own lets a test fail on a slow machine. One that is meant to run out is `expiring`."""
+    found = [
+        show(path, line)
+        for path in python_files()
+        if is_test(name_of(path)) and not show(path).startswith((*WITHOUT_A_CLOCK, *ONLY_SETTINGS))
+        for line in _literal_limits(tree_of(path))
+    ]
+    assert_none(found, "time limits other than those of tests/waiting.py and tests/limits.py")
+
+
+@pytest.mark.parametrize(
+    ("code", "is_refused"),
+    [
+        ("run(timeout=5)", True),
+        ("Client(connect_timeout_s=0.5)", True),
+        ("thread.join(3)", True),
+        ("wait_until(is_up, 'the start', 2)", True),
+        ("def ask(port, limit_s=1): ...", True),
+        ("def ask(*, timeout_s=1): ...", True),
+        ("ctl('--command-timeout=3s')", True),
+        ("ctl('--command-timeout', '3s')", True),
+        ("{'ETCDCTL_DIAL_TIMEOUT': '9s'}", True),
+        ("{'timeout_s': 1}", True),
+        ("run(timeout=WAIT_S)", False),
+        ("event.wait(expiring(0.1))", False),
+        ("lock(timeout_s=0)", False),
+    ],
+)
+def test_a_literal_limit_is_found(code: str, is_refused: bool) -> None:
+    assert any(_literal_limits(ast.parse(code))) is is_refused
+
+
+def _literal_limits(tree: ast.Module) -> Iterator[int]:
+    """The lines that have a number as a limit. Zero is none, because nothing is waited for."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Constant) and LIMIT_IN_A_TEXT.search(str(node.value)):
+            yield node.lineno
+        for limit in _limits_in(node):
+            if isinstance(limit, ast.Constant) and re.match(r"[0.]*[1-9]", str(limit.value)):
+                yield limit.lineno
+
+
+def _limits_in(node: ast.AST) -> Iterator[ast.expr | None]:
+    """The arguments, default values and entries of this node that are time limits."""
+    if isinstance(node, ast.keyword) and NAME_OF_A_LIMIT.fullmatch(node.arg or ""):
+        yield node.value
+    elif isinstance(node, ast.arguments):
+        positional = zip(reversed(node.args), reversed(node.defaults), strict=False)
+        for parameter, default in (*positional, *zip(node.kwonlyargs, node.kw_defaults, strict=True)):
+            if NAME_OF_A_LIMIT.fullmatch(parameter.arg):
+                yield default
+    elif isinstance(node, ast.Dict):
+        for key, value in zip(node.keys, node.values, strict=True):
+            if re.fullmatch(r"\w*timeout_s|ETCDCTL_\w+_TIMEOUT", _constant_text(key)):
+                yield value
+    elif isinstance(node, ast.Call):
+        function = getattr(node.func, "attr", None) or getattr(node.func, "id", None)
+        if (place := PLACE_OF_THE_LIMIT.get(function)) is not None:
+            yield from node.args[place : place + 1]
+        for flag, value in pairwise(node.args):
+            if _constant_text(flag) in ("--command-timeout", "--dial-timeout"):
+                yield value
+
+
+def _constant_text(node: ast.expr | None) -> str:
+    return str(node.value) if isinstance(node, ast.Constant) else ""
 
 
 # --- imports; the layers are contracts of import-linter, in pyproject.toml --------------------------------

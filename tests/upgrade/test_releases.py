@@ -16,9 +16,9 @@ from google.protobuf.message import Message
 from etcd_server.api.levels import FIRST_LEVEL_NESTED
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.version import VERSION
-from tests.limits import expiring
+from tests.limits import STEADY, expiring
 from tests.live import CALL_S, COMPACT, GRANT, TXN, Calls, LiveServer, assert_no_traceback
-from tests.live_cluster import STEADY, LiveCluster, LiveMember, Writer
+from tests.live_cluster import LiveCluster, LiveMember, Writer
 from tests.servers import etcd_py_command
 from tests.waiting import wait_until
 

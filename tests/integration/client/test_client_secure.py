@@ -236,7 +236,7 @@ def test_https_with_a_certificate_of_the_client(secure: SecureEtcd, authority: I
         revision = client.put("/k", "v").revision
         assert next(client.watch("/k", start_revision=revision)).events[0].kv.value == b"v"
         with client.lease(600) as lease:
-            assert lease.keep_alive_once() == 5
+            assert lease.keep_alive_once() == 600
 
 
 @pytest.mark.parametrize("shown", ["nothing", "an expired certificate", "one of another authority"])

@@ -17,7 +17,7 @@ from etcd_ctl.setup import permissions
 from tests.ctl import run_ctl
 from tests.integration.ctl.test_proposals_page import assert_printed
 from tests.integration.fleet_support import AgentFleet
-from tests.limits import CTL_VARIABLES
+from tests.limits import CTL_VARIABLES, with_agent_limits
 from tests.markdown import blocks, read
 from tests.servers import start_server
 from tests.waiting import WAIT_S, wait_until
@@ -36,7 +36,7 @@ def configure(fleet, name, url):
     files.write(password, "pw")
     head = f'state_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\nnodes = ["{url}"]\n'
     head += f'username = "{name}"\npassword_file = "{password}"\nbackend.retry.max_backoff = "1s"\n'
-    fleet.config(name).write_text(head + agent.replace("[host]", f'[host]\nid = "{name}"'))
+    fleet.config(name).write_text(with_agent_limits(head + agent.replace("[host]", f'[host]\nid = "{name}"')))
     (folder / "conf.d/app.toml").write_text(resource.replace("/etc/shop/shop.conf", f"{folder}/app.conf"))
 
 

@@ -42,7 +42,7 @@ FILE = '[template]\nsrc = "a"\ndest = "/x/a"\n'
     ],
 )
 def test_what_confd_accepts(tmp_path: Path, lines: str, field: str, value: object) -> None:
-    defaults = "commands = {}"
+    defaults = "commands = {}"  # those of the product, not of tests/limits.py
     (resource,) = load_config(tmp_path, {"app": f"\ufeff{FILE}{lines}"}, {}, defaults).resources
     assert attrgetter(field)(resource) == value
 
