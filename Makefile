@@ -2,7 +2,13 @@
 PYTHON := .venv/bin/python
 LIBRARIES := etcd_server/transport/_wire.abi3.so etcd_server/storage/extensions/_rows.abi3.so
 CONSOLE := console/node_modules etcd_server/transport/http/console/static
-PACKAGE_TESTS := TEST_PACKAGES=1 $(PYTHON) -m pytest -n 3 --dist loadfile --durations 10 tests/packages
+BOOTED := tests/packages/booted
+NO_HARM_TESTS := $(BOOTED)/test_no_harm.py $(BOOTED)/test_rotate_password.py
+PLUGIN_TESTS := $(BOOTED)/test_plugin_contract.py
+SETUP_TESTS := $(BOOTED)/test_lifetime.py $(BOOTED)/test_ansible_setup.py
+ON_MACHINES := TEST_PACKAGES=1 $(PYTHON) -m pytest
+PACKAGE_TESTS := $(ON_MACHINES) -n 3 --dist loadfile --durations 10 $(BOOTED) \
+	$(addprefix --ignore=,$(NO_HARM_TESTS) $(PLUGIN_TESTS) $(SETUP_TESTS))
 REBUILT := $(CURDIR)/build/rebuilt
 .DEFAULT_GOAL := help
 
@@ -24,11 +30,17 @@ test: setup-test ## style, types, and the quick tests; some minutes
 test-quick:
 	@scripts/test.sh quick
 
-test-all: setup-test-all ## all other tests: the crates, real servers and services, faults, the console in a browser
-	@scripts/test_crates.sh && scripts/test.sh rest
+test-selection: setup-test-all ## each other kind of test once, as in CI: tests/levels/ci.toml
+	@scripts/test_crates.sh wire rows && TEST_LEVEL=ci scripts/test.sh rest
 
-test-long: setup-test-all ## more seeds, kills and flipped bytes, and the agent's tests on etcd too; over an hour
-	@scripts/test.sh long
+test-release: setup-test ## all that CI leaves out, in parts; goes on where it stopped: PARTS="name ...", default all (root)
+	@set -f; $(PYTHON) -m tests.levels.release $(PARTS)
+
+test-all: setup-test-all ## the crates, real servers and services, faults, the console in a browser
+	@scripts/test_crates.sh wire rows benchmarks/loadgen && scripts/test.sh rest
+
+test-long: setup-test-all ## more seeds, kills and flipped bytes, and the agent's tests on etcd too: the parts long-*
+	@$(PYTHON) -m tests.levels.release 'long-*'
 
 test-upgrade: setup-test ## rolling upgrades from earlier commits, and going back: FROM="commit ...", default the releases
 	@$(PYTHON) -m tests.upgrade $(FROM)
@@ -36,10 +48,10 @@ test-upgrade: setup-test ## rolling upgrades from earlier commits, and going bac
 test-upgrade-short: setup-test ## one rolling upgrade under writes from the latest release
 	@$(PYTHON) -m tests.upgrade latest -- -k rolling_upgrade
 
-test-compatibility: setup-test-all ## the latest release's tests, unchanged, on today's programs: PARTS="agent ...", default all
+test-compatibility: setup-test-all ## the latest release's tests that differ from today's: PARTS="agent ...", default all
 	@set -f; $(PYTHON) -m tests.compatibility $(PARTS) -- -n 4 --dist loadfile
 
-test-compatibility-short: setup-test-all ## their quick part: plugins' output, configuration files, commands, the library
+test-compatibility-short: setup-test-all ## their quick part: unit tests of agent and library, and the plugins' output
 	@$(PYTHON) -m tests.compatibility quick -- -n 2 --dist loadfile
 
 test-lowest: setup-demo ## the demo with the lowest allowed version of each dependency
@@ -83,6 +95,9 @@ wheels: setup ## build the client library's own wheel, etcd-py-client: build/whe
 rpm: ## build the RPMs, and a signed repository of them: build/rpm/repository
 	@packaging/rpm/build.sh
 
+rpm-unoptimised: setup-packages ## build RPMs for tests, with the libraries of `make test`: build/rpm-unoptimised
+	@UNOPTIMISED=1 packaging/rpm/build.sh
+
 srpm: ## build the source RPM, which can be rebuilt without a network: build/rpm/srpm
 	@packaging/rpm/build.sh source
 
@@ -100,13 +115,13 @@ test-packages: machines deb ## install, run, upgrade and remove the packages on 
 	@$(PACKAGE_TESTS)
 
 test-no-harm: machines rpm ## each kind of service under each event, and the rotation of a password, on booted machines (root)
-	@TEST_PACKAGES=1 EVERY_EVENT=1 $(PYTHON) -m pytest tests/packages/booted/test_no_harm.py tests/packages/booted/test_rotate_password.py
+	@$(ON_MACHINES) $(NO_HARM_TESTS)
 
 test-plugins: machines rpm ## each plugin with its real service, set up as init and its README say, on booted machines (root)
-	@TEST_PACKAGES=1 EVERY_PLUGIN=1 $(PYTHON) -m pytest tests/packages/booted/test_plugin_contract.py
+	@$(ON_MACHINES) $(PLUGIN_TESTS)
 
 test-setup: machines rpm ## setup and join under kills, a clock moved by years, a restore, and through Ansible (root)
-	@TEST_PACKAGES=1 TEST_SETUP=1 $(PYTHON) -m pytest tests/packages/booted/test_lifetime.py tests/packages/booted/test_ansible_setup.py
+	@$(ON_MACHINES) $(SETUP_TESTS)
 
 test-srpm: setup-packages machines ## rebuild the source RPM without a network, and run test-packages on its packages (root)
 	@packaging/rpm/build.sh source && tests/packages/rebuild.sh build/rpm/srpm/*.src.rpm $(REBUILT)/rpm
@@ -114,7 +129,7 @@ test-srpm: setup-packages machines ## rebuild the source RPM without a network, 
 	@ETCD_PY_REPOSITORY=$(REBUILT)/rpm/repository ETCD_PY_DEB_REPOSITORY=$(REBUILT)/deb $(PACKAGE_TESTS)
 
 test-glibc: setup-packages setup-demo rpm ## run the files of the RPMs on EL 8's glibc with each Python; needs micromamba
-	@TEST_GLIBC=1 $(PYTHON) -m pytest tests/packages/test_glibc.py
+	@$(PYTHON) -m pytest tests/packages/test_glibc.py
 
 test-install: ## install the built RPMs on this EL system, use them and remove them; for a container (root)
 	@tests/packages/install.sh build/rpm/repository

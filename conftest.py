@@ -12,6 +12,8 @@ from hypothesis import HealthCheck, settings
 
 from tests import limits
 
+pytest_plugins = ("tests.levels.selection", "tests.levels.skips", "tests.levels.cpu_time")
+
 # The agent forks processes for rendering. Where a test has used grpcio in the same process before, grpcio's
 # handlers of forks would hang or end the children.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")

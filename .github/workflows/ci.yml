@@ -1,4 +1,4 @@
-# Each job only calls make targets, so each failure can be repeated on any Debian 12 machine with the same command.
+# Each job only calls `.ci/run` or make, so each failure can be repeated on any Debian 12 machine with the same command.
 name: CI
 
 on:
@@ -18,28 +18,37 @@ concurrency:
 
 jobs:
   test:
-    strategy:
-      fail-fast: false
-      matrix:
-        targets: [test, test-compatibility-short test-all, test-packages, test-upgrade-short test-lowest check-workflow]
     uses: ./.github/workflows/make.yml
     with:
-      targets: ${{ matrix.targets }}
+      command: .ci/run
 
-  nightly:
+  parts:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        run: echo "names=$(grep -oP '^[a-z-]+(?= = )' tests/levels/release.toml | jq -Rcn '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  release:
+    needs: parts
     strategy:
       fail-fast: false
       matrix:
-        targets: [test-long, test-upgrade, test-compatibility, test-srpm, test-glibc, test-selinux, fuzz, bench-growth]
+        part: ${{ fromJSON(needs.parts.outputs.names) }}
     uses: ./.github/workflows/make.yml
     with:
-      targets: ${{ matrix.targets }}
+      command: make test-release PARTS=${{ matrix.part }} || { cat build/release/*.log; false; }
 
   rpm:
     uses: ./.github/workflows/make.yml
     with:
-      targets: setup-packages rpm
+      command: make setup-packages rpm
       keep: build/rpm/repository
 
   install:

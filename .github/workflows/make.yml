@@ -1,10 +1,10 @@
-# Runs make targets on a new Debian 12 system. They install what they need.
+# Runs a command of this repository on a new Debian 12 system. It installs what it needs.
 name: make
 
 on:
   workflow_call:
     inputs:
-      targets:
+      command:
         type: string
         required: true
       keep:
@@ -14,7 +14,7 @@ on:
 
 jobs:
   make:
-    name: make ${{ inputs.targets }}
+    name: ${{ inputs.command }}
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
@@ -29,13 +29,13 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - if: contains(inputs.targets, 'check-workflow') || contains(inputs.targets, 'test-glibc')
+      - if: contains(inputs.command, 'PARTS=tools') || contains(inputs.command, 'PARTS=glibc')
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: echo "$TARGETS" | xargs make
+      - run: sh -c "$COMMAND"
         env:
-          TARGETS: ${{ inputs.targets }}
+          COMMAND: ${{ inputs.command }}
       - if: inputs.keep != ''
         uses: actions/upload-artifact@v4
         with:
