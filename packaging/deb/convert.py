@@ -44,6 +44,8 @@ NAMES = {
     r"/bin/sh|util-linux|shadow-utils|(rpmlib|rtld|config)\(.*": "",
 }
 """A dependency of an RPM -> that of Debian."""
+TAKES_FILES_OF = {"etcd-py-libs": "etcd-py-agent (<< 0.5.0)"}
+"""A package -> the older one that had some of its files. Unlike rpm, dpkg refuses an upgrade unless told."""
 PLACES = {
     r"/usr/share/licenses/[^/]+/LICENSE": "/usr/share/doc/{name}/copyright",
     r"/usr/share/licenses/[^/]+/NOTICE": "/usr/share/doc/{name}/NOTICE",
@@ -117,6 +119,7 @@ def control(package: Path, size_bytes: int) -> str:
             field: ", ".join(sorted(set(map(dependency, rpm(package, f"--{query}").splitlines())) - {""}))
             for query, field in RELATIONS.items()
         },
+        **dict.fromkeys(("Breaks", "Replaces"), TAKES_FILES_OF.get(name, "")),
         "Section": "admin",
         "Priority": "optional",
         "Homepage": url,

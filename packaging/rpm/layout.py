@@ -25,7 +25,7 @@ FOLDER_OF = {"encryption": "sqlite3mc"}
 
 PACKAGE_OF = {
     "apsw": "server", "protobuf": "server", "google-crc32c": "server",
-    "jinja2": "agent", "markupsafe": "agent", "pluggy": "agent", "tomli-w": "agent", "tomlkit": "agent",
+    "jinja2": "agent", "markupsafe": "agent", "pluggy": "agent", "tomlkit": "agent",
     "jsonschema": "agent", "jsonschema-specifications": "agent", "referencing": "agent", "rpds-py": "agent",
     "attrs": "agent", "google-re2": "agent", "apsw-sqlite3mc": "encryption",
 }  # fmt: skip

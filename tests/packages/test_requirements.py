@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import runpy
 import tomllib
+from importlib.metadata import packages_distributions
 from itertools import combinations
 
 import pytest
@@ -63,3 +65,22 @@ def test_the_demo_installs_only_what_it_uses() -> None:
     table = re.findall(r"^(?:needs=')?(\S+) \S+ \S+ ([a-z,*-]+)'?$", read("scripts/setup.sh"), re.MULTILINE)
     assert len(table) > 15
     assert {tool for tool, purposes in table if {"demo", "*"} & set(purposes.split(","))} == {"cc", "nginx"}
+
+
+def imported_modules(folder: str) -> set[str]:
+    """The top-level names that the source in a folder imports anywhere, also within a function."""
+    sources = (path.read_text() for path in (ROOT / folder).rglob("*.py") if "tests" not in path.parts)
+    statement = re.compile(r"^ *(?:import (\w+)|from (\w+)\S* import )", re.MULTILINE)
+    return {plain or source for text in sources for plain, source in statement.findall(text)}
+
+
+@pytest.mark.parametrize("folder", ["etcd_server", "etcd_ctl", "etcd_agent", "etcd_client", "etcd_common"])
+def test_each_package_has_what_it_imports(folder: str) -> None:
+    """A host may have only the server's package, or only the agent's."""
+    layout = runpy.run_path(str(ROOT / "packaging/rpm/layout.py"))
+    installed = {"libs", layout["PART_OF"].get(folder, "libs")}
+    modules = imported_modules(folder) | (imported_modules("plugins") if folder == "etcd_agent" else set())
+    distributions = packages_distributions()
+    needed = {normal(name) for module in modules for name in distributions.get(module, ())}
+    assert needed
+    assert {name for name in needed if layout["PACKAGE_OF"].get(name, "libs") not in installed} == set()
