@@ -99,7 +99,11 @@ def parse(name: str, value: BytesLike, *, has_lease: bool = False) -> Endpoint:
 
 
 def _endpoint(name: str, decoded: formats.Decoded) -> Endpoint:
-    return Endpoint(name, check_address(decoded.address), decoded.metadata)
+    try:
+        return Endpoint(name, check_address(decoded.address), decoded.metadata)
+    except ValueError:
+        # Without the value: the error is logged, and a setting beside the endpoints may have a password.
+        raise ValueError("expected host:port, with a port from 1 to 65535") from None
 
 
 class BaseRegistration(Scope):

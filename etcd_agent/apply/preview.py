@@ -94,8 +94,10 @@ def preview_of(
         except ReplacedStoreError as refusal:  # whoever is to accept the store wants to see what follows
             preview = replace(preview, error=refusal)
             made = applier.plan(resource, snapshot, accepts_store=True)
+        if hidden := preview.hidden:
+            made = replace(made, warnings=tuple(map(hidden.masked, made.warnings)))
         preview = replace(preview, plan=made)
-        found, hidden = applier.denials(resource, made, snapshot), preview.hidden
+        found = applier.denials(resource, made, snapshot)
         preview = replace(
             preview, denials=[each.masked(hidden.masked) for each in found] if hidden else found
         )

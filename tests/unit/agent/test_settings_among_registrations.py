@@ -1,10 +1,14 @@
 """A setting in the folder of a service is no instance: for plugins, templates and `etcd-pyctl service`."""
 
+from etcd_agent import Adapted, hookimpl
+from etcd_agent.apply.preview import Change, preview_of
 from etcd_agent.model.omissions import collected
 from etcd_agent.store.keyspace import Entry, Snapshot, View
 from etcd_agent.templates.consul import READERS
+from etcd_client._tools.secrets import Secrets
 from etcd_ctl.data import services
 from tests.plugin_support import plugin_module, resource_of
+from tests.unit.agent.support import load_config, make_applier, snapshot
 from tests.unit.client.fakes import A, FakeTransport, fake_client, kv, ok
 
 SETTING, INSTANCE = "/services/web/database", "/services/web/one"
@@ -37,3 +41,18 @@ def test_the_command_lists_it_as_no_registration():
     stored = [kv(SETTING, VALUES[SETTING], 2), kv(INSTANCE, VALUES[INSTANCE], 2) | {"lease": "7"}]
     listing = services._read(fake_client(FakeTransport(a=[ok(kvs=stored)]), A), "web")
     assert [instance.state for instance in listing.instances] == ["not a registration", "serving"]
+
+
+def test_a_plan_masks_a_declared_secret_in_a_warning(tmp_path):
+    class Plugin:
+        @hookimpl
+        def agent_adapt(self):
+            return Adapted({}, warnings=("cannot use hunter2hunter2",))
+
+    resource = f'[resource]\nkeys = ["/app"]\n[[template]]\ncontents = "x"\ndest = "{tmp_path}/out"\n'
+    config = load_config(tmp_path, {"app": resource}, {})
+    applier, _ = make_applier(config, Plugin())
+    keys = snapshot({"/app/token": "hunter2hunter2"})
+    declared = Secrets({"/app/token": ()})
+    found = preview_of(applier, config.resources[0], lambda _: keys, Change(), declared=declared)
+    assert found.plan.warnings == ("cannot use ***",)

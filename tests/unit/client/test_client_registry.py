@@ -106,3 +106,10 @@ def test_a_prefix_without_a_slash_excludes_other_services(prefix, stored, expect
             assert service.endpoints == found
     assert [endpoint.name for endpoint in found] == expected
     assert caplog.text.count('end it with "/"') == warns
+
+
+@pytest.mark.parametrize("value", ["postgres://u:hunter2@db/x", "hunter2:0", '{"Addr": "hunter2"}'])
+def test_the_log_does_not_quote_a_setting(value: str, caplog: pytest.LogCaptureFixture) -> None:
+    client = Client(A, transport=FakeTransport(a=[ok(kvs=[kv(f"{PREFIX}url", value, 3)])]))
+    assert not find(client, PREFIX)
+    assert "url: not an endpoint" in caplog.text and "hunter2" not in caplog.text
