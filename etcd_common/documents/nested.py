@@ -66,7 +66,7 @@ class Quotes:
     choice: "keep" stores them with their quotes, "drop" without; None refuses them. For an export it is about
     the quotes that only another format has needed: see `is_foreign`. Strings such as ":name" matter only to
     Ruby, so without a choice they lose their quotes, and are listed in `symbols`. The same holds for
-    values with a placeholder, which are listed in `templated`.
+    values with a placeholder, which are listed in `templated`. Names lose those quotes even with "keep".
     """
 
     is_literal: Callable[[str], bool]
@@ -83,6 +83,12 @@ class Quotes:
         if isinstance(text, placeholders.Quoted) and self.choice == "keep":
             return placeholders.stored(text)
         if isinstance(text, placeholders.Quoted) and self.choice is None:
+            self.templated.append(place)
+        return self.stored(text, place)
+
+    def stored_name(self, text: str, place: Entry) -> str:
+        """As `stored`, but also list a quoted placeholder. A record of its quotes would rename the key."""
+        if isinstance(text, placeholders.Quoted) and self.choice != "drop":
             self.templated.append(place)
         return self.stored(text, place)
 
@@ -152,7 +158,7 @@ def _by_name(pairs: Iterable[tuple[Node, Node]], path: tuple[str, ...], names: Q
     for key, child in pairs:
         if not isinstance(key.content, str):
             raise TextError("expected a name, not a list or a map; put [ and { in quotes", key.line)
-        name = names.stored(key.content, Entry((*path, key.content), "", key.line))
+        name = names.stored_name(key.content, Entry((*path, key.content), "", key.line))
         if name in children:
             raise TextError(f"{shown((*path, name))} is there twice", key.line)
         children[name] = child

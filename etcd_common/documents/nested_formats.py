@@ -69,6 +69,9 @@ def read(
         reason = f"an export may lack the quotes around this placeholder{nested.further_lines(lines)}"
         cure = "give --quotes keep if it is filled in before the file is parsed, or else --quotes drop"
         warn(TextError(f"{reason}; {cure}", lines[0]))
+    if lines := sorted(place.line for place in names.templated):
+        reason = f"an export may lack the quotes around this name{nested.further_lines(lines)}"
+        warn(TextError(f"{reason}; those of a placeholder are kept only in a value", lines[0]))
     return combined(documents, profiles, form)
 
 

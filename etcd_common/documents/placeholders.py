@@ -13,7 +13,10 @@ CODE = re.compile(
     r"<%(?:(?!<%).)*?%> | \{\{(?:(?!\{\{).)*?\}\} | \{%(?:(?!\{%).)*?%\} | \$\{\w++\\?:\\?[-=?+][^{}]*+\}",
     re.VERBOSE | re.DOTALL,
 )
-"""An expression of ERB, Go, Jinja or a shell, also with the escapes of .properties."""
+"""An expression of ERB, Go, Jinja or a shell, also with the escapes of .properties.
+
+Not Spring's `${NAME:default}` and `#{...}`, which are filled in after Java has removed the escapes.
+"""
 _NAME = re.compile(
     r"""
       [$#]\{[A-Za-z_][^{}$#]*+\} | \$\([A-Za-z_][\w.]*+\)
@@ -22,6 +25,8 @@ _NAME = re.compile(
     """,
     re.VERBOSE,
 )
+_WORDS_AND_NAMES = re.compile(r"(?:[\w\s':/\\@=?&.,-]|(?<!\w)\$[A-Za-z_])++")
+"""A text of words, paths or URLs in which each `$` begins a name. A hash is none, nor are most passwords."""
 _STORED = re.compile("!!str (\"\"\"|'''|[\"'|])(.*)\\1", re.DOTALL)
 
 
@@ -33,7 +38,7 @@ class Quoted(str):
 
 def quoted(text: str, quote: str) -> str:
     """Return the text as Quoted if it has a placeholder, or else unchanged."""
-    if not (_NAME.search(text) or CODE.search(text)):
+    if not (_NAME.search(text) or CODE.search(text) or ("$" in text and _WORDS_AND_NAMES.fullmatch(text))):
         return text
     found = Quoted(text)
     found.quote = quote

@@ -11,6 +11,7 @@ from tests.unit.client.test_nested_files import LOADERS, keys, text_of
 PLACEHOLDERS = [
     *("<%= ENV.fetch(NAME) %>", "${PASSWORD}", "${PASSWORD:-x}", "$PASSWORD", "$(password)", "x#{Password}#"),
     *("x{{ .Values.password }}", "x{% if a %}b{% endif %}", "db://u:${PASSWORD}@host/é", "${A:${B}}"),
+    *("$db_password", "$B", "$dbHost:$port", "Bearer $token", "db://u:$password@host/d?a=b"),
 ]
 QUOTED = [
     *(("yaml", f"a: {value}\n") for value in ('"X"', "'X'", "|-\n  X", "|\n  X\n  y", '"X\\ty"', "'X''s'")),
@@ -58,7 +59,13 @@ def test_a_text_that_looks_like_kept_quotes_comes_back(form, value):
     assert LOADERS[form](text_of(form, keys(form, json.dumps({"a": value}), "keep"))) == {"a": value}
 
 
-@pytest.mark.parametrize("value", ["pa$WORD", "$2a$10$N9qo8uLO", "a@b@c", '{"a": {"b": 1}}', "5%{", "<%"])
+@pytest.mark.parametrize(
+    "value",
+    [
+        *("pa$WORD", "pa$word", "$uper$ecret", "$k9!x", "k#$f9", "$$word", "5 $", "a@b@c", "5%{", "<%"),
+        *("$2a$10$N9qo8uLO", "$apr1$salt.$hash", "$pbkdf2-sha256$29000$a.$b", '{"a": {"b": 1}}'),
+    ],
+)
 def test_other_texts_are_stored_without_quotes(value):
     assert keys("yaml", f"a: '{value}'", "keep") == {"a": value}
 
@@ -74,3 +81,23 @@ def test_only_keep_changes_what_is_stored():
 @pytest.mark.parametrize(("form", "text"), [("json", '{"a": "${A}"}'), ("toml", 'a = "${A}"')])
 def test_quotes_that_each_export_writes_are_not_stored(form, text):
     assert keys(form, text) == keys(form, text, "keep") == {"a": "${A}"}
+
+
+@pytest.mark.parametrize(("choice", "lines"), [("keep", [2]), (None, [2]), ("drop", [])])
+def test_a_name_loses_the_quotes_of_its_placeholder_with_a_warning(choice, lines):
+    warnings = []
+    stored = keys("yaml", '${A}: v\n"${KEY}":\n  a: v\n', choice, warnings)
+    assert stored == {"${A}": "v", "${KEY}/a": "v"}
+    assert [each.line for each in warnings] == lines
+
+
+@pytest.mark.parametrize(
+    ("value", "written"),
+    [
+        ("${URL:http://h:80/a?b=c#d!e}", r"${URL\:http\://h\:80/a?b\=c\#d\!e}"),
+        ("#{a == b ? 'x' : 'y'}", r"\#{a \=\= b ? 'x' \: 'y'}"),
+        ("$(a:b)", r"$(a\:b)"),
+    ],
+)
+def test_a_placeholder_that_is_filled_in_after_parsing_keeps_its_escapes(value, written):
+    assert text_of("properties", {"a": value}) == f"a={written}\n"
