@@ -421,9 +421,10 @@ def _pdo(database: Database, options: Mapping[str, str]) -> str:
 def database_env(database: Database, prefix: str = "DATABASE_", *, reader: str = "shell") -> str:
     """``DATABASE_URL``, ``DATABASE_HOST``, ... for a shell, systemd and dotenv (see ``envfile``)."""
     if database.notation.is_of_jdbc and database.engine in (POSTGRESQL, MYSQL):
+        # The advice is fixed text, because a part of the URL would be masked for a sensitive resource.
         warn(
             f"/databases/{database.name}: {prefix}URL keeps the scheme jdbc:, which only Java reads; "
-            f'for other programs, set "engine": "{database.variant or database.engine}" beside "url"'
+            'for other programs, set "engine" beside "url" to the word after jdbc:'
         )
     fields = {
         "URL": _with_given_plus(_application_url(database), database.notation),

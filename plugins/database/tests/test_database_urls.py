@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from psycopg.conninfo import conninfo_to_dict
 
 from etcd_agent import RenderError
+from etcd_agent.apply.redact import Secrets
 from etcd_agent.model import omissions
 from tests.plugin_support import plugin_module, rendered, resource_of, view_of
 
@@ -202,7 +203,15 @@ def test_the_scheme_jdbc_is_kept_with_a_warning_that_names_the_option(engine: st
     with omissions.collected() as warnings:
         database_env(read({"url": url}))
         database_env(read({"url": url, "engine": engine}))
-    assert [f'"engine": "{engine}"' in warning for warning in warnings] == [True]
+    (warning,) = warnings
+    assert '"engine"' in warning
+    secrets = Secrets(lambda: [url.encode(), b"postgres"], list)
+    assert secrets.masked(warning) == warning
+
+
+def test_the_schema_of_a_jdbc_url_becomes_the_search_path() -> None:
+    written = database_url("jdbc:postgresql://db1/shop?user=u&currentSchema=s1")
+    assert written == "jdbc:postgresql://db1:5432/shop?options=-c%20search_path%3Ds1&user=u"
 
 
 def as_sqlalchemy_connects(text: str) -> tuple[str, dict[str, str]]:
