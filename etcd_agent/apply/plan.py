@@ -254,23 +254,21 @@ def vanished(known: Collection[str], snapshot: Snapshot, max_ratio: float) -> st
 def guard_no_keys(resource: Resource, snapshot: Snapshot, plan: Plan, manifest: Manifest) -> Plan:
     """Refuse to replace someone else's file while the resource has no key: its prefix is probably wrong.
 
-    Keys that all have defaults are only overrides. The returned plan then has a warning instead.
+    Keys that all have defaults are only overrides. The returned plan then has a warning instead, whoever has
+    written the files, because the status shows only the warnings of the last pass.
     """
-    if snapshot.entries or not resource.ranges or resource.allow_no_keys:
-        return plan
-    replaced_files = (action for action in plan.actions if action.kind is ActionKind.REPLACE)
-    filled = (action.dest for action in replaced_files if action.before and action.before.content.strip())
-    foreign = next((dest for dest in filled if dest not in manifest.owned), None)
-    if foreign is None:
+    if snapshot.entries or not resource.ranges or resource.allow_no_keys or not plan.files:
         return plan
     finding = f"there is no key below {', '.join(top or '/' for top in resource.ranges)}"
+    advice = f"check the prefix, or set allow_no_keys = true beside `keys` in {resource.source}"
     has_items = any(template.for_each is not None for template in resource.templates)
-    if has_items or any(file.needs_keys for file in plan.files):
-        raise GuardError(
-            f"{finding}, so {foreign}, which the agent has not written, stays; check the prefix, "
-            f"or set allow_no_keys = true beside `keys` in {resource.source}"
-        )
-    return replace(plan, warnings=(*plan.warnings, f"{finding}, so {foreign} gets the template's defaults"))
+    if not (has_items or any(file.needs_keys for file in plan.files)):
+        return replace(plan, warnings=(*plan.warnings, f"{finding}, so only defaults are written; {advice}"))
+    for action in plan.actions:
+        has_content = action.before is not None and action.before.content.strip()
+        if action.kind is ActionKind.REPLACE and has_content and action.dest not in manifest.owned:
+            raise GuardError(f"{finding}, so {action.dest}, which the agent has not written, stays; {advice}")
+    return plan
 
 
 def guard_empty(dest: str, before: FileState | None, after: FileState) -> None:

@@ -41,7 +41,10 @@ def test_a_template_of_defaults_replaces_the_stock_file(tmp_path: Path, text: st
     assert (outcome.kind, host.text) == (APPLIED, "workers = 4")
     (warning,) = outcome.findings.warnings
     assert "no key below /app" in warning
-    assert not host.applier.run(host.resource, snapshot({})).findings.warnings
+    # The status shows the warnings of the last pass.
+    assert host.applier.run(host.resource, snapshot({})).findings.warnings == (warning,)
+    assert not host.applier.plan(replace(host.resource, allow_no_keys=True), snapshot({})).warnings
+    assert not host.applier.run(host.resource, snapshot({"/app/workers": "5"})).findings.warnings
 
 
 def test_a_file_of_confd_works_from_its_defaults(tmp_path: Path) -> None:
