@@ -360,6 +360,8 @@ def plugins(load_config: LoadConfig, as_json: bool) -> None:
 def render(load_config: LoadConfig, name: str, mock_data: str | None) -> None:
     """Print the files of a resource; check and write nothing.
 
+    This is the output of the templates. `plan` also shows what plugins then adapt to this host.
+
     \b
     Examples:
       etcd-py-agent render nginx
