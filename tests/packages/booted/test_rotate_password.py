@@ -7,9 +7,7 @@ import pytest
 
 from tests import markdown
 from tests.packages.booted.network import Network
-from tests.packages.booted.test_no_harm import whole_table
 
-pytestmark = whole_table
 STORE, RESOURCE, UNIT, GROUP, SET_UP, ROTATE, UNDO = (
     block.text for block in markdown.blocks(markdown.read("docs/how-to/rotate-password.md"))
 )
