@@ -33,6 +33,7 @@ settings.register_profile(
 settings.load_profile("seeded")
 
 SLOW = (
+    "tests/packages/booted/",
     "tests/sim/",
     "tests/namespaces/",
     "tests/properties/",
