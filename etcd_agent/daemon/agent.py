@@ -486,8 +486,9 @@ class Agent:
             services.adopt(self._services)
             self._services.close()
             self._services = services
-            for status in self._scheduler.statuses.values():
-                services.changed(status)
+            for resource in config.resources:
+                if status := self._scheduler.statuses.get(resource.name):
+                    services.changed(status)
         services.offer(config)
         for gone in {each.name for each in old.resources} - {each.name for each in config.resources}:
             self._metrics.forget(gone)

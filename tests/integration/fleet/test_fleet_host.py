@@ -76,6 +76,19 @@ def test_services_are_registered_while_the_agent_runs(server: Server, tmp_path: 
         wait_until(lambda: not services(), "taken away by the lease when it dies")
 
 
+def test_a_removed_resource_leaves_the_reports_at_a_reload(server: Server, tmp_path: Path) -> None:
+    with Client(server.url) as client, AgentFleet(tmp_path, 1, [server.url]) as fleet:
+        client.put("/app/value", "v")
+        old, new = (tmp_path / f"h00/conf.d/{name}.toml" for name in ("old", "new"))
+        old.write_text(f'[resource]\nkeys = ["/app"]\n[[template]]\ncontents = "x"\ndest = "{tmp_path}/x"\n')
+        fleet.start("h00")
+        wait_until(lambda: client.get("/_agents/status/h00/old"), "its report")
+        old.rename(new)
+        fleet.signal("h00", signal.SIGHUP)
+        wait_until(lambda: client.get("/_agents/status/h00/new"), "the report of its successor")
+        assert not client.get("/_agents/status/h00/old")
+
+
 def find_keys(client: Client) -> list[tuple[bytes, int]]:
     return [(kv.key, kv.mod_revision) for kv in client.get_prefix("/services/").kvs]
 
