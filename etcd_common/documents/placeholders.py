@@ -10,7 +10,11 @@ from __future__ import annotations
 import re
 
 CODE = re.compile(
-    r"<%(?:(?!<%).)*?%> | \{\{(?:(?!\{\{).)*?\}\} | \{%(?:(?!\{%).)*?%\} | \$\{\w++\\?:\\?[-=?+][^{}]*+\}",
+    r"""
+      <%(?:(?!<%).)*?%> | \{\{(?:(?!\{\{).)*?\}\} | \{%(?:(?!\{%).)*?%\}
+    # A shell's default may have further placeholders, and so may theirs.
+    | \$\{\w++\\?:\\?[-=?+] (?: [^{}] | \{ (?: [^{}] | \{[^{}]*+\} )*+ \} )*+ \}
+    """,
     re.VERBOSE | re.DOTALL,
 )
 """An expression of ERB, Go, Jinja or a shell, also with the escapes of .properties.

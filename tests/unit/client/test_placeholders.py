@@ -34,6 +34,7 @@ def test_a_placeholder_comes_back_as_it_was_written(placeholder):
         ("yaml", 'a: "{{ a }}"\nb: "@project.version@"\n'),
         ("toml", "a = '<%= ENV[\"A\"] %>'\n"),
         ("properties", "a=<%= ENV['A'] != '#' %>\nb=${B:-x}\nc={{ .C | default \"a:b\" }}\nd=\"${D}\"\n"),
+        ("properties", "a=${A:-${B}}\nb=${A:-jdbc:postgresql://${B:-${C}}:5432/shop}\n"),
     ],
 )
 def test_the_code_in_a_placeholder_gets_no_escapes(form, text):
