@@ -129,11 +129,13 @@ def _instance(view: View, name: str, leaf: Leaf, marks: list[drain.Mark]) -> Ins
         host, port = address.rsplit(":", 1)
         tags = sorted(filter(None, (tag.strip() for tag in metadata.get("tags", "").split(","))))
         return Instance(name, leaf.Key, host.strip("[]"), int(port), tags, metadata)
-    except formats.Setting as error:
-        warn(f"key {view.absolute(key)} is left out: {error}")
+    except (ValueError, AttributeError) as error:
+        # Other errors may quote the value.
+        reason = error if isinstance(error, formats.Setting) else 'expected {"Addr": "HOST:PORT"}'
+        if view.has_lease(key):
+            raise RenderError(f"service: {key}: {reason}") from None
+        warn(f"key {view.absolute(key)} is left out: {reason}")
         return None
-    except (ValueError, AttributeError):
-        raise RenderError(f'service: {key}: expected {{"Addr": "HOST:PORT"}}') from None
 
 
 def _services(view: View) -> list[Service]:

@@ -1,6 +1,8 @@
 """A setting in the folder of a service is no instance: for plugins, templates and `etcd-pyctl service`."""
 
-from etcd_agent import Adapted, hookimpl
+import pytest
+
+from etcd_agent import Adapted, RenderError, hookimpl
 from etcd_agent.apply.preview import Change, preview_of
 from etcd_agent.model.omissions import collected
 from etcd_agent.store.keyspace import Entry, Snapshot, View
@@ -56,3 +58,16 @@ def test_a_plan_masks_a_declared_secret_in_a_warning(tmp_path):
     declared = Secrets({"/app/token": ()})
     found = preview_of(applier, config.resources[0], lambda _: keys, Change(), declared=declared)
     assert found.plan.warnings == ("cannot use ***",)
+
+
+@pytest.mark.parametrize("value", ["30", "", '{"retries": 3}', '{"addr": "db:6379"}', "postgres://u:p@db/x"])
+def test_a_plain_setting_does_not_freeze_a_template(value):
+    def instances(*, has_lease):
+        entries = {INSTANCE: Entry(b"10.0.0.1:80", 1), SETTING: Entry(value.encode(), 1, has_lease)}
+        return READERS["service"](View(resource_of("nginx", {}), Snapshot(1, 1, entries)), "web")
+
+    with collected() as warnings:
+        assert [instance.Node for instance in instances(has_lease=False)] == ["one"]
+    assert warnings == [f'key {SETTING} is left out: expected {{"Addr": "HOST:PORT"}}']
+    with pytest.raises(RenderError, match=SETTING):
+        instances(has_lease=True)
