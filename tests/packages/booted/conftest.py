@@ -1,7 +1,8 @@
 """Booted machines for tests; only with TEST_PACKAGES=1 in the environment, as `make test-packages` sets it.
 
 They need root, systemd-nspawn, and the packages of `make deb`. ETCD_PY_REPOSITORY and ETCD_PY_DEB_REPOSITORY
-name other repositories, ETCD_PY_MACHINES the directory for the machines' disks.
+name other repositories, ETCD_PY_MACHINES the directory for the machines' disks. With UNOPTIMISED=1 they take
+the packages of `make rpm-unoptimised`.
 """
 
 from __future__ import annotations
@@ -51,8 +52,9 @@ def base(disks: Path) -> Path:
 
 @pytest.fixture(scope="session")
 def repository() -> Path:
-    found = Path(os.environ.get("ETCD_PY_REPOSITORY", ROOT / "build/rpm/repository"))
-    assert (found / "repodata").exists(), f"{found}: no repository; `make rpm` makes one"
+    target = "rpm-unoptimised" if os.environ.get("UNOPTIMISED") else "rpm"
+    found = Path(os.environ.get("ETCD_PY_REPOSITORY", ROOT / "build" / target / "repository"))
+    assert (found / "repodata").exists(), f"{found}: no repository; `make {target}` makes one"
     return found
 
 
