@@ -42,6 +42,10 @@ php php-cli php-cli test-all
 php:pdo_mysql php-mysql php-mysqlnd test-all
 php:pdo_pgsql php-pgsql php-pgsql test-all
 etcd etcd-server etcd test-all,packages,bench
+javac default-jdk-headless java-devel test-all
+groff groff-base groff-base test-all
+openssl openssl openssl test-all
+systemd-analyze systemd systemd test-all
 strace strace strace test-all
 ip iproute2 iproute test-all
 tc iproute2 iproute-tc test-all

@@ -20,7 +20,13 @@ ALLOWED = (
     "a member that was stopped has no such file",
     "the journal may have the page, too",
 )
-ALLOWED_WITHOUT_PRIVILEGES = (".*root.*", ".*namespace.*", "this place forbids ptrace")
+ALLOWED_WITHOUT_PRIVILEGES = (
+    ".*root.*",
+    ".*namespace.*",
+    "this place forbids ptrace",
+    "run scripts/setup.sh packages",
+    "there is no rpmspec",
+)
 """On a host that cannot boot machines. The last line of `.ci/run` says so then."""
 
 
