@@ -44,12 +44,12 @@ from etcd_agent.model.settings import AgentConfig
 from etcd_agent.rollout.gate import FleetGate
 from etcd_agent.store.follower import connect
 from etcd_client import Client, EtcdError, Follow, Listing
-from etcd_client._fleet.protocol.codec import load as load_record
-from etcd_client._fleet.protocol.codes import RolloutResult
-from etcd_client._fleet.protocol.entries import entries_of, revisions_of
-from etcd_client._fleet.protocol.paths import Paths
-from etcd_client._fleet.protocol.progress import Progress
 from etcd_client.connection.plain import PlainTransport
+from etcd_fleet.protocol.codec import load as load_record
+from etcd_fleet.protocol.codes import RolloutResult
+from etcd_fleet.protocol.entries import entries_of, revisions_of
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.progress import Progress
 
 HOSTS_OF_A_PROCESS = 200
 LIMIT_S = 120.0

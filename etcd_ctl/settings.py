@@ -14,8 +14,6 @@ from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeV
 
 import click
 
-from etcd_client._setup import profiles
-from etcd_client._setup.members import current_endpoints
 from etcd_client.client import Client
 from etcd_client.connection.srv import Srv
 from etcd_client.connection.tls import Tls
@@ -25,6 +23,8 @@ from etcd_common.connection_options import endpoint_url, name_and_password, vari
 from etcd_ctl.commandline import ARGUMENTS, CONNECTION, FEATURE, Failure
 from etcd_ctl.formats import FORMATS
 from etcd_ctl.protocols import Protocols
+from etcd_fleet.setup import profiles
+from etcd_fleet.setup.members import current_endpoints
 
 if TYPE_CHECKING:
     from etcd_client.admin.users import Users

@@ -20,7 +20,7 @@ ETCD_PY_IN_PLACE=1 "$lowest/bin/pip" install --quiet --disable-pip-version-check
 "$lowest/bin/python" - <<'END'
 import importlib, pkgutil
 
-for name in ("etcd_server", "etcd_client", "etcd_ctl", "etcd_common", "etcd_agent", "etcd_agent_plugins"):
+for name in ("etcd_server", "etcd_client", "etcd_ctl", "etcd_fleet", "etcd_common", "etcd_agent", "etcd_agent_plugins"):
     for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
         # _rows is an extension of SQLite, not of Python.
         if not module.name.endswith((".__main__", "._rows")):

@@ -27,6 +27,7 @@ PACKAGES = (
     "etcd_server",
     "etcd_client",
     "etcd_ctl",
+    "etcd_fleet",
     "etcd_common",
     "etcd_agent",
     "plugins",
@@ -135,7 +136,7 @@ def test_no_notes_of_unfinished_work() -> None:
 
 def test_every_package_is_installed() -> None:
     """An editable installation also finds those that `packages` in pyproject.toml omits; an RPM does not."""
-    names = ("etcd_agent", "etcd_client", "etcd_common", "etcd_ctl", "etcd_server")
+    names = ("etcd_agent", "etcd_client", "etcd_common", "etcd_ctl", "etcd_fleet", "etcd_server")
     found = {name_of(path) for path in repository() if path.name == "__init__.py"}
     listed = set(tomllib.loads(text_of(ROOT / "pyproject.toml"))["tool"]["setuptools"]["packages"])
     assert {name for name in found if name.startswith(names)} == {

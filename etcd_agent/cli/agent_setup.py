@@ -20,8 +20,8 @@ from etcd_agent.errors import CheckError, ConfigError
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.systemd import drop_in
 from etcd_agent.systemd.sandbox import NoSandboxError
-from etcd_client._setup import SetupError, host
 from etcd_common.display.streams import styled
+from etcd_fleet.setup import SetupError, host
 
 EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=str)
 START = click.option("--start", is_flag=True, help="then enable and restart the agent's unit")

@@ -27,10 +27,10 @@ from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View, in_subtree
 from etcd_agent.store.layers import with_readable_layers
 from etcd_client import EtcdError, PermissionDenied
-from etcd_client._fleet.commands.fleet import read_reports
-from etcd_client._fleet.protocol.reports import HostReports
-from etcd_client._fleet.views.hosts import table
 from etcd_common.display.streams import styled
+from etcd_fleet.commands.fleet import read_reports
+from etcd_fleet.protocol.reports import HostReports
+from etcd_fleet.views.hosts import table
 
 _MOST_FILES, _MOST_KEYS = 5, 50
 _VERBS = {True: ("reads it", "green"), False: ("ignores it", None), None: ("unknown", "yellow")}

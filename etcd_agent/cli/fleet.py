@@ -11,9 +11,9 @@ from etcd_agent.cli.person import as_person, author
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.operations.client import client_of
-from etcd_client._fleet.commands import fleet as shared
-from etcd_client._fleet.commands.caller import Caller, bound
-from etcd_client._fleet.operator.errors import NotApplicable
+from etcd_fleet.commands import fleet as shared
+from etcd_fleet.commands.caller import Caller, bound
+from etcd_fleet.operator.errors import NotApplicable
 
 _PROGRAM = "etcd-py-agent"
 

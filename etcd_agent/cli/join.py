@@ -18,10 +18,10 @@ from etcd_agent.config.agent_file import load
 from etcd_agent.config.toml_edit import with_settings
 from etcd_agent.errors import ConfigError, StoreError
 from etcd_agent.model.settings import AgentConfig, Credentials
-from etcd_client._setup import files, host
-from etcd_client._setup.invitation import Invitation, Kind
-from etcd_client._setup.joining import read_invitation, redeemed
 from etcd_client.errors import EtcdError, InputError
+from etcd_fleet.setup import files, host
+from etcd_fleet.setup.invitation import Invitation, Kind
+from etcd_fleet.setup.joining import read_invitation, redeemed
 
 _METRICS_PORT = 9480
 

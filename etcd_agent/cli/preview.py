@@ -42,10 +42,10 @@ from etcd_agent.operations.other_readers import other_readers
 from etcd_agent.operations.previews import preview_all
 from etcd_agent.operations.put import Put, affected_resources, check_unread_values
 from etcd_agent.store.follower import Store
-from etcd_client._fleet.operator.undone import write_warnings
 from etcd_client.changelog import note_warning
 from etcd_common.display.questions import is_confirmed
 from etcd_common.display.streams import joined, styled
+from etcd_fleet.operator.undone import write_warnings
 
 _MOST_HOSTS = 5
 _SHOW_SECRETS = click.option("--show-secrets", is_flag=True, help="do not mask what is declared secret")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from etcd_agent.cli.fleet import of_agent
-from etcd_client._fleet.commands import rollout as shared
+from etcd_fleet.commands import rollout as shared
 
 
 @click.group(commands=list(map(of_agent, shared.rollout.commands.values())))

@@ -15,7 +15,7 @@ from etcd_agent.fleet.sharing import open_gate
 from etcd_agent.model.results import WAITING, PassOutcome
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
-from etcd_client._fleet.protocol.codes import WaitReason
+from etcd_fleet.protocol.codes import WaitReason
 
 OTHERS_GO_FIRST = (WaitReason.STAGE, WaitReason.SLOT)
 _SLOT_WAIT_S = 1.0

@@ -51,7 +51,7 @@ from etcd_agent.store.follower import Store
 from etcd_agent.store.layers import with_readable_layers
 from etcd_agent.store.sources import Sources
 from etcd_agent.store.watch_groups import GroupChanged, GroupFailed, GroupListed
-from etcd_client._fleet.protocol.codes import WaitReason
+from etcd_fleet.protocol.codes import WaitReason
 
 if TYPE_CHECKING:
     from etcd_agent.daemon.metrics import Metrics

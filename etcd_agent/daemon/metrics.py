@@ -22,8 +22,8 @@ from etcd_agent.model.results import (
     ResourceStatus,
     State,
 )
-from etcd_client._fleet.protocol.codes import RolloutPhase
-from etcd_client._fleet.protocol.progress import Progress
+from etcd_fleet.protocol.codes import RolloutPhase
+from etcd_fleet.protocol.progress import Progress
 
 _BUCKETS_S = (0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1, 3, 10, 30, 100)
 

@@ -14,10 +14,10 @@ from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.settings import AgentConfig, minimal_ranges
 from etcd_agent.rollout.host.definitions import subtrees_of
 from etcd_agent.store.keyspace import in_subtree
-from etcd_client._fleet.protocol.paths import Paths, copies_folder, host_key
 from etcd_client.admin.permissions import Permission, Span
 from etcd_client.ops import prefix_of
 from etcd_client.types import to_bytes
+from etcd_fleet.protocol.paths import Paths, copies_folder, host_key
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,12 +30,12 @@ from etcd_agent.store.follower import Store, declared_secrets, grant_command, re
 from etcd_agent.store.keyspace import key_text
 from etcd_agent.store.public_errors import SENSITIVE
 from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing, PermissionDenied
-from etcd_client._fleet.protocol.codec import parse_object
-from etcd_client._fleet.protocol.paths import host_key
-from etcd_client._fleet.protocol.records import MAX_ERROR
-from etcd_client._fleet.protocol.subtrees import overlap
 from etcd_client._tools.proposal_format import Proposal, decode, folder_of, stored_prefix
 from etcd_client.internal_keys import PROPOSALS
+from etcd_fleet.protocol.codec import parse_object
+from etcd_fleet.protocol.paths import host_key
+from etcd_fleet.protocol.records import MAX_ERROR
+from etcd_fleet.protocol.subtrees import overlap
 
 logger = logging.getLogger(__name__)
 

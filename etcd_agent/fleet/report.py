@@ -1,4 +1,4 @@
-"""Writes each host's reports to the store. etcd_client/_fleet/protocol/reports.py has their keys.
+"""Writes each host's reports to the store. etcd_fleet/protocol/reports.py has their keys.
 
 The states are those of OpAMP's remote configuration status. Only changes are written, and changes within
 ``settle_s`` are written together. A resource that passes through PENDING and APPLYING back to its old state
@@ -29,10 +29,10 @@ from etcd_agent.store.expiry import expiries
 from etcd_agent.store.follower import with_remedy
 from etcd_agent.store.public_errors import SENSITIVE, public_error
 from etcd_client import Client, EtcdError, Lease, RequestError, ops
-from etcd_client._fleet.protocol.paths import host_key, resource_key
-from etcd_client._fleet.protocol.records import MAX_ERROR
-from etcd_client._fleet.protocol.subtrees import overlap
-from etcd_client._fleet.state.batches import MOST_OPERATIONS, batches
+from etcd_fleet.protocol.paths import host_key, resource_key
+from etcd_fleet.protocol.records import MAX_ERROR
+from etcd_fleet.protocol.subtrees import overlap
+from etcd_fleet.state.batches import MOST_OPERATIONS, batches
 
 logger = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from etcd_agent.model.results import ResourceStatus
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.rollout.gate import FleetGate
 from etcd_client import Client
-from etcd_client._fleet.protocol.progress import Progress
+from etcd_fleet.protocol.progress import Progress
 
 
 def open_gate(config: AgentConfig, client: Client, wake: Callable[[str], None]) -> FleetGate:

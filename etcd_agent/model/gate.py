@@ -9,8 +9,8 @@ from typing import Protocol
 from etcd_agent.errors import AgentError
 from etcd_agent.model.results import PassOutcome, Snapshot
 from etcd_agent.model.settings import Resource
-from etcd_client._fleet.protocol.codes import ApplyKind as ApplyKind
-from etcd_client._fleet.protocol.codes import WaitNotice
+from etcd_fleet.protocol.codes import ApplyKind as ApplyKind
+from etcd_fleet.protocol.codes import WaitNotice
 
 PassResult = PassOutcome | AgentError
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_client._fleet.protocol.paths import key_part as key_part
+from etcd_fleet.protocol.paths import key_part as key_part
 
 
 def subtree_range(top: str) -> tuple[str, str]:

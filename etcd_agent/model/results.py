@@ -14,9 +14,9 @@ from operator import attrgetter
 from typing import Any
 
 from etcd_agent.model.blame import Verdict
-from etcd_client._fleet.protocol.codes import State as State
-from etcd_client._fleet.protocol.codes import WaitReason
-from etcd_client._fleet.protocol.entries import Entry as Entry
+from etcd_fleet.protocol.codes import State as State
+from etcd_fleet.protocol.codes import WaitReason
+from etcd_fleet.protocol.entries import Entry as Entry
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from etcd_client._fleet.protocol.policy import Rollout as Rollout
-from etcd_client._fleet.protocol.policy import Wave as Wave
 from etcd_client.internal_keys import AGENTS
+from etcd_fleet.protocol.policy import Rollout as Rollout
+from etcd_fleet.protocol.policy import Wave as Wave
 
 Command = tuple[str, ...] | str
 

@@ -12,8 +12,8 @@ from etcd_agent.model.settings import (
 )
 from etcd_agent.store.follower import connect
 from etcd_client import Client, EtcdError, InvalidArgument, PermissionDenied, Unauthenticated, ops
-from etcd_client._fleet.operator.errors import KeysNotRestored, NotApplicable
 from etcd_client.connection.plain import PlainTransport
+from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
 
 _OPERATIONS_AT_ONCE = 100
 

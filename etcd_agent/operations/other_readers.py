@@ -11,10 +11,10 @@ from urllib.parse import unquote
 
 from etcd_agent.model.settings import AgentConfig
 from etcd_client import Client, EtcdError
-from etcd_client._fleet.operator.queries import read_hosts
-from etcd_client._fleet.protocol.paths import Paths
-from etcd_client._fleet.protocol.subtrees import overlap, root_of
 from etcd_client.types import prefix_range_end, to_bytes
+from etcd_fleet.operator.queries import read_hosts
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.subtrees import overlap, root_of
 
 
 @dataclass(slots=True)

@@ -26,9 +26,9 @@ from etcd_agent.rollout.host.membership import Membership
 from etcd_agent.rollout.host.version_file import StateFile, StateFileOnDisk
 from etcd_agent.store.follower import with_remedy
 from etcd_client import Client, Closed, EtcdError, EventKind, Follow, KeyValue, Listing, WatchBatch
-from etcd_client._fleet.protocol.codes import HostState, WaitNotice, WaitReason
-from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import Assignment
+from etcd_fleet.protocol.codes import HostState, WaitNotice, WaitReason
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import Assignment
 
 logger = logging.getLogger(__name__)
 

@@ -20,8 +20,8 @@ from etcd_agent.errors import RenderError
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, minimal_ranges
 from etcd_agent.store.key_index import KeyIndex
-from etcd_client._fleet.protocol.entries import in_subtree as in_subtree
-from etcd_client._fleet.protocol.entries import key_text as key_text
+from etcd_fleet.protocol.entries import in_subtree as in_subtree
+from etcd_fleet.protocol.entries import key_text as key_text
 
 
 def watch_groups(tops: Iterable[str]) -> dict[str, tuple[str, ...]]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcd_agent.store.history import ACCEPT
-from etcd_client._fleet.protocol.records import MAX_ERROR
+from etcd_fleet.protocol.records import MAX_ERROR
 
 SENSITIVE = "see the agent's log on the host: this resource is sensitive"
 _REPLACED = f"another cluster answers, or an older copy of it. If that is meant: {ACCEPT}"

@@ -14,8 +14,6 @@ from datetime import UTC, datetime, timedelta
 from threading import Event
 from typing import Any
 
-from etcd_client._fleet.protocol.codes import State
-from etcd_client._fleet.protocol.reports import hosts_of
 from etcd_client.admin.gateway import Message, call
 from etcd_client.admin.permissions import Span
 from etcd_client.admin.users import Users
@@ -35,6 +33,8 @@ from etcd_ctl.commandline import Failure
 from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault, is_down
 from etcd_ctl.hints import reason
 from etcd_ctl.settings import Settings
+from etcd_fleet.protocol.codes import State
+from etcd_fleet.protocol.reports import hosts_of
 
 _HASH_S = 60.0
 _ELECTION_S = 3.0

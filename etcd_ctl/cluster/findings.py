@@ -12,13 +12,13 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from etcd_client._fleet.operator.status import rollouts_of
-from etcd_client._fleet.protocol.codes import RolloutPhase
 from etcd_common.display.sizes import size
 from etcd_common.member_errors import RUNS_ALONE
 from etcd_ctl.cluster.observed import RETENTIONS_H, Cluster, errors_of, has_lost_writes, is_disk_full
 from etcd_ctl.cluster.survey import Seen, quorum_of
 from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault
+from etcd_fleet.operator.status import rollouts_of
+from etcd_fleet.protocol.codes import RolloutPhase
 
 WARNING, CRITICAL = "warning", "critical"
 SYNCS = "etcd_disk_wal_fsync_duration_seconds"

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from etcd_client._fleet.protocol.paths import Paths
-from etcd_client._fleet.state.group import Group
 from etcd_client.admin.gateway import Message
 from etcd_client.types import KeyValue
 from etcd_common.member_errors import DISK_FULL, LOST_WRITES
 from etcd_ctl.cluster.survey import Seen, quorum_of
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.state.group import Group
 
 RETENTIONS_H = (720, 168, 24, 1)
 """Those that `doctor` may advise, the preferred one first."""

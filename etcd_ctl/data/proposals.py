@@ -297,8 +297,8 @@ def roles(
     Example:
       etcd-pyctl proposal roles /shop/ | ETCDCTL_USER=root:PASSWORD sh -e
     """
-    from etcd_client._fleet.operator.roles import to_follow, to_steer
     from etcd_client.admin.access import Access, written
+    from etcd_fleet.operator.roles import to_follow, to_steer
 
     name = name or "-".join(re.findall(r"\w+", prefix)) or "all"
     if name.startswith("-") or not (name + prefix + agents_prefix).isprintable():

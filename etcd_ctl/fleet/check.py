@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from etcd_client._fleet.operator.plans import ResourcePlan, ask_hosts, request_for
-from etcd_client._fleet.operator.stored_keys import Values
 from etcd_client._tools.proposal_format import Proposal
 from etcd_client.client import Client
 from etcd_client.types import base64_text
@@ -13,6 +11,8 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import REJECTED, Failure
+from etcd_fleet.operator.plans import ResourcePlan, ask_hosts, request_for
+from etcd_fleet.operator.stored_keys import Values
 
 _SHOWN = 5
 

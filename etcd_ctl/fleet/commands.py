@@ -9,13 +9,13 @@ from typing import Any
 
 import click
 
-from etcd_client._fleet.commands import fleet as shared_fleet
-from etcd_client._fleet.commands import rollout as shared_rollout
-from etcd_client._fleet.commands.caller import Caller, bound
-from etcd_client._fleet.operator.errors import FleetError
 from etcd_ctl.commandline import Failure
 from etcd_ctl.fleet.options import AGENTS_PREFIX
 from etcd_ctl.settings import Settings, with_settings
+from etcd_fleet.commands import fleet as shared_fleet
+from etcd_fleet.commands import rollout as shared_rollout
+from etcd_fleet.commands.caller import Caller, bound
+from etcd_fleet.operator.errors import FleetError
 
 _PROGRAM = "etcd-pyctl"
 

@@ -74,7 +74,7 @@ class Delivery:
 
     def warn_of_undone(self, client: Client, keys: Iterable[str], revision: int = 0) -> None:
         """Name the undone values that go out with a write of these keys. revision: the one before it."""
-        from etcd_client._fleet.operator.undone import write_warnings
+        from etcd_fleet.operator.undone import write_warnings
 
         prefix, user = f"{self.agents_prefix}/rollout", None
         with suppress(OSError, LookupError, ValueError):  # A certificate from a pipe cannot be read again.

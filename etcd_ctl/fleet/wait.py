@@ -11,12 +11,6 @@ from typing import NoReturn
 import click
 
 from etcd_client import changelog
-from etcd_client._fleet.operator.errors import needing
-from etcd_client._fleet.operator.following import ChangeFollower, Outcome, Result
-from etcd_client._fleet.operator.groups import readable_groups
-from etcd_client._fleet.operator.stored_keys import Values, read_values
-from etcd_client._fleet.operator.waiting import Patience
-from etcd_client._fleet.views.rollouts import advice_for
 from etcd_client._tools.proposal_format import folder_of, stored_prefix
 from etcd_client.admin.permissions import Span
 from etcd_client.client import Client
@@ -27,6 +21,12 @@ from etcd_common.display.streams import echo
 from etcd_ctl import commandline
 from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings
+from etcd_fleet.operator.errors import needing
+from etcd_fleet.operator.following import ChangeFollower, Outcome, Result
+from etcd_fleet.operator.groups import readable_groups
+from etcd_fleet.operator.stored_keys import Values, read_values
+from etcd_fleet.operator.waiting import Patience
+from etcd_fleet.views.rollouts import advice_for
 
 _STATUSES = {
     Result.APPLIED: 0,

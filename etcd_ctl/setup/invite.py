@@ -16,11 +16,6 @@ from pathlib import Path
 import click
 from cryptography.fernet import Fernet
 
-from etcd_client._fleet.protocol.paths import host_key
-from etcd_client._setup.accounts import METRICS_SOURCES, Accounts, new_password, own_role, ticket_of
-from etcd_client._setup.authorities import CA_OF, try_ca, wanted_by
-from etcd_client._setup.invitation import Invitation, Kind
-from etcd_client._setup.places import CA_FILES, CA_FOLDER
 from etcd_client.admin.gateway import call
 from etcd_client.admin.permissions import ROOT, Permission
 from etcd_client.admin.users import Users
@@ -31,6 +26,11 @@ from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.settings import Duration, Settings, with_settings
 from etcd_ctl.setup import permissions
+from etcd_fleet.protocol.paths import host_key
+from etcd_fleet.setup.accounts import METRICS_SOURCES, Accounts, new_password, own_role, ticket_of
+from etcd_fleet.setup.authorities import CA_OF, try_ca, wanted_by
+from etcd_fleet.setup.invitation import Invitation, Kind
+from etcd_fleet.setup.places import CA_FILES, CA_FOLDER
 
 _READ = click.option("--read", multiple=True, metavar="PREFIX", help="Permit reading the keys below it.")
 _WRITE = click.option("--write", multiple=True, metavar="PREFIX", help="Permit reading and writing them.")

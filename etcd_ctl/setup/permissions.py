@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from etcd_client._fleet.operator.roles import to_follow
-from etcd_client._fleet.protocol.paths import Paths, host_key, key_part
-from etcd_client._setup import SetupError
-from etcd_client._setup.profiles import checked_name
 from etcd_client.admin.permissions import Permission, Span
 from etcd_client.internal_keys import AGENTS, LAST_GOOD, SCHEMAS
 from etcd_client.ops import prefix_of
+from etcd_fleet.operator.roles import to_follow
+from etcd_fleet.protocol.paths import Paths, host_key, key_part
+from etcd_fleet.setup import SetupError
+from etcd_fleet.setup.profiles import checked_name
 
 REPORTS = f"{AGENTS}/status"
 _ROLLOUTS = f"{AGENTS}/rollout"

@@ -9,13 +9,13 @@ from typing import Any, BinaryIO
 
 import click
 
-from etcd_client._setup import files, profiles
-from etcd_client._setup.invitation import Kind
-from etcd_client._setup.joining import read_invitation, redeemed
-from etcd_client._setup.places import MEMBER_PROFILE
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.settings import common_options, ignored_options, taken
+from etcd_fleet.setup import files, profiles
+from etcd_fleet.setup.invitation import Kind
+from etcd_fleet.setup.joining import read_invitation, redeemed
+from etcd_fleet.setup.places import MEMBER_PROFILE
 
 
 @click.command()

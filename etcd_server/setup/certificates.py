@@ -15,14 +15,14 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from etcd_client._setup import SetupError, files
-from etcd_client._setup.authorities import CA_OF, read_ca, top_of, try_ca, wanted_by
-from etcd_client._setup.places import CA_FILES, CA_FOLDER, CONFIGURATION
 from etcd_client.certificates import ISSUED_DAYS, CertificateError, issue
 from etcd_client.certificates.cluster import Member
 from etcd_client.certificates.describe import hosts_of, is_issued_by
 from etcd_client.certificates.folder import AUTHORITIES
 from etcd_client.certificates.pem import read_certificates, read_key, text_of, write_key
+from etcd_fleet.setup import SetupError, files
+from etcd_fleet.setup.authorities import CA_OF, read_ca, top_of, try_ca, wanted_by
+from etcd_fleet.setup.places import CA_FILES, CA_FOLDER, CONFIGURATION
 
 FOLDER = CONFIGURATION / "certificates"
 _CA_DAYS = 36_500

@@ -12,16 +12,16 @@ from typing import BinaryIO
 
 import click
 
-from etcd_client._setup import SetupError, host, profiles
-from etcd_client._setup.accounts import Accounts
-from etcd_client._setup.invitation import Kind
-from etcd_client._setup.joining import read_invitation
-from etcd_client._setup.places import CA_FOLDER, CONFIGURATION, MEMBER_PROFILE
 from etcd_client.certificates.cluster import Member
 from etcd_client.certificates.issue import hosts_from
 from etcd_client.errors import EtcdError, InputError, NotNow, OutcomeUnknown
 from etcd_common.display.questions import NoTerminal, is_confirmed
 from etcd_common.display.streams import echo
+from etcd_fleet.setup import SetupError, host, profiles
+from etcd_fleet.setup.accounts import Accounts
+from etcd_fleet.setup.invitation import Kind
+from etcd_fleet.setup.joining import read_invitation
+from etcd_fleet.setup.places import CA_FOLDER, CONFIGURATION, MEMBER_PROFILE
 from etcd_server.setup import certificates, first_member, further_member, unit
 
 _FIREWALL = click.option(

@@ -9,12 +9,6 @@ import time
 from dataclasses import replace
 from datetime import UTC, datetime
 
-from etcd_client._setup import SetupError, host, profiles
-from etcd_client._setup.accounts import METRICS_SOURCES, Accounts, new_password
-from etcd_client._setup.invitation import Kind
-from etcd_client._setup.joining import can_log_in
-from etcd_client._setup.places import CA_FOLDER, MEMBER_PROFILE
-from etcd_client._setup.profiles import Profile
 from etcd_client.admin.gateway import call
 from etcd_client.admin.permissions import ROOT
 from etcd_client.admin.users import Users
@@ -22,6 +16,12 @@ from etcd_client.certificates.cluster import CLIENT_PORT, PEER_PORT
 from etcd_client.client import Client
 from etcd_client.errors import EtcdError
 from etcd_common.display.streams import echo
+from etcd_fleet.setup import SetupError, host, profiles
+from etcd_fleet.setup.accounts import METRICS_SOURCES, Accounts, new_password
+from etcd_fleet.setup.invitation import Kind
+from etcd_fleet.setup.joining import can_log_in
+from etcd_fleet.setup.places import CA_FOLDER, MEMBER_PROFILE
+from etcd_fleet.setup.profiles import Profile
 from etcd_server.setup import certificates
 from etcd_server.setup.unit import ARCHIVE, METRICS_PORT, SETTINGS, USER, Unit, read_variables
 

@@ -12,16 +12,16 @@ from datetime import UTC, datetime
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from etcd_client._setup import SetupError, files, profiles
-from etcd_client._setup.accounts import Accounts
-from etcd_client._setup.invitation import Invitation
-from etcd_client._setup.joining import Login, redeemed
-from etcd_client._setup.places import CA_FILES, CA_FOLDER, MEMBER_PROFILE
 from etcd_client.admin.gateway import call
 from etcd_client.client import Client
 from etcd_client.errors import FailedPrecondition, NotNow, OutcomeUnknown
 from etcd_client.types import Member
 from etcd_common.display.streams import echo
+from etcd_fleet.setup import SetupError, files, profiles
+from etcd_fleet.setup.accounts import Accounts
+from etcd_fleet.setup.invitation import Invitation
+from etcd_fleet.setup.joining import Login, redeemed
+from etcd_fleet.setup.places import CA_FILES, CA_FOLDER, MEMBER_PROFILE
 from etcd_server.setup import certificates
 from etcd_server.setup.unit import USER, Unit
 from etcd_server.storage.directory.datadir import HARMLESS

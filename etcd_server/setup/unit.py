@@ -17,10 +17,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from etcd_client._setup import SetupError, files, host
-from etcd_client._setup.places import CONFIGURATION
 from etcd_client.certificates import cluster
 from etcd_common.display.streams import echo
+from etcd_fleet.setup import SetupError, files, host
+from etcd_fleet.setup.places import CONFIGURATION
 from etcd_server.setup import certificates
 from etcd_server.startup.bootstrap import is_new
 

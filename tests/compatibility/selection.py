@@ -36,7 +36,7 @@ DRIVERS = (
 )
 """With these a test does what a user does: run a command, load a file, render a template, send a request."""
 _OF_THE_PRODUCT = re.compile(
-    r"(etcd_(agent|agent_plugins|client|common|ctl|server)|plugins|benchmarks|scripts|tools)\b"
+    r"(etcd_(agent|agent_plugins|client|common|ctl|fleet|server)|plugins|benchmarks|scripts|tools)\b"
 )
 
 

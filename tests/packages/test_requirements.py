@@ -74,7 +74,9 @@ def imported_modules(folder: str) -> set[str]:
     return {plain or source for text in sources for plain, source in statement.findall(text)}
 
 
-@pytest.mark.parametrize("folder", ["etcd_server", "etcd_ctl", "etcd_agent", "etcd_client", "etcd_common"])
+@pytest.mark.parametrize(
+    "folder", ["etcd_server", "etcd_ctl", "etcd_agent", "etcd_fleet", "etcd_client", "etcd_common"]
+)
 def test_each_package_has_what_it_imports(folder: str) -> None:
     """A host may have only the server's package, or only the agent's."""
     layout = runpy.run_path(str(ROOT / "packaging/rpm/layout.py"))

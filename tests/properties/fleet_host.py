@@ -25,17 +25,17 @@ from etcd_agent.model.results import (
 from etcd_agent.rollout.coordinator.driver import Coordinator
 from etcd_agent.rollout.host.membership import Membership
 from etcd_client import EtcdError, WatchBatch, ops
-from etcd_client._fleet.operator import actions
-from etcd_client._fleet.operator.actions import halt_group, resume_group
-from etcd_client._fleet.operator.doubts import find_doubts
-from etcd_client._fleet.operator.errors import KeysNotRestored, NotApplicable
-from etcd_client._fleet.operator.queries import read_group
-from etcd_client._fleet.operator.restore_keys import keys_to_put_back
-from etcd_client._fleet.operator.status import rollouts_of, warnings_of
-from etcd_client._fleet.operator.stored_keys import StoredKeys
-from etcd_client._fleet.operator.undo import plan_undo, request_undo
-from etcd_client._fleet.protocol.entries import revisions_of
-from etcd_client._fleet.protocol.paths import Paths, host_key, resource_key
+from etcd_fleet.operator import actions
+from etcd_fleet.operator.actions import halt_group, resume_group
+from etcd_fleet.operator.doubts import find_doubts
+from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
+from etcd_fleet.operator.queries import read_group
+from etcd_fleet.operator.restore_keys import keys_to_put_back
+from etcd_fleet.operator.status import rollouts_of, warnings_of
+from etcd_fleet.operator.stored_keys import StoredKeys
+from etcd_fleet.operator.undo import plan_undo, request_undo
+from etcd_fleet.protocol.entries import revisions_of
+from etcd_fleet.protocol.paths import Paths, host_key, resource_key
 from tests.properties.fleet_oracle import has, render
 from tests.properties.memory_client import MemoryClient
 

@@ -10,7 +10,7 @@ from collections import defaultdict
 
 from etcd_agent.model.settings import Rollout, Wave
 from etcd_client import ops
-from etcd_client._fleet.operator.status import rollouts_of
+from etcd_fleet.operator.status import rollouts_of
 from tests.properties.fleet_host import TTL_S
 from tests.properties.fleet_oracle import environment_of, staged
 from tests.properties.fleet_world import World

@@ -32,7 +32,7 @@ from etcd_agent.model.settings import Resource
 from etcd_agent.render import render_cache
 from etcd_agent.render.renderer import Renderer
 from etcd_agent.store.watch_groups import WatchGroups
-from etcd_client._fleet.protocol.reports import is_well
+from etcd_fleet.protocol.reports import is_well
 from tests.properties.agent_world import (
     KEYS,
     MARKS,

@@ -11,9 +11,9 @@ from etcd_agent.rollout.coordinator.rules import extra_canary, undo
 from etcd_agent.rollout.coordinator.rules.admission import Admission
 from etcd_agent.rollout.coordinator.rules.slots import assignments_of
 from etcd_agent.rollout.host import known_versions
-from etcd_client._fleet.protocol.subtrees import split_urgent
-from etcd_client._fleet.state.group import ResourceState
-from etcd_client._fleet.state.last_good import LastGoodStore
+from etcd_fleet.protocol.subtrees import split_urgent
+from etcd_fleet.state.group import ResourceState
+from etcd_fleet.state.last_good import LastGoodStore
 from tests.properties import fleet_host
 from tests.properties.fleet_team import simulate_team
 from tests.properties.fleet_world import simulate

@@ -16,7 +16,7 @@ import apsw
 import pytest
 
 from etcd_agent.disk import manifest
-from etcd_client._setup.invitation import Kind, decode
+from etcd_fleet.setup.invitation import Kind, decode
 from etcd_server.storage import raftlog
 from etcd_server.storage.directory.datadir import FORMAT
 from etcd_server.storage.extensions.checksums import PLAIN_VFS

@@ -54,7 +54,7 @@ export function documentOf(value: Bytes): Document {
   }
 }
 
-/** The name of a host, group or resource from its part of a key (`key_part` in etcd_client/_fleet/). */
+/** The name of a host, group or resource from its part of a key (`key_part` in etcd_fleet/). */
 export function nameOf(part: string): string {
   return escaped(
     part.replace(/%([0-9A-F]{2})/gi, (_, hex) => String.fromCharCode(parseInt(hex, 16))) as Bytes,

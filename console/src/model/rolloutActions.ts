@@ -1,4 +1,4 @@
-/** What an operator's actions write, as in etcd_client/_fleet/operator/. Both run tests/data/fleet.json. */
+/** What an operator's actions write, as in etcd_fleet/operator/. Both run tests/data/fleet.json. */
 
 import { type Bytes, fromText } from "./bytes";
 import type { Pair } from "./files";

@@ -1,4 +1,4 @@
-/** The rollout groups, from their keys. etcd_client/_fleet/ has the same rules; both run tests/data/fleet.json. */
+/** The rollout groups, from their keys. etcd_fleet/ has the same rules; both run tests/data/fleet.json. */
 
 import type { Bytes } from "./bytes";
 import type { Pair } from "./files";

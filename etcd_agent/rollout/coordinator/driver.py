@@ -28,14 +28,14 @@ from etcd_client import (
     compare,
     ops,
 )
-from etcd_client._fleet import legacy
-from etcd_client._fleet.protocol.codec import dump, load
-from etcd_client._fleet.protocol.paths import Paths, host_key
-from etcd_client._fleet.protocol.records import PROTOCOL, Assignment, Member
-from etcd_client._fleet.protocol.reports import hosts_of
-from etcd_client._fleet.state.authors import find_write
-from etcd_client._fleet.state.batches import batches
-from etcd_client._fleet.state.group import Group
+from etcd_fleet import legacy
+from etcd_fleet.protocol.codec import dump, load
+from etcd_fleet.protocol.paths import Paths, host_key
+from etcd_fleet.protocol.records import PROTOCOL, Assignment, Member
+from etcd_fleet.protocol.reports import hosts_of
+from etcd_fleet.state.authors import find_write
+from etcd_fleet.state.batches import batches
+from etcd_fleet.state.group import Group
 
 _TTL_S = 10
 _CANARY_REPORTS_S = 1.0

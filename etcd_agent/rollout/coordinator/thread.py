@@ -12,8 +12,8 @@ from contextlib import suppress
 
 from etcd_agent.rollout.coordinator.driver import Coordinator, Deposed
 from etcd_client import Client, Compacted, EtcdError, WatchBatch
-from etcd_client._fleet.protocol.progress import Progress
 from etcd_client.lag import LagCheck, Lagging
+from etcd_fleet.protocol.progress import Progress
 
 logger = logging.getLogger(__name__)
 

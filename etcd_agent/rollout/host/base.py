@@ -10,9 +10,9 @@ from typing import NamedTuple
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.version import HostVersion
-from etcd_client._fleet import legacy
-from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import Exposure
+from etcd_fleet import legacy
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import Exposure
 
 
 class BaseVersion(NamedTuple):

@@ -15,7 +15,7 @@ from itertools import product
 from typing import Any
 
 from etcd_agent.model.settings import Resource, Template
-from etcd_client._fleet.protocol.subtrees import KeySubtree, subtree_at
+from etcd_fleet.protocol.subtrees import KeySubtree, subtree_at
 
 Definition = dict[str, Any]
 _SETTINGS = ("prefix", "keys", "trigger", "is_confd", "outside_keys", "layers", "layer_patterns")

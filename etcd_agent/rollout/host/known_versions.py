@@ -15,14 +15,14 @@ from etcd_agent.rollout.host.definitions import subtrees_of, template_name, trig
 from etcd_agent.rollout.host.version import HostVersion
 from etcd_agent.rollout.host.version_file import VersionFile
 from etcd_agent.store.apis import is_of_v2, is_same_cluster
-from etcd_client._fleet.protocol.codes import ApplyKind
-from etcd_client._fleet.protocol.entries import Entries, Entry, in_subtree, revisions_of
-from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.subtrees import root_of, split_urgent, within
-from etcd_client._fleet.protocol.template_names import templates_root
-from etcd_client._fleet.state.group import ResourceState
-from etcd_client._fleet.state.last_good import LastGoodStore
-from etcd_client._fleet.state.urgent import KeysAt, with_urgent_changes
+from etcd_fleet.protocol.codes import ApplyKind
+from etcd_fleet.protocol.entries import Entries, Entry, in_subtree, revisions_of
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.subtrees import root_of, split_urgent, within
+from etcd_fleet.protocol.template_names import templates_root
+from etcd_fleet.state.group import ResourceState
+from etcd_fleet.state.last_good import LastGoodStore
+from etcd_fleet.state.urgent import KeysAt, with_urgent_changes
 
 
 class KnownVersions:

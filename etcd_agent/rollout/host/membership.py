@@ -24,13 +24,13 @@ from etcd_agent.rollout.host.tracked import TrackedResource
 from etcd_agent.rollout.host.version_file import StateFile, VersionFile
 from etcd_agent.store.follower import with_remedy
 from etcd_client import Client, EtcdError, KeyValue, NotFound, PermissionDenied, compare, ops
-from etcd_client._fleet import legacy
-from etcd_client._fleet.protocol.codec import dump, load
-from etcd_client._fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
-from etcd_client._fleet.protocol.paths import Paths
-from etcd_client._fleet.protocol.records import PROTOCOL, Assignment, Exposure, Grant, Member, Slot
-from etcd_client._fleet.state.batches import batches
-from etcd_client._fleet.state.last_good import LastGoodStore
+from etcd_fleet import legacy
+from etcd_fleet.protocol.codec import dump, load
+from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.records import PROTOCOL, Assignment, Exposure, Grant, Member, Slot
+from etcd_fleet.state.batches import batches
+from etcd_fleet.state.last_good import LastGoodStore
 
 logger = logging.getLogger(__name__)
 

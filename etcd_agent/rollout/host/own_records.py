@@ -16,16 +16,16 @@ from etcd_agent.model.settings import Resource
 from etcd_agent.rollout.host.definitions import subtrees_of
 from etcd_agent.rollout.host.outcomes import failure_text, is_change_blamed, is_healthy
 from etcd_agent.rollout.host.version import HostVersion
-from etcd_client._fleet import legacy
-from etcd_client._fleet.protocol.codes import ApplyKind, GrantVerdict, HostState
-from etcd_client._fleet.protocol.entries import (
+from etcd_fleet import legacy
+from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState
+from etcd_fleet.protocol.entries import (
     in_subtree,
     keys_with_other_values,
     newest_put,
     revisions_of,
     values_of,
 )
-from etcd_client._fleet.protocol.records import (
+from etcd_fleet.protocol.records import (
     MOST_NAMES,
     Change,
     Exposure,
@@ -34,7 +34,7 @@ from etcd_client._fleet.protocol.records import (
     HostStatus,
     Version,
 )
-from etcd_client._fleet.protocol.subtrees import KeySubtree, subtree_of, version_name
+from etcd_fleet.protocol.subtrees import KeySubtree, subtree_of, version_name
 
 
 @dataclass(slots=True)

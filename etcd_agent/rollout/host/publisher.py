@@ -7,10 +7,10 @@ from collections.abc import Iterator, Mapping
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_client import compare, ops
-from etcd_client._fleet.protocol.codec import dump
-from etcd_client._fleet.protocol.codes import HostState
-from etcd_client._fleet.protocol.paths import Paths
-from etcd_client._fleet.protocol.records import Exposure, HostStatus, Version
+from etcd_fleet.protocol.codec import dump
+from etcd_fleet.protocol.codes import HostState
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.records import Exposure, HostStatus, Version
 
 
 class RecordPublisher:

@@ -21,7 +21,7 @@ from etcd_agent.rollout.host.version import HostVersion
 from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.follower import with_remedy
 from etcd_client import EtcdError
-from etcd_client._fleet.protocol.codes import ApplyKind, HostState
+from etcd_fleet.protocol.codes import ApplyKind, HostState
 
 _Plan = Iterator[tuple[ApplyKind, HostVersion]]
 """Versions to apply. It is lazy: each is chosen when the one before has its result."""

@@ -7,9 +7,9 @@ from collections.abc import Callable, Sequence
 
 from etcd_agent.rollout.host.leases import RenewedLease, revoke_or_let_expire
 from etcd_client import Client, compare, ops
-from etcd_client._fleet.protocol.codec import dump
-from etcd_client._fleet.protocol.paths import Paths
-from etcd_client._fleet.protocol.records import Slot
+from etcd_fleet.protocol.codec import dump
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.records import Slot
 
 logger = logging.getLogger(__name__)
 

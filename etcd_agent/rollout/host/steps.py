@@ -16,8 +16,8 @@ from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.outcomes import failure_text, is_postponed
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.version import HostVersion
-from etcd_client._fleet.protocol.codes import ApplyKind, HostState
-from etcd_client._fleet.protocol.entries import revisions_of
+from etcd_fleet.protocol.codes import ApplyKind, HostState
+from etcd_fleet.protocol.entries import revisions_of
 
 _RESTORE_RETRY_S = 30.0
 """A host that could not return to the last good state tries again after this time."""

@@ -10,9 +10,9 @@ from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.publisher import RecordPublisher
 from etcd_agent.rollout.host.reconciler import Reconciler
-from etcd_client._fleet.protocol.codes import ApplyKind
-from etcd_client._fleet.protocol.paths import Paths
-from etcd_client._fleet.protocol.records import Grant
+from etcd_fleet.protocol.codes import ApplyKind
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.records import Grant
 
 CLAIM_S = 15.0
 """A grant that no pass claims in this time is given back, so that it cannot keep a slot from other hosts."""

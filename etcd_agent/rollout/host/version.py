@@ -7,9 +7,9 @@ from functools import cached_property
 
 from etcd_agent.model.settings import Resource
 from etcd_agent.rollout.host.definitions import subtrees_of, urgent_patterns
-from etcd_client._fleet.protocol.entries import Entries, Revisions, revisions_of, values_of
-from etcd_client._fleet.protocol.records import Version
-from etcd_client._fleet.protocol.subtrees import split_urgent
+from etcd_fleet.protocol.entries import Entries, Revisions, revisions_of, values_of
+from etcd_fleet.protocol.records import Version
+from etcd_fleet.protocol.subtrees import split_urgent
 
 
 @dataclass(frozen=True)

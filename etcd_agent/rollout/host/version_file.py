@@ -11,7 +11,7 @@ from etcd_agent.disk.files import FileSystem
 from etcd_agent.model.settings import Resource
 from etcd_agent.rollout.host.definitions import Definition, definition_of, with_definition
 from etcd_agent.rollout.host.version import HostVersion
-from etcd_client._fleet.protocol.entries import from_rows, rows_of
+from etcd_fleet.protocol.entries import from_rows, rows_of
 
 logger = logging.getLogger(__name__)
 

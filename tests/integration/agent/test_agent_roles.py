@@ -14,10 +14,10 @@ from click.testing import CliRunner
 
 from etcd_agent.cli.main import cli
 from etcd_client import Client, OutcomeUnknown, PermissionDenied
-from etcd_client._fleet.protocol.codec import parse_object
 from etcd_client.certificates.issue import Use
 from etcd_client.registry import find
 from etcd_ctl import commands
+from etcd_fleet.protocol.codec import parse_object
 from tests.integration.fleet_support import AgentFleet
 from tests.integration.secure_support import SecureEtcd, protect
 from tests.servers import Server, available_servers

@@ -21,7 +21,7 @@ from tests.waiting import SCENARIO_S
 
 IMPORT_ALL = """
 import importlib, importlib.util, pkgutil, etcd_client
-assert not any(map(importlib.util.find_spec, ("etcd_server", "etcd_agent", "etcd_ctl", "apsw", "click")))
+assert not any(map(importlib.util.find_spec, ("etcd_server", "etcd_agent", "etcd_ctl", "etcd_fleet", "apsw", "click")))
 for module in pkgutil.walk_packages(etcd_client.__path__, "etcd_client."):
     importlib.import_module(module.name)
 """

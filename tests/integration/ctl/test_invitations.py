@@ -17,10 +17,10 @@ from etcd_agent.store.expiry import expiries
 from etcd_agent.store.follower import Follower, Store
 from etcd_agent.store.members import known_nodes
 from etcd_client import PermissionDenied, Unauthenticated
-from etcd_client._setup import SetupError, profiles
-from etcd_client._setup.accounts import record_key
-from etcd_client._setup.invitation import Invitation, Kind, decode
 from etcd_ctl.settings import taken
+from etcd_fleet.setup import SetupError, profiles
+from etcd_fleet.setup.accounts import record_key
+from etcd_fleet.setup.invitation import Invitation, Kind, decode
 from tests.ctl import run_ctl
 from tests.servers import EtcdPy, free_ports
 from tests.tls import Issuer
@@ -78,7 +78,7 @@ def test_without_timers_the_advised_command_ends_an_invitation(admin):
 
 
 def test_a_person_is_told_what_to_grant(admin, monkeypatch):
-    monkeypatch.setattr("etcd_client._fleet.operator.plans._ANSWER_S", 1)
+    monkeypatch.setattr("etcd_fleet.operator.plans._ANSWER_S", 1)
     person("join", admin("invite operator emil --write /shop/").stdout)
     admin("rollout halt shop")
     for line in ("put /shop/x 1 --check", "rollout resume shop"):

@@ -10,10 +10,10 @@ import sys
 from contextlib import ExitStack
 
 from etcd_client import Client
-from etcd_client._setup import files
-from etcd_client._setup.accounts import Accounts
 from etcd_client.admin.users import Users
 from etcd_ctl.setup import permissions
+from etcd_fleet.setup import files
+from etcd_fleet.setup.accounts import Accounts
 from tests.ctl import run_ctl
 from tests.integration.ctl.test_proposals_page import assert_printed
 from tests.integration.fleet_support import AgentFleet
@@ -95,7 +95,7 @@ def test_each_command_of_the_page(tmp_path, monkeypatch):
 
         wait_until(lambda: "plans_error" in ctl("get /_agents/status/h00"), "the report of the denial")
         with monkeypatch.context() as patch:
-            patch.setattr("etcd_client._fleet.operator.plans._ANSWER_S", 1)
+            patch.setattr("etcd_fleet.operator.plans._ANSWER_S", 1)
             refusal = ctl("put /shop/staging/pool 1 --check", 7)
         assert "h00: the agent's user may not" in refusal and "enabled" not in refusal
         assert f"$ {refusal.split('`')[1]}\n" in read("docs/how-to/pipelines.md")

@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 
 from etcd_client import Client, Event, EventKind
-from etcd_client._fleet.protocol.codec import load
-from etcd_client._fleet.protocol.codes import HostState
-from etcd_client._fleet.protocol.records import HostStatus
-from etcd_client._fleet.protocol.reports import HostReports, hosts_of
+from etcd_fleet.protocol.codec import load
+from etcd_fleet.protocol.codes import HostState
+from etcd_fleet.protocol.records import HostStatus
+from etcd_fleet.protocol.reports import HostReports, hosts_of
 from tests.integration.fleet_support import AgentFleet
 from tests.live_cluster import LiveCluster
 from tests.servers import start_server, stores_of_plugins

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from etcd_client import Client
-from etcd_client._fleet.protocol.paths import host_key, resource_key
+from etcd_fleet.protocol.paths import host_key, resource_key
 from tests.integration.fleet_support import run_agent
 from tests.limits import REQUEST_S, expiring
 from tests.servers import Server, available_servers, free_ports, start_server

@@ -42,10 +42,10 @@ from etcd_agent.rollout.gate import FleetGate
 from etcd_agent.rollout.host import tracked
 from etcd_agent.rollout.host.membership import NO_ANSWER
 from etcd_client import Client, lag
-from etcd_client._fleet.operator.actions import halt_group
-from etcd_client._fleet.protocol.codec import parse_object
-from etcd_client._fleet.protocol.entries import entries_of, revisions_of
-from etcd_client._fleet.protocol.paths import Paths, host_key, resource_key
+from etcd_fleet.operator.actions import halt_group
+from etcd_fleet.protocol.codec import parse_object
+from etcd_fleet.protocol.entries import entries_of, revisions_of
+from etcd_fleet.protocol.paths import Paths, host_key, resource_key
 from tests.limits import REQUEST_S, expiring
 from tests.servers import Server, available_servers, start_server, stores_of_plugins
 from tests.waiting import FOREVER_S, WAIT_S, wait_until

@@ -10,9 +10,9 @@ import pytest
 
 from etcd_agent.disk.locks import is_locked
 from etcd_client import Client
-from etcd_client._fleet.protocol.codec import parse_object
 from etcd_client.certificates.issue import Use
 from etcd_client.registry import find
+from etcd_fleet.protocol.codec import parse_object
 from tests.integration.fleet_support import AgentFleet
 from tests.integration.secure_support import SecureEtcd, ask, protect
 from tests.limits import REQUEST_S

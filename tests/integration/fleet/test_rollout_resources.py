@@ -9,14 +9,14 @@ import pytest
 
 from etcd_agent.disk.locks import is_locked
 from etcd_client import Client, changeset
-from etcd_client._fleet.operator import actions
-from etcd_client._fleet.operator.doubts import find_doubts
-from etcd_client._fleet.operator.queries import read_group
-from etcd_client._fleet.operator.restore_keys import keys_to_put_back
-from etcd_client._fleet.operator.stored_keys import StoredKeys
-from etcd_client._fleet.operator.undo import plan_undo, request_undo
-from etcd_client._fleet.protocol.paths import Paths
-from etcd_client._fleet.state.last_good import LastGoodStore
+from etcd_fleet.operator import actions
+from etcd_fleet.operator.doubts import find_doubts
+from etcd_fleet.operator.queries import read_group
+from etcd_fleet.operator.restore_keys import keys_to_put_back
+from etcd_fleet.operator.stored_keys import StoredKeys
+from etcd_fleet.operator.undo import plan_undo, request_undo
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.state.last_good import LastGoodStore
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.servers import start_server

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from etcd_agent.model.results import WAITING, PassOutcome
-from etcd_client._fleet.protocol.codes import WaitReason
+from etcd_fleet.protocol.codes import WaitReason
 from tests.unit.agent.command import run
 from tests.unit.agent.support import configure
 

@@ -22,7 +22,7 @@ from etcd_agent.model.gate import ApplyKind, ApplyStep
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING, Applied, PassOutcome, Problem, State
 from etcd_agent.model.settings import AgentConfig, Resource, Rollout
 from etcd_client import Compacted
-from etcd_client._fleet.protocol.codes import WaitNotice, WaitReason
+from etcd_fleet.protocol.codes import WaitNotice, WaitReason
 from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import Host, Service, configure, load_config, make_applier, snapshot
 from tests.waiting import wait_until

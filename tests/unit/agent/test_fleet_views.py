@@ -12,15 +12,15 @@ import pytest
 from etcd_agent.config.agent_file import load
 from etcd_agent.model.results import State
 from etcd_client import KeyValue
-from etcd_client._fleet.operator.status import view_of
-from etcd_client._fleet.protocol.codec import dump
-from etcd_client._fleet.protocol.codes import HaltedBy
-from etcd_client._fleet.protocol.paths import Paths, host_key, resource_key
-from etcd_client._fleet.protocol.records import Halt, HostFailure, Slot
-from etcd_client._fleet.protocol.reports import HostReports, hosts_of
-from etcd_client._fleet.state.group import Group
-from etcd_client._fleet.views.hosts import age, fleet_document, rows, summary, table
-from etcd_client._fleet.views.rollouts import group_document, group_lines
+from etcd_fleet.operator.status import view_of
+from etcd_fleet.protocol.codec import dump
+from etcd_fleet.protocol.codes import HaltedBy
+from etcd_fleet.protocol.paths import Paths, host_key, resource_key
+from etcd_fleet.protocol.records import Halt, HostFailure, Slot
+from etcd_fleet.protocol.reports import HostReports, hosts_of
+from etcd_fleet.state.group import Group
+from etcd_fleet.views.hosts import age, fleet_document, rows, summary, table
+from etcd_fleet.views.rollouts import group_document, group_lines
 from tests import markdown
 
 PREFIX = "/_agents/status"

@@ -13,7 +13,7 @@ from etcd_agent.errors import GuardError, StoreError
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING
 from etcd_agent.systemd.unit_state import UnitState
 from etcd_client import PermissionDenied
-from etcd_client._fleet.protocol.codes import WaitNotice, WaitReason
+from etcd_fleet.protocol.codes import WaitNotice, WaitReason
 from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import KEY, Host, configure, make_applier, snapshot, with_resource, write_tree
 from tests.waiting import wait_until

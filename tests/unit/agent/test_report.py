@@ -23,10 +23,10 @@ from etcd_agent.model.results import (
     State,
 )
 from etcd_agent.model.settings import Report, Retry, Rollout
-from etcd_client._fleet.protocol.codec import parse_object
-from etcd_client._fleet.protocol.paths import host_key
-from etcd_client._fleet.protocol.records import MAX_ERROR
 from etcd_client._tools.secrets import Secrets
+from etcd_fleet.protocol.codec import parse_object
+from etcd_fleet.protocol.paths import host_key
+from etcd_fleet.protocol.records import MAX_ERROR
 from tests.unit.agent.support import load_config
 
 STATUS = ResourceStatus("web", State.APPLIED, 7, 10.0004, hash="abc", drift=("/etc/web.conf",))

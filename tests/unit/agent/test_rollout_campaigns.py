@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_agent.rollout import gate
-from etcd_client._fleet.protocol.records import Assignment
+from etcd_fleet.protocol.records import Assignment
 
 OUTAGE_S = 6000
 

@@ -9,14 +9,14 @@ import pytest
 
 from etcd_agent.model.settings import Report
 from etcd_client import ops
-from etcd_client._fleet.operator.actions import check_is_latest, forget_exposures
-from etcd_client._fleet.operator.doubts import find_doubts
-from etcd_client._fleet.operator.errors import NotApplicable
-from etcd_client._fleet.operator.following import ChangeFollower
-from etcd_client._fleet.operator.queries import read_group
-from etcd_client._fleet.operator.waiting import GroupObserver
-from etcd_client._fleet.protocol.paths import host_key, resource_key
-from etcd_client._fleet.views.rollouts import advice_for
+from etcd_fleet.operator.actions import check_is_latest, forget_exposures
+from etcd_fleet.operator.doubts import find_doubts
+from etcd_fleet.operator.errors import NotApplicable
+from etcd_fleet.operator.following import ChangeFollower
+from etcd_fleet.operator.queries import read_group
+from etcd_fleet.operator.waiting import GroupObserver
+from etcd_fleet.protocol.paths import host_key, resource_key
+from etcd_fleet.views.rollouts import advice_for
 from tests.properties.fleet_host import PATHS
 from tests.properties.fleet_team import KEYS, Team
 from tests.unit.agent.test_rollout_rules import PAUSE, group, having, until
@@ -211,7 +211,7 @@ def use_virtual_time(monkeypatch, world, *events):
 
     clock = SimpleNamespace(monotonic=lambda: world.now, time=lambda: world.now, sleep=sleep)
     for module in ("waiting", "following"):
-        monkeypatch.setattr(f"etcd_client._fleet.operator.{module}.time", clock)
+        monkeypatch.setattr(f"etcd_fleet.operator.{module}.time", clock)
 
 
 def follow(world, key, ends_at=math.inf):

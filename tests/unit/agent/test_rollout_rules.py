@@ -14,17 +14,17 @@ from etcd_agent.fleet import records
 from etcd_agent.model.settings import Report, Resource, Rollout, Wave
 from etcd_agent.rollout.host.definitions import subtrees_of
 from etcd_client import ops
-from etcd_client._fleet.operator.errors import KeysNotRestored, NotApplicable
-from etcd_client._fleet.operator.queries import read_group, read_history
-from etcd_client._fleet.operator.restore_keys import keys_to_put_back
-from etcd_client._fleet.operator.status import hosts_by_version, rollouts_of, warnings_of
-from etcd_client._fleet.operator.undo import plan_undo
-from etcd_client._fleet.operator.waiting import GroupObserver
-from etcd_client._fleet.protocol.codec import dump, load
-from etcd_client._fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitReason
-from etcd_client._fleet.protocol.paths import host_key, resource_key
-from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import (
+from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
+from etcd_fleet.operator.queries import read_group, read_history
+from etcd_fleet.operator.restore_keys import keys_to_put_back
+from etcd_fleet.operator.status import hosts_by_version, rollouts_of, warnings_of
+from etcd_fleet.operator.undo import plan_undo
+from etcd_fleet.operator.waiting import GroupObserver
+from etcd_fleet.protocol.codec import dump, load
+from etcd_fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitReason
+from etcd_fleet.protocol.paths import host_key, resource_key
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import (
     Assignment,
     Grant,
     Halt,
@@ -34,8 +34,8 @@ from etcd_client._fleet.protocol.records import (
     Version,
     load_halt,
 )
-from etcd_client._fleet.protocol.subtrees import KeySubtree, is_urgent, subtree_of, version_name
-from etcd_client._fleet.state.last_good import LastGoodStore
+from etcd_fleet.protocol.subtrees import KeySubtree, is_urgent, subtree_of, version_name
+from etcd_fleet.state.last_good import LastGoodStore
 from tests.properties.fleet_host import PATHS, Disk
 from tests.properties.fleet_oracle import Oracle
 from tests.properties.fleet_world import URGENT, World
@@ -1072,7 +1072,7 @@ def test_a_pipeline_waits_a_while_for_a_host_that_is_reinstalled_after_the_rollo
     clock = SimpleNamespace(
         monotonic=lambda: world.now, time=lambda: world.now, sleep=lambda _: world.run(0.5)
     )
-    monkeypatch.setattr("etcd_client._fleet.operator.waiting.time", clock)
+    monkeypatch.setattr("etcd_fleet.operator.waiting.time", clock)
     _, doubts = GroupObserver(world.client, PATHS, Report().prefix).wait(limit_s=100)
     assert [each.reason for each in doubts] == ["h2: app: it has not applied the keys yet"] * is_stuck
     assert (20 if is_stuck else 3) <= world.now - began < (25 if is_stuck else 8)

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from etcd_client._fleet.operator.actions import halt_group, promote, resume_group
-from etcd_client._fleet.operator.queries import read_group, read_hosts
-from etcd_client._fleet.operator.status import view_of
-from etcd_client._fleet.operator.undo import plan_undo, request_undo
-from etcd_client._fleet.protocol.paths import Paths
+from etcd_fleet.operator.actions import halt_group, promote, resume_group
+from etcd_fleet.operator.queries import read_group, read_hosts
+from etcd_fleet.operator.status import view_of
+from etcd_fleet.operator.undo import plan_undo, request_undo
+from etcd_fleet.protocol.paths import Paths
 from tests.markdown import read
 from tests.properties.memory_client import MemoryClient, MemoryStore
 

@@ -6,10 +6,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_client._setup import SetupError, host
 from etcd_client.certificates.cluster import Member
 from etcd_client.certificates.describe import hosts_of
 from etcd_client.certificates.pem import read_certificates
+from etcd_fleet.setup import SetupError, host
 from etcd_server.setup import certificates, further_member, unit
 
 

@@ -8,10 +8,10 @@ from typing import NamedTuple
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
-from etcd_client._fleet.protocol.codes import Reason, RolloutResult
-from etcd_client._fleet.protocol.records import MOST_NAMES, Version
-from etcd_client._fleet.protocol.subtrees import KeySubtree, root_of
-from etcd_client._fleet.protocol.template_names import is_templates_root, templates_root
+from etcd_fleet.protocol.codes import Reason, RolloutResult
+from etcd_fleet.protocol.records import MOST_NAMES, Version
+from etcd_fleet.protocol.subtrees import KeySubtree, root_of
+from etcd_fleet.protocol.template_names import is_templates_root, templates_root
 
 _KEPT_ABSENT_HOSTS = 100
 

@@ -13,8 +13,8 @@ from collections.abc import Iterable
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
 from etcd_agent.rollout.coordinator.rules.waves import size_of
-from etcd_client._fleet.protocol.codes import GrantVerdict
-from etcd_client._fleet.protocol.policy import Wave
+from etcd_fleet.protocol.codes import GrantVerdict
+from etcd_fleet.protocol.policy import Wave
 
 
 class Admission:

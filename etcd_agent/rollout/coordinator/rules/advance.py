@@ -15,7 +15,7 @@ from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.obstacles import Obstacle, find_obstacle
 from etcd_agent.rollout.coordinator.rules.stage import PresentStage
 from etcd_agent.rollout.coordinator.rules.tally import DEPLOYMENT_S, Tally, count_members, with_counts
-from etcd_client._fleet.protocol.codes import (
+from etcd_fleet.protocol.codes import (
     HostState,
     Reason,
     RolloutPhase,
@@ -23,7 +23,7 @@ from etcd_client._fleet.protocol.codes import (
     WaitNotice,
     WaitReason,
 )
-from etcd_client._fleet.protocol.records import RolloutRequest
+from etcd_fleet.protocol.records import RolloutRequest
 
 _MOST_CANARIES_NAMED = 3
 _LACKS_TESTER = (Reason.STAGE_DONE, Reason.STAGE_FULL, Reason.HOST_DIED, Reason.CANARY_DEAD)

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from etcd_client._fleet.protocol.codes import State
-from etcd_client._fleet.protocol.records import Version
-from etcd_client._fleet.protocol.reports import ResourceReport, has_applied
-from etcd_client._fleet.protocol.subtrees import overlap, root_of
+from etcd_fleet.protocol.codes import State
+from etcd_fleet.protocol.records import Version
+from etcd_fleet.protocol.reports import ResourceReport, has_applied
+from etcd_fleet.protocol.subtrees import overlap, root_of
 
 
 class CanaryState(Enum):

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_client._fleet.protocol.entries import in_subtree
-from etcd_client._fleet.protocol.records import Change, HostStatus
-from etcd_client._fleet.protocol.subtrees import root_of
+from etcd_fleet.protocol.entries import in_subtree
+from etcd_fleet.protocol.records import Change, HostStatus
+from etcd_fleet.protocol.subtrees import root_of
 
 
 def list_changes(decision: Decision, asking: Sequence[str]) -> None:

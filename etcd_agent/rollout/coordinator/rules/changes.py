@@ -15,11 +15,11 @@ from itertools import chain
 from etcd_agent.rollout.coordinator.rules.change_list import list_changes
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
-from etcd_client._fleet.protocol.codes import RolloutPhase, RolloutResult
-from etcd_client._fleet.protocol.records import MOST_NAMES, Version
-from etcd_client._fleet.protocol.subtrees import root_of, within
-from etcd_client._fleet.protocol.template_names import may_render_differently
-from etcd_client._fleet.state.group import Group
+from etcd_fleet.protocol.codes import RolloutPhase, RolloutResult
+from etcd_fleet.protocol.records import MOST_NAMES, Version
+from etcd_fleet.protocol.subtrees import root_of, within
+from etcd_fleet.protocol.template_names import may_render_differently
+from etcd_fleet.state.group import Group
 
 
 def follow(decision: Decision) -> None:

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_client._fleet import legacy
-from etcd_client._fleet.protocol.codes import HostState, Reason
-from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import MOST_NAMES, HostStatus
+from etcd_fleet import legacy
+from etcd_fleet.protocol.codes import HostState, Reason
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import MOST_NAMES, HostStatus
 
 
 def list_lagging_hosts(decision: Decision) -> None:

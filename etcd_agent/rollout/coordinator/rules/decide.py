@@ -10,8 +10,8 @@ from etcd_agent.rollout.coordinator.rules import changes, cleanup, failures, gra
 from etcd_agent.rollout.coordinator.rules.advance import advance
 from etcd_agent.rollout.coordinator.rules.decision import Decision, DecisionContext
 from etcd_agent.rollout.coordinator.rules.waves import size_of, stages_of
-from etcd_client._fleet import legacy
-from etcd_client._fleet.state.group import Group
+from etcd_fleet import legacy
+from etcd_fleet.state.group import Group
 
 
 def decide(group: Group, resource: str, context: DecisionContext) -> Decision:

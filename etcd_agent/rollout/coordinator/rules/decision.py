@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from etcd_agent.rollout.coordinator.rules.canaries import AbsentCanary
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.waves import slots_of
-from etcd_client._fleet.protocol.codec import dump
-from etcd_client._fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice
-from etcd_client._fleet.protocol.records import Change, Exposure, Grant, HostFailure, LastGood, Version
-from etcd_client._fleet.protocol.subtrees import root_of
-from etcd_client._fleet.state.group import Group
+from etcd_fleet.protocol.codec import dump
+from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice
+from etcd_fleet.protocol.records import Change, Exposure, Grant, HostFailure, LastGood, Version
+from etcd_fleet.protocol.subtrees import root_of
+from etcd_fleet.state.group import Group
 
 _HISTORY = 50
 """So many ended rollouts of a resource are kept."""

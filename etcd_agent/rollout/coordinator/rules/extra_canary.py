@@ -13,8 +13,8 @@ from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.stage import PresentStage
 from etcd_agent.rollout.coordinator.rules.waves import size_of, stages_of
-from etcd_client._fleet.protocol.records import Version
-from etcd_client._fleet.protocol.subtrees import root_of
+from etcd_fleet.protocol.records import Version
+from etcd_fleet.protocol.subtrees import root_of
 
 
 def find(decision: Decision, stage: PresentStage) -> str | None:

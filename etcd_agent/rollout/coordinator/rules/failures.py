@@ -11,16 +11,16 @@ from collections.abc import Iterable
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import is_of_present_version
 from etcd_agent.rollout.coordinator.rules.tally import Tally
-from etcd_client._fleet import legacy
-from etcd_client._fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitNotice, WaitReason
-from etcd_client._fleet.protocol.records import (
+from etcd_fleet import legacy
+from etcd_fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitNotice, WaitReason
+from etcd_fleet.protocol.records import (
     Halt,
     HostFailure,
     HostStatus,
     RolloutRequest,
     describe_rollback,
 )
-from etcd_client._fleet.protocol.template_names import text_hash
+from etcd_fleet.protocol.template_names import text_hash
 
 
 def update_failures_and_halt(decision: Decision) -> None:

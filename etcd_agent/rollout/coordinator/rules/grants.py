@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.waves import stages_of
-from etcd_client._fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
-from etcd_client._fleet.protocol.records import Grant, HostFailure, describe_rollback
+from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
+from etcd_fleet.protocol.records import Grant, HostFailure, describe_rollback
 
 
 def answer_members(decision: Decision) -> None:

@@ -6,14 +6,14 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
 
-from etcd_client._fleet import legacy
-from etcd_client._fleet.protocol.codes import ApplyKind, HostState
-from etcd_client._fleet.protocol.entries import in_subtree
-from etcd_client._fleet.protocol.policy import Rollout
-from etcd_client._fleet.protocol.records import MOST_NAMES, Exposure, HostFailure, HostStatus, Version
-from etcd_client._fleet.protocol.subtrees import root_of
-from etcd_client._fleet.protocol.template_names import may_render_differently, text_hash
-from etcd_client._fleet.state.group import Group
+from etcd_fleet import legacy
+from etcd_fleet.protocol.codes import ApplyKind, HostState
+from etcd_fleet.protocol.entries import in_subtree
+from etcd_fleet.protocol.policy import Rollout
+from etcd_fleet.protocol.records import MOST_NAMES, Exposure, HostFailure, HostStatus, Version
+from etcd_fleet.protocol.subtrees import root_of
+from etcd_fleet.protocol.template_names import may_render_differently, text_hash
+from etcd_fleet.state.group import Group
 
 
 class ObservedState:

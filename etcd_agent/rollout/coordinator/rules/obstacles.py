@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from etcd_agent.rollout.coordinator.rules.canaries import CanaryState
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.stage import PresentStage
-from etcd_client._fleet.protocol.codes import Reason
+from etcd_fleet.protocol.codes import Reason
 
 
 @dataclass(frozen=True, slots=True)

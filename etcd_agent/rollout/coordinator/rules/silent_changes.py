@@ -18,9 +18,9 @@ from etcd_agent.rollout.coordinator.rules.acceptance import (
 )
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
-from etcd_client._fleet.protocol.records import Version
-from etcd_client._fleet.protocol.subtrees import root_of
-from etcd_client._fleet.protocol.template_names import is_template_name, templates_root, text_hash
+from etcd_fleet.protocol.records import Version
+from etcd_fleet.protocol.subtrees import root_of
+from etcd_fleet.protocol.template_names import is_template_name, templates_root, text_hash
 
 
 def accept_without_rollout(decision: Decision) -> None:

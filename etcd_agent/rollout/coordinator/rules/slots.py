@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_client._fleet.protocol.codes import GrantVerdict, WaitNotice, WaitReason
-from etcd_client._fleet.protocol.records import PROTOCOL, Assignment, Grant
-from etcd_client._fleet.state.group import Group
+from etcd_fleet.protocol.codes import GrantVerdict, WaitNotice, WaitReason
+from etcd_fleet.protocol.records import PROTOCOL, Assignment, Grant
+from etcd_fleet.state.group import Group
 
 
 class _WantedGrant(NamedTuple):

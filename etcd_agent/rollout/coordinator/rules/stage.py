@@ -9,7 +9,7 @@ from etcd_agent.rollout.coordinator.rules.canaries import AbsentCanary, CanarySt
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
 from etcd_agent.rollout.coordinator.rules.waves import stages_of
-from etcd_client._fleet.state.group import Group
+from etcd_fleet.state.group import Group
 
 
 class PresentStage:

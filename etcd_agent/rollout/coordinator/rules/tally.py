@@ -8,10 +8,10 @@ from dataclasses import dataclass, field, replace
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.waves import stages_of
-from etcd_client._fleet.protocol.codes import HostState, RolloutPhase
-from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import MOST_NAMES
-from etcd_client._fleet.protocol.template_names import text_hash
+from etcd_fleet.protocol.codes import HostState, RolloutPhase
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import MOST_NAMES
+from etcd_fleet.protocol.template_names import text_hash
 
 DEPLOYMENT_S = 60.0
 """How long a rollout waits for new templates or resource files to be deployed on further hosts."""

@@ -11,12 +11,12 @@ from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
-from etcd_client._fleet import legacy
-from etcd_client._fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
-from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import MOST_NAMES, Version
-from etcd_client._fleet.protocol.template_names import is_templates_root, may_render_differently, text_hash
-from etcd_client._fleet.state.undo_scope import is_undoable, undo_request, undo_targets
+from etcd_fleet import legacy
+from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import MOST_NAMES, Version
+from etcd_fleet.protocol.template_names import is_templates_root, may_render_differently, text_hash
+from etcd_fleet.state.undo_scope import is_undoable, undo_request, undo_targets
 
 # --- its beginning ---
 

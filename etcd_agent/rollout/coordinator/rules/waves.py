@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from etcd_client._fleet.protocol.policy import Rollout, Wave
+from etcd_fleet.protocol.policy import Rollout, Wave
 
 _EVERY_HOST = Wave(100, is_percent=True)
 

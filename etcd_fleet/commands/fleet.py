@@ -1,0 +1,78 @@
+"""The command ``fleet``: all hosts at a glance, from their reports in the store."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections.abc import Sequence
+
+import click
+
+from etcd_client import Client, PermissionDenied
+from etcd_common.display.progress import waiting
+from etcd_common.display.sizes import counted
+from etcd_common.display.streams import echo
+from etcd_fleet.commands.caller import NOT_WELL, Caller, json_option, redraws, watch_option
+from etcd_fleet.operator import actions
+from etcd_fleet.operator.errors import NotApplicable
+from etcd_fleet.operator.groups import readable_groups
+from etcd_fleet.operator.queries import read_group, read_hosts
+from etcd_fleet.protocol.reports import HostReports
+from etcd_fleet.views.hosts import fleet_document, rows, summary, table
+
+
+@click.command()
+@json_option
+@watch_option
+@click.option("--forget", metavar="HOST", help="remove the records of a host that no longer exists")
+def fleet(caller: Caller, as_json: bool, watch: bool, forget: str | None) -> None:
+    """Show all hosts that report to the store.
+
+    Exit status 0: all live and all resources are applied; 6: something is not well.
+
+    \b
+    Example:
+      PROGRAM fleet --watch
+    """
+    prefix = caller.report_prefix
+    with caller.connect() as client:
+        if forget is not None:
+            _forget(client, caller, forget)
+        elif watch:
+            for _ in redraws(client, [f"{prefix}/"], as_json):
+                _show(read_reports(client, prefix), prefix, as_json, compact=True)
+        else:
+            sys.exit(_show(read_reports(client, prefix), prefix, as_json))
+
+
+def _forget(client: Client, caller: Caller, host: str) -> None:
+    """Delete a host's reports and exposures. Raises NotApplicable if it is alive, or has neither."""
+    deleted, freed = actions.forget_host(client, caller.report_prefix, host), 0
+    try:
+        for paths in readable_groups(client, caller.rollout_prefix, caller.user):
+            freed += actions.forget_exposures(client, read_group(client, paths), host)
+    except PermissionDenied as error:
+        echo(f"warning: {host} may still fill a place in a rollout's stage: {error}", err=True)
+    if not deleted and not freed:
+        raise NotApplicable(f"{host} has not reported under {caller.report_prefix}")
+    echo(f"{host} is forgotten, with {counted(deleted, 'report')}")
+
+
+def read_reports(client: Client, prefix: str) -> list[HostReports]:
+    """Read the reports of all hosts, with a line of progress. Raises EtcdError."""
+    with waiting("reading the reports of the hosts"):
+        return read_hosts(client, prefix)
+
+
+def _show(hosts: Sequence[HostReports], prefix: str, as_json: bool, *, compact: bool = False) -> int:
+    """Print the fleet, and return the exit status."""
+    if as_json:
+        document = fleet_document(hosts)
+        click.echo(json.dumps(document, separators=(",", ":")) if compact else json.dumps(document, indent=1))
+    elif hosts:
+        for line in (*table(list(rows(hosts, time.time()))), "", summary(hosts)):
+            echo(line)
+    else:
+        echo(f"no host has reported under {prefix}; is report.enabled set on them?", err=True)
+    return 0 if hosts and all(host.well for host in hosts) else NOT_WELL

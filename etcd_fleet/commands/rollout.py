@@ -1,0 +1,392 @@
+"""The command ``rollout``: the state and history of a group's rollouts, and what people do about them."""
+
+from __future__ import annotations
+
+import json
+import math
+import shlex
+import sys
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+import click
+
+from etcd_client import Client, PermissionDenied
+from etcd_client.changeset import KeyChange
+from etcd_common import durations
+from etcd_common.display.progress import waiting
+from etcd_common.display.questions import is_confirmed, is_interactive
+from etcd_common.display.sizes import counted
+from etcd_common.display.streams import echo
+from etcd_fleet.commands.caller import NOT_WELL, Caller, json_option, redraws, watch_option
+from etcd_fleet.operator import actions
+from etcd_fleet.operator.errors import NotApplicable
+from etcd_fleet.operator.groups import readable_groups
+from etcd_fleet.operator.queries import check_group_exists, read_group, read_history, with_authors
+from etcd_fleet.operator.restore_keys import plan_restore, restore_keys
+from etcd_fleet.operator.status import GroupView
+from etcd_fleet.operator.undo import plan_undo, request_undo
+from etcd_fleet.operator.undone import resume_warnings
+from etcd_fleet.operator.waiting import GroupObserver
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.records import Change
+from etcd_fleet.state.group import Group
+from etcd_fleet.state.undo_scope import UndoTargets, undoable_rollouts
+from etcd_fleet.views.hosts import rows, table
+from etcd_fleet.views.rollouts import (
+    advice_for,
+    change_line,
+    group_document,
+    group_lines,
+    history_lines,
+    rollout_document,
+)
+
+_SHOWN_KEYS = 20
+_SHOWN_DOUBTS = 3
+_DURATION = durations.Syntax("ms|us|s|m|h|d", number=r"\d+(?:\.\d+)?")
+
+
+@click.group()
+def rollout() -> None:
+    """See and steer the changes of a group of hosts."""
+
+
+_group = click.argument("group", required=False)
+_resource = click.option("--resource", metavar="NAME", help="only the rollout of this resource")
+_number = click.option(
+    "--rollout",
+    "number",
+    type=click.IntRange(1),
+    metavar="N",
+    help="with --resource: refuse if a newer rollout has begun",
+)
+
+
+def _paths(caller: Caller, group: str | None) -> Paths:
+    """Return the keys of the given group, or of this host's. Raises NotApplicable."""
+    name = group or caller.own_group
+    if not name:
+        raise NotApplicable(caller.lacks_group or "expected GROUP; `rollout status` lists the groups")
+    if not name.isprintable():
+        raise NotApplicable(f"GROUP: expected a printable name, not {name!r}")
+    return Paths(caller.rollout_prefix, name)
+
+
+def _check_group(client: Client, caller: Caller, paths: Paths, *, is_refused: bool = False) -> None:
+    """Warn of a group that no host has ever joined; with ``is_refused``, raise NotApplicable.
+
+    A host's own group is never refused, so that it can be halted before the agent's first start.
+    """
+    try:
+        check_group_exists(client, paths, caller.report_prefix)
+    except NotApplicable as error:
+        if is_refused and paths.group != caller.own_group:
+            raise
+        echo(f"warning: {error}", err=True)
+
+
+@rollout.command("status")
+@_group
+@_resource
+@json_option
+@watch_option
+@click.option("--wait", is_flag=True, help="show the state when no rollout is in progress any longer")
+@click.option("--timeout", metavar="DURATION", help="with --wait: wait no longer than this")
+def rollout_status(
+    caller: Caller,
+    group: str | None,
+    resource: str | None,
+    as_json: bool,
+    watch: bool,
+    wait: bool,
+    timeout: str | None,
+) -> None:
+    """Show the state of each rollout, and what to do next.
+
+    --watch adds a table of the group's hosts; with --json each change is one line. Exit status 0: done, in
+    progress or paused; 6: blocked or halted. With --wait, 0 only if a host lives,
+    and each living host has applied what the store held when the command began, and nobody has undone it.
+
+    \b
+    Examples:
+      PROGRAM rollout status web --watch
+      PROGRAM rollout status web --wait --timeout 30m
+    """
+    if not (group or caller.own_group or caller.lacks_group or resource or watch or wait or timeout):
+        sys.exit(_show_all_groups(caller, as_json=as_json))
+    paths = _paths(caller, group)
+    if (wait and watch) or (timeout and not wait):
+        raise click.UsageError("expected --watch, or --wait with or without --timeout")
+    limit_s = _parse_timeout(timeout)
+    with caller.connect() as client:
+        _check_group(client, caller, paths, is_refused=wait)
+        new_observer = partial(GroupObserver, client, paths, caller.report_prefix, resource)
+        if watch:
+            for _ in redraws(client, [paths.top, f"{caller.report_prefix}/"], as_json):
+                _print_view(_look(client, caller, new_observer()), as_json=as_json, is_watched=True)
+        elif wait:
+            sys.exit(_wait_and_show(client, caller, new_observer(), limit_s, as_json=as_json))
+        else:
+            view = _look(client, caller, new_observer())
+            _print_view(view, as_json=as_json, is_watched=False)
+            sys.exit(NOT_WELL if view.trouble else 0)
+
+
+def _show_all_groups(caller: Caller, *, as_json: bool) -> int:
+    """Print each group that the user may read, and return the exit status."""
+    with caller.connect() as client:
+        groups = readable_groups(client, caller.rollout_prefix, caller.user)
+        views = [
+            _look(client, caller, GroupObserver(client, paths, caller.report_prefix)) for paths in groups
+        ]
+    if as_json:
+        click.echo(json.dumps({"groups": list(map(group_document, views))}, indent=1))
+    elif not views:
+        echo(f"there is no group below {caller.rollout_prefix}/ that this user may read", err=True)
+    else:
+        for view in views:
+            echo(*group_lines(view), "")
+    return NOT_WELL if any(view.trouble for view in views) else 0
+
+
+def _parse_timeout(timeout: str | None) -> float:
+    """Return the seconds of ``--timeout``; infinity without it."""
+    seconds = _DURATION.seconds(timeout) if timeout else math.inf
+    if seconds is None:
+        raise click.UsageError(f'--timeout: expected a duration such as "10s" or "1m30s", not {timeout!r}')
+    return seconds
+
+
+def _look(client: Client, caller: Caller, observer: GroupObserver) -> GroupView:
+    """Return the group as it is now, ready to be shown."""
+    with waiting("reading the reports of the hosts"):
+        return _for_caller(client, caller, observer.look())
+
+
+def _for_caller(client: Client, caller: Caller, view: GroupView) -> GroupView:
+    """Return the view with the authors that this user may see, and with advice for this program."""
+    rollouts = [
+        replace(with_authors(client, rollout), next=advice_for(caller.program, rollout.next))
+        for rollout in view.rollouts
+    ]
+    return replace(view, rollouts=rollouts)
+
+
+def _wait_and_show(
+    client: Client, caller: Caller, observer: GroupObserver, limit_s: float, *, as_json: bool
+) -> int:
+    """Wait for the hosts, print the group and what is still in doubt, and return the exit status."""
+    with waiting("waiting for the rollout"):
+        view, doubts = observer.wait(limit_s)
+    if not doubts and (roots := observer.unreadable_roots):
+        subtrees = counted(len(roots), "subtree")
+        echo(f"this user may not read {subtrees} such as {roots[0]}; their hosts report no change", err=True)
+    _print_view(_for_caller(client, caller, view), as_json=as_json, is_watched=False)
+    for doubt in doubts[:_SHOWN_DOUBTS]:
+        echo(f"not applied everywhere: {doubt.reason}", err=True)
+    return NOT_WELL if view.trouble or doubts else 0
+
+
+def _print_view(view: GroupView, *, as_json: bool, is_watched: bool) -> None:
+    """Print a group. With ``--watch``, JSON takes one line, and text gets the table of the hosts."""
+    if as_json:
+        click.echo(json.dumps(group_document(view), indent=None if is_watched else 1))
+    elif is_watched and view.hosts:
+        echo(*group_lines(view), "", *table(list(rows(view.hosts, view.now))))
+    else:
+        echo(*group_lines(view))
+
+
+@rollout.command("history")
+@_group
+@_resource
+@json_option
+def rollout_history(caller: Caller, group: str | None, resource: str | None, as_json: bool) -> None:
+    """List the rollouts, with their changes and results.
+
+    \b
+    Example:
+      PROGRAM rollout history web
+    """
+    with caller.connect() as client:
+        _check_group(client, caller, paths := _paths(caller, group))
+        history = [
+            with_authors(client, record)
+            for record in read_history(client, paths)
+            if resource in (None, record.resource)
+        ]
+    if as_json:
+        click.echo(json.dumps({"rollouts": list(map(rollout_document, history))}, indent=1))
+    else:
+        echo(*history_lines(history))
+
+
+@rollout.command("halt")
+@_group
+@click.option("--reason", default="", help="shown by rollout status and in the log of waiting hosts")
+def rollout_halt(caller: Caller, group: str | None, reason: str) -> None:
+    """Keep all hosts of the group from starting a change.
+
+    Running changes are finished. The halt lasts until `rollout resume`.
+
+    \b
+    Example:
+      PROGRAM rollout halt web --reason 'errors are rising'
+    """
+    paths = _paths(caller, group)
+    with caller.connect() as client, waiting("writing to the store"):
+        _check_group(client, caller, paths, is_refused=True)
+        actions.halt_group(client, paths, by=caller.signature(), reason=reason, now=time.time())
+    echo(f"group {paths.group} is halted")
+
+
+@rollout.command("resume")
+@_group
+def rollout_resume(caller: Caller, group: str | None) -> None:
+    """End a halt or an undo. Hosts that rolled back still wait for a new value.
+
+    \b
+    Example:
+      PROGRAM rollout resume web
+    """
+    paths = _paths(caller, group)
+    with caller.connect() as client, waiting("writing to the store"):
+        _check_group(client, caller, paths)
+        for warning in resume_warnings(client, paths):
+            echo(warning, err=True)
+        halted = actions.resume_group(client, paths)
+    echo(f"group {paths.group} goes on" if halted else f"group {paths.group} was not halted")
+
+
+@rollout.command("promote")
+@_group
+@_resource
+@_number
+@click.option("--all", "to_all", is_flag=True, help="skip all further stages and pauses, for an emergency")
+def rollout_promote(
+    caller: Caller, group: str | None, resource: str | None, number: int | None, to_all: bool
+) -> None:
+    """Let a paused or blocked rollout go on.
+
+    With --all, the hosts still change max_concurrent at a time, with checks, health check and bake time.
+
+    \b
+    Example:
+      PROGRAM rollout promote web --resource nginx --rollout 12
+    """
+    paths = _paths(caller, group)
+    with caller.connect() as client:
+        _check_group(client, caller, paths, is_refused=True)
+        records = read_group(client, paths, resource)
+        _check_number(records, resource, number)
+        promoted = actions.promote(client, records, by=caller.signature(), to_all=to_all)
+    if not promoted:
+        remark = f"; the group is halted, see `rollout status {paths.group}`" if records.halt else ""
+        raise NotApplicable(
+            f"no rollout of group {paths.group} is {'in progress, ' * to_all}paused or blocked{remark}"
+        )
+    for record in promoted:
+        echo(f"rollout {record.resource} #{record.number} goes on" + " to all hosts" * to_all)
+
+
+def _check_number(group: Group, resource: str | None, number: int | None) -> None:
+    """Refuse a ``--rollout`` that is not the latest one of its resource."""
+    if number is None:
+        return
+    if resource is None:
+        raise click.UsageError("--rollout needs --resource, because each counts its own rollouts")
+    actions.check_is_latest(group, resource, number)
+
+
+@rollout.command("undo")
+@_group
+@_resource
+@_number
+@click.option(
+    "--to", type=click.IntRange(1), metavar="N", help="go back to the state after rollout N of the history"
+)
+@click.option("--keys/--no-keys", default=None, help="put the last good keys back; by default it asks")
+def rollout_undo(
+    caller: Caller,
+    group: str | None,
+    resource: str | None,
+    number: int | None,
+    to: int | None,
+    keys: bool | None,
+) -> None:
+    """Return all hosts to the last good state at once.
+
+    Undoes the open rollouts, or else the latest completed one, in each resource that the change touched. The
+    hosts stay there until the undone keys or templates change, or until `rollout resume`.
+    --resource without --rollout or --to leaves the other resources as they are.
+
+    \b
+    Examples:
+      PROGRAM rollout undo web --resource nginx --keys && PROGRAM rollout status web --wait
+      PROGRAM rollout undo web --resource nginx --to 11
+    """
+    paths = _paths(caller, group)
+    with caller.connect() as client:
+        _check_group(client, caller, paths, is_refused=True)
+        is_whole = not resource or bool(to or number)
+        records = read_group(client, paths, None if is_whole else resource)
+        _check_number(records, resource, number)
+        targets = plan_undo(records, to, resource)
+        request_undo(client, records, targets, by=caller.signature(), is_whole=is_whole)
+        for name, kept in targets.items():
+            later = "" if kept + 1 >= records.resources[name].progress.number else " and what followed it"
+            echo(f"rollout {name} #{kept + 1}{later} is being undone")
+        _show_changes(records, targets)
+        is_wanted = keys or (keys is None and is_interactive())
+        try:
+            if is_wanted and _put_back(client, records, targets, is_sure=bool(keys)):
+                return
+        except PermissionDenied as error:
+            raise NotApplicable(
+                f"the hosts go back, but no key was put back: {error}. Repeat it with another --user"
+            ) from None
+    if resource is None and len(targets) == 1:  # By then, another resource may have the latest rollout.
+        (resource,) = targets
+        number = records.resources[resource].progress.number
+    same = shlex.quote(paths.group)
+    for option, value in (("--resource", resource), ("--rollout", number), ("--to", to)):
+        if value:
+            same += f" {option} {shlex.quote(str(value))}"
+    echo(f"the keys are still the new ones: {caller.program} rollout undo {same} --keys puts them back")
+
+
+def _show_changes(group: Group, targets: UndoTargets) -> None:
+    """Name the changes of an undo if there are several, because some may be a colleague's."""
+    changes: dict[int, Change] = {}
+    for record in undoable_rollouts(group):
+        if record.resource in targets and record.number > targets[record.resource]:
+            changes.update((change.revision, change) for change in record.changes)
+    if len(changes) > 1:
+        echo(*(change_line(changes[revision]) for revision in sorted(changes)), err=True)
+        echo(
+            "the undo covers all of them; `etcd-pyctl revert PREFIX --change REVISION` reverts one", err=True
+        )
+
+
+def _put_back(client: Client, group: Group, targets: UndoTargets, *, is_sure: bool) -> bool:
+    """Show the keys of an undo and restore them. Returns False if the operator declines."""
+    changes = plan_restore(client, group, targets)
+    if not changes:
+        echo("no key without a lease differs from the last good state")
+        return True
+    revision = restore_keys(client, group, targets, changes, partial(_confirm_keys, changes, is_sure=is_sure))
+    if revision is None:
+        return False
+    echo(f"{counted(len(changes), 'key')} put back at revision {revision}")
+    return True
+
+
+def _confirm_keys(changes: Sequence[KeyChange], *, is_sure: bool) -> bool:
+    """Print the first changes, and ask whether to write them unless ``--keys`` was given."""
+    echo(*map(str, changes[:_SHOWN_KEYS]))
+    if len(changes) > _SHOWN_KEYS:
+        echo(f"and {len(changes) - _SHOWN_KEYS} more")
+    return is_sure or is_confirmed(f"Put {counted(len(changes), 'key')} back?")

@@ -1,0 +1,90 @@
+"""What an operator can do, besides an undo: halt, resume, promote, and forget a host.
+
+The console writes the same keys. Every function raises EtcdError. ``by`` names the operator, for people.
+"""
+
+from __future__ import annotations
+
+from etcd_client import Client, DeleteResult, compare, ops
+from etcd_fleet import legacy
+from etcd_fleet.operator.errors import NotApplicable, needing
+from etcd_fleet.protocol.codec import dump
+from etcd_fleet.protocol.codes import RolloutPhase
+from etcd_fleet.protocol.paths import Paths, host_key
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import Halt, RolloutRequest
+from etcd_fleet.state.group import Group
+
+
+def halt_group(client: Client, paths: Paths, *, by: str, reason: str, now: float) -> None:
+    """Prevent all hosts of the group from starting a change, until ``resume_group``."""
+    with needing(f"write {paths.halt}", "--group", paths.group):
+        client.put(paths.halt, dump(Halt(host=by, error=reason, at=round(now, 3))))
+
+
+def resume_group(client: Client, paths: Paths) -> bool:
+    """End a halt and each undo, and delete the recorded failures. Returns whether there was any of these."""
+    operations = [ops.get(paths.halt), ops.delete(paths.halt), ops.delete_prefix(paths.failures)]
+    with needing(f"read and write {paths.halt}, and write {paths.failures}", "--group", paths.group):
+        responses = client.txn(success=operations).responses
+    deleted = sum(response.deleted for response in responses if isinstance(response, DeleteResult))
+    with legacy.tolerate_old_role():
+        deleted += client.delete_prefix(paths.folder("undo")).deleted
+    return deleted > 0
+
+
+def check_is_latest(group: Group, resource: str, number: int) -> None:
+    """Raise NotApplicable unless the resource's latest rollout is the one that the operator has seen."""
+    latest = group.resources[resource].progress
+    if latest.number != number:
+        revisions = ", ".join(str(change.revision) for change in latest.changes)
+        carried = f", with the changes of revision {revisions}" if revisions else ""
+        raise NotApplicable(
+            f"the latest rollout of {resource} is #{latest.number}{carried}, not #{number}; "
+            f"nothing was done. Review it with `rollout status {group.paths.group}`"
+        )
+
+
+def promote(client: Client, group: Group, *, by: str, to_all: bool) -> list[Progress]:
+    """Ask the coordinator to promote each rollout that allows it, and return those rollouts."""
+    promoted = []
+    for state in group.resources.values():
+        rollout = state.progress
+        if _can_promote(rollout, to_all=to_all):
+            request = RolloutRequest(rollout=rollout.number, stage=rollout.stage, by=by, to_all=to_all)
+            with needing(f"write {group.paths.folder('promote')}", "--group", group.paths.group):
+                client.put(group.paths.promotion(rollout.resource), dump(request))
+            promoted.append(rollout)
+    return promoted
+
+
+def _can_promote(rollout: Progress, *, to_all: bool) -> bool:
+    """Whether the rollout is paused or blocked, or for ``to_all`` in progress. An undo is never promoted."""
+    if not rollout.is_open or rollout.is_undone:
+        return False
+    if rollout.state == RolloutPhase.IN_PROGRESS:
+        return to_all
+    return rollout.state in (RolloutPhase.PAUSED, RolloutPhase.BLOCKED)
+
+
+def forget_host(client: Client, report_prefix: str, host: str) -> int:
+    """Delete a host's reports, and return their number. Raises NotApplicable if it is alive."""
+    key = host_key(report_prefix, host)
+    with needing(f"read {key}, and write {key}/"):
+        if client.get(key) is not None:
+            raise NotApplicable(f"{host} is alive and would report again; stop its agent first")
+        return client.delete_prefix(f"{key}/").deleted
+
+
+def forget_exposures(client: Client, group: Group, host: str) -> int:
+    """Free the places that a dead host fills in the group's stages, and return their number."""
+    freed = 0
+    for resource, state in group.resources.items():
+        for member, exposure in state.exposures.items():
+            if exposure.host == host:
+                is_dead = compare.missing(group.paths.member(member))
+                with needing(f"write {group.paths.folder('exposed')}"):
+                    freed += client.txn(
+                        [is_dead], [ops.delete(group.paths.exposure(resource, member))]
+                    ).succeeded
+    return freed

@@ -1,0 +1,127 @@
+"""Finds each reason to doubt that all living hosts of a group have applied the stored keys. No I/O."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+
+from etcd_fleet.operator.status import Reports, hosts_with_guarantees, rollouts_of
+from etcd_fleet.operator.stored_keys import StoredKeys
+from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, State
+from etcd_fleet.protocol.policy import Rollout
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import HostStatus
+from etcd_fleet.protocol.reports import ResourceReport, has_applied
+from etcd_fleet.state.group import Group
+
+_MOMENT_S = 20.0
+"""An election, a restart or a report takes no longer."""
+_DEADLINE_S = Rollout().deadline_s
+_NOT_FAILED = (State.APPLIED, State.DRIFTED, State.PENDING, State.APPLYING, State.WAITING_SLOT)
+
+
+@dataclass(frozen=True, slots=True)
+class Doubt:
+    """Why it is not certain that all hosts have the keys."""
+
+    reason: str
+    patience_s: float = 0.0
+    """How long a command waits for it to pass; 0 if its end cannot be foreseen, as that of a pause."""
+
+
+NO_READER = Doubt("no running host reports that it reads these keys", _MOMENT_S)
+
+
+def find_doubts(group: Group, stored: StoredKeys, reports: Reports) -> Iterator[Doubt]:
+    """Yield all doubts. There is none if a host lives, and each living one has applied the stored keys."""
+    rollouts = rollouts_of(group, stored)
+    unfinished = [rollout for rollout in rollouts if rollout.state != RolloutPhase.DONE]
+    is_stopped = group.halt is not None or any(
+        rollout.state != RolloutPhase.IN_PROGRESS for rollout in unfinished
+    )
+    if not any(map(group.living, group.resources)):
+        yield Doubt("no host of the group is alive", _MOMENT_S)
+    for rollout in unfinished:
+        yield Doubt(f"the rollout of {rollout.resource} is {rollout.state}", _patience_s(rollout))
+    for resource in group.resources:
+        yield from _doubts_from_records(group, resource, stored, is_stopped=is_stopped)
+        yield from _doubts_from_reports(group, resource, reports, is_stopped=is_stopped)
+
+
+def doubt_about_report(host: str, resource: str, report: ResourceReport, revision: int) -> Doubt | None:
+    """Return why a resource outside of any group may lack the write of this revision."""
+    if has_applied(report, revision):
+        return None
+    state, error = report.get("state"), report.get("error")
+    if state in _NOT_FAILED:
+        return Doubt(f"{host}: {resource}: it has not applied the keys yet", _DEADLINE_S)
+    # The failure may still be that of an earlier write.
+    return Doubt(f"{host}: {resource} is {state}" + (f": {error}" if error else ""), _MOMENT_S)
+
+
+def _patience_s(rollout: Progress) -> float:
+    """Return how long to wait for a rollout that is not done."""
+    if rollout.reason_code == Reason.UNREPORTED:
+        return _DEADLINE_S
+    if rollout.reason_code == Reason.NO_COORDINATOR:
+        return _MOMENT_S
+    if rollout.state == RolloutPhase.IN_PROGRESS:
+        return math.inf  # If it stalls, the coordinator blocks it.
+    return 0.0
+
+
+def _doubts_from_records(
+    group: Group, resource: str, stored: StoredKeys, *, is_stopped: bool
+) -> Iterator[Doubt]:
+    """Yield the doubts about a resource's open requests, and about each living member that has it."""
+    state = group.resources[resource]
+    is_resumed = (state.progress.is_undo_in_force and state.undo is None) or (
+        state.progress.reason_code == Reason.GROUP_HALTED and group.halt is None
+    )
+    if is_resumed or state.promotion or (state.undo and not state.progress.is_undone):
+        yield Doubt(f"a request for {resource} has not been carried out yet", _MOMENT_S)
+    for member, status in group.living(resource).items():
+        if doubt := _doubt_about_member(status, stored, is_stopped=is_stopped):
+            yield replace(doubt, reason=f"{group.members[member].host}: {resource}: {doubt.reason}")
+
+
+def _doubt_about_member(status: HostStatus, stored: StoredKeys, *, is_stopped: bool) -> Doubt | None:
+    """Return why a member may lack the stored keys. ``is_stopped``: the group is not going on now."""
+    if status.is_ahead_of_store:
+        return Doubt(status.error)
+    is_behind = status.is_stale or stored.is_newer_than(status.subtrees, counts_urgent=True)
+    if is_behind and status.state != HostState.STARTING:
+        return Doubt("it has not looked at the newest keys yet", _MOMENT_S if is_stopped else _DEADLINE_S)
+    if status.error:
+        return Doubt(status.error)
+    if status.state == HostState.READY:
+        return Doubt("it waits for its turn", 0.0 if is_stopped else _DEADLINE_S)
+    if status.state != HostState.DONE:
+        return Doubt("it has not applied the keys yet", _MOMENT_S)
+    if status.subtrees and stored.unreadable >= status.subtrees.keys():
+        return Doubt("this user may read none of its keys, and so cannot know whether it has the newest")
+    return None
+
+
+def _doubts_from_reports(
+    group: Group, resource: str, reports: Reports, *, is_stopped: bool
+) -> Iterator[Doubt]:
+    """Yield what only reports show: a member that has failed, and a host that is no member and is behind."""
+    member_hosts, skipped = set(), set()
+    for member, status in group.living(resource).items():
+        member_hosts.add(group.members[member].host)
+        if status.error:  # Its report would only repeat the doubt that its status raises.
+            skipped.add(group.members[member].host)
+    skipped |= hosts_with_guarantees(group) - member_hosts  # They have the resource outside of the group.
+    last_change = max((version.since for version in group.latest_versions(resource).values()), default=0)
+    for host, resources in reports.items():
+        if host in skipped or resource not in resources:
+            continue
+        report = resources[resource]
+        if host in member_hosts:
+            is_fine = report.get("state") in _NOT_FAILED
+        else:
+            is_fine = has_applied(report, last_change)
+        if not is_fine:
+            yield Doubt(f"{host}: {resource} is {report.get('state')}", 0.0 if is_stopped else _MOMENT_S)

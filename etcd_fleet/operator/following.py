@@ -1,0 +1,169 @@
+"""Follows one change to the hosts that read its keys, in groups or not. Raises EtcdError."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from enum import StrEnum
+from shlex import quote
+from typing import NamedTuple
+
+from etcd_client import Client
+from etcd_fleet.operator.doubts import NO_READER, Doubt, doubt_about_report, find_doubts
+from etcd_fleet.operator.queries import read_group, read_hosts
+from etcd_fleet.operator.status import GroupView, view_of
+from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys, read_entries
+from etcd_fleet.operator.waiting import Patience
+from etcd_fleet.protocol.codes import RolloutPhase
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import MOST_NAMES
+from etcd_fleet.protocol.reports import HostReports, keys_read, roots_read
+from etcd_fleet.protocol.subtrees import overlap, root_of
+
+
+class Result(StrEnum):
+    """What has become of a change."""
+
+    APPLIED = "applied"
+    PAUSED = "paused"
+    REJECTED = "rejected"
+    FAILED = "failed"
+    UNDONE = "undone"
+    REPLACED = "replaced"
+    TIMED_OUT = "timed out"
+
+
+class Outcome(NamedTuple):
+    """A result, its reason for people, and the command that the coordinator advises."""
+
+    result: Result
+    reason: str
+    advice: str = ""
+
+
+class ChangeFollower:
+    """Follows ``values``, which the store has had since ``revision``; 0 if it had them already.
+
+    ``scope`` has further keys and subtrees whose readers must be up to date too.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        groups: Sequence[Paths],
+        report_prefix: str,
+        values: Values,
+        revision: int,
+        scope: Iterable[str] = (),
+    ) -> None:
+        self._client = client
+        self._report_prefix = report_prefix
+        self._values = values
+        self._revision = revision
+        self._scope = {*values, *scope}
+        self._stored = {paths: StoredKeys(client, paths) for paths in groups}
+        self._written_at = {key: entry.mod_revision for key, entry in read_entries(client, values).items()}
+
+    def wait(self, ends_at: float, on_progress: Callable[[str], None]) -> Outcome:
+        """Poll until the change runs everywhere or cannot go on by itself. ``ends_at`` is monotonic."""
+        patience = Patience()
+        while True:
+            hosts = read_hosts(self._client, self._report_prefix)
+            views = list(self._views(hosts))
+            doubts = list(self._doubts(views, hosts))
+            # Only after the hosts: if the values still stand, the hosts cannot have had newer ones.
+            if lost := overwritten_keys(self._client, self._values):
+                return self._lost(views, lost)
+            if patience.is_settled(doubts):
+                return _outcome(views, doubts)
+            if doubts:
+                text = "; ".join(_describe(*pair) for pair in _unfinished(views)) or doubts[0].reason
+                if time.monotonic() >= ends_at:
+                    return Outcome(Result.TIMED_OUT, text)
+                on_progress(text)
+            patience.sleep()
+
+    def _is_in_scope(self, roots: Iterable[str]) -> bool:
+        """Whether a resource that follows these roots is waited for."""
+        return any(overlap(root, key) for root in roots for key in self._scope)
+
+    def _views(self, hosts: Sequence[HostReports]) -> Iterator[GroupView]:
+        """Yield each group that follows any of the keys, with only the resources that do."""
+        for paths, stored in self._stored.items():
+            group = read_group(self._client, paths)
+            for resource in list(group.resources):
+                followed = {name for status in group.living(resource).values() for name in status.subtrees}
+                if not self._is_in_scope(map(root_of, followed)):
+                    del group.resources[resource]
+            if group.resources:
+                stored.read(group)
+                yield view_of(group, hosts, time.time(), stored)
+
+    def _doubts(self, views: Sequence[GroupView], hosts: Sequence[HostReports]) -> Iterator[Doubt]:
+        """Yield the doubts about the groups, and by their reports those about all other living readers."""
+        in_groups: set[tuple[str, str]] = set()
+        for view in views:
+            group = view.group
+            yield from find_doubts(group, self._stored[group.paths], view.reports)
+            for resource in group.resources:
+                in_groups.update((group.members[member].host, resource) for member in group.living(resource))
+        has_reader = bool(in_groups)
+        for host in hosts:
+            for resource, report in host.resources.items() if host.is_alive else ():
+                if (host.name, resource) not in in_groups and self._is_in_scope(roots_read(report)):
+                    has_reader = True
+                    keys = keys_read(report, self._values)
+                    revision = max((self._written_at.get(key, self._revision) for key in keys), default=0)
+                    if doubt := doubt_about_report(host.name, resource, report, revision):
+                        yield doubt
+        if not has_reader:
+            yield NO_READER
+
+    def _lost(self, views: Sequence[GroupView], keys: Sequence[str]) -> Outcome:
+        """Return whether an undo or another write has taken the values from these keys."""
+        names = ", ".join(keys[:MOST_NAMES])
+        written_at = self._revision or max(self._written_at.values(), default=0)
+        for view in views:
+            group = read_group(self._client, view.group.paths)  # The undo may be newer than the view.
+            for resource in view.group.resources:
+                undos = [rollout.undo_revision for rollout in group.resources[resource].rollouts()]
+                if max([group.revision_of(group.paths.undo(resource)), *undos]) > written_at:
+                    return Outcome(Result.UNDONE, f"group {group.paths.group} has gone back, with {names}")
+        return Outcome(Result.REPLACED, f"another write has changed {names}")
+
+
+def _unfinished(views: Sequence[GroupView]) -> list[tuple[str, Progress]]:
+    """Return the rollouts that are not done, each with its group; paused ones last."""
+    rollouts = [
+        (view.group.paths.group, rollout) for view in views for rollout in view.rollouts if rollout.is_open
+    ]
+    return sorted(rollouts, key=lambda pair: pair[1].state == RolloutPhase.PAUSED)
+
+
+def _describe(group: str, rollout: Progress) -> str:
+    """Return a line about a rollout."""
+    hosts = f" ({rollout.done} of {rollout.hosts} hosts)" if rollout.hosts and not rollout.is_undone else ""
+    return f"{group}: rollout {rollout.resource} #{rollout.number}: {rollout.reason}{hosts}"
+
+
+def _outcome(views: Sequence[GroupView], doubts: Sequence[Doubt]) -> Outcome:
+    """Return the outcome of a change that is still in the store, and for which waiting no longer helps."""
+    if not doubts:
+        return Outcome(Result.APPLIED, "every running host that reads these keys has them")
+    unfinished = _unfinished(views)
+    if not unfinished:
+        return Outcome(Result.FAILED, doubts[0].reason)
+    group, rollout = unfinished[0]
+    reason = "; ".join(_describe(*pair) for pair in unfinished)
+    advice = rollout.next
+    if rollout.is_undone:
+        result = Result.UNDONE
+        reason += f"; if the stored keys are right after all, `rollout resume {quote(group)}` sends them out"
+    elif rollout.state == RolloutPhase.PAUSED:
+        result = Result.PAUSED
+        # An undo covers all resources of a change, but each needs its own promotion.
+        advice = " && ".join(paused.next for _, paused in unfinished)
+    else:
+        result = Result.FAILED
+    return Outcome(result, reason, advice)

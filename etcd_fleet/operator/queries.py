@@ -1,0 +1,79 @@
+"""Reads the fleet's keys for an operator. Every function raises EtcdError."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from etcd_client import Client, PermissionDenied, ops
+from etcd_fleet.operator.errors import NotApplicable, needing
+from etcd_fleet.protocol.codec import load
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.reports import HostReports, hosts_of
+from etcd_fleet.state.authors import find_write
+from etcd_fleet.state.batches import read_all
+from etcd_fleet.state.group import Group
+
+
+def read_hosts(client: Client, report_prefix: str) -> list[HostReports]:
+    """Read the reports of all hosts."""
+    with needing(f"read {report_prefix}/"):
+        return hosts_of(report_prefix, client.get_prefix(f"{report_prefix}/").kvs)
+
+
+def read_group(client: Client, paths: Paths, resource: str | None = None) -> Group:
+    """Read all records of a group. With ``resource``, drop the others; NotApplicable if it is unknown."""
+    with needing(f"read {paths.top}"):
+        group = Group(paths, client.range(*paths.shared).kvs)
+    if resource is None:
+        return group
+    if resource not in group.resources:
+        known = ", ".join(sorted(group.resources)) or "none"
+        raise NotApplicable(f"group {paths.group} has no resource {resource!r}; known: {known}")
+    for other in group.resources.keys() - {resource}:
+        del group.resources[other]
+    return group
+
+
+def read_history(client: Client, paths: Paths) -> list[Progress]:
+    """Read the ended rollouts and the open ones of all resources, oldest first."""
+    with needing(f"read {paths.top}"):
+        ended, latest = read_all(
+            client, [ops.get_prefix(paths.folder("history")), ops.get_prefix(paths.folder("state"))]
+        )
+    rollouts = {}
+    for kv in (*ended, *latest):  # The latest record wins: an undo may have reopened an ended rollout.
+        rollout = load(Progress, kv.value)
+        rollouts[rollout.resource, rollout.number] = rollout
+    return sorted(rollouts.values(), key=lambda rollout: (rollout.started, rollout.resource))
+
+
+def with_authors(client: Client, rollout: Progress) -> Progress:
+    """Fill in authors and notes from the log. The coordinator lacks those of layers that it may not read."""
+    found = []
+    for change in rollout.changes:
+        if change.keys and not change.author and not change.note:
+            write = find_write(client, change.keys[0], change.revision)
+            if write is not None:
+                found.append(replace(write, revision=change.revision))
+    return rollout.with_changes(found)
+
+
+def read_revision(client: Client, paths: Paths) -> int:
+    """Return the store's present revision, by a read that each operator of the group is permitted."""
+    with needing(f"read {paths.top}"):
+        return client.range(paths.halt).revision
+
+
+def check_group_exists(client: Client, paths: Paths, report_prefix: str) -> None:
+    """Raise NotApplicable if neither records nor reports show that a host has ever joined the group."""
+    try:
+        for kind in ("member", "state", "good"):
+            if client.get_prefix(paths.folder(kind), count_only=True).count:
+                return
+        groups = {host.group for host in read_hosts(client, report_prefix)}
+    except PermissionDenied:  # A user may be allowed to halt a group, and to read nothing.
+        return
+    if paths.group not in groups:
+        known = ", ".join(sorted(groups - {""})) or "none"
+        raise NotApplicable(f"no host has ever joined group {paths.group}; living hosts are in: {known}")

@@ -1,0 +1,203 @@
+"""Puts the keys of an undone change back to their last good values. Functions that read raise EtcdError."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from shlex import quote
+
+from etcd_client import Client, changelog, changeset
+from etcd_client.changeset import KeyChange
+from etcd_client.types import to_bytes
+from etcd_fleet.operator.errors import KeysNotRestored, needing
+from etcd_fleet.operator.queries import read_history, read_revision
+from etcd_fleet.protocol.entries import (
+    Entries,
+    Entry,
+    Revisions,
+    is_leased,
+    keys_with_other_values,
+    revisions_of,
+)
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import MOST_NAMES, Version
+from etcd_fleet.protocol.subtrees import root_of, subtree_of
+from etcd_fleet.state.group import Group
+from etcd_fleet.state.last_good import LastGoodStore
+from etcd_fleet.state.undo_scope import (
+    UndoTargets,
+    keys_changed_by,
+    keys_of_other_changes,
+    rollouts_after,
+)
+from etcd_fleet.state.urgent import KeysAt, ReadHistory, with_urgent_changes
+
+_SHOWN_COMMANDS = 3
+
+
+def plan_restore(client: Client, group: Group, targets: UndoTargets) -> list[KeyChange]:
+    """Return the writes for all resources of an undo, one for each key. Raises KeysNotRestored."""
+    changes = {}
+    for resource, to in targets.items():
+        folders = ", ".join(f"{root}/" for root in _versions_to_restore(group, resource, to))
+        with needing(f"read and write {folders}"):
+            for change in keys_to_put_back(client, group, resource, to):
+                changes[change.key] = change
+    return list(changes.values())
+
+
+def restore_keys(
+    client: Client,
+    group: Group,
+    targets: UndoTargets,
+    changes: Sequence[KeyChange],
+    confirm: Callable[[], bool],
+) -> int | None:
+    """Write the planned changes in one transaction. Returns its revision; None if ``confirm`` declines.
+
+    Raises KeysNotRestored if they are too many, or if a key has changed since they were planned.
+    """
+    note = "undo of " + ", ".join(f"rollout {resource} #{to + 1}" for resource, to in targets.items())
+    keys = ", ".join(change.key.decode("utf-8", "surrogateescape") for change in changes[:MOST_NAMES])
+    try:
+        with needing(f"write {keys}"):
+            changeset.check(client, changes)
+            if not confirm():
+                return None
+            return changeset.write(client, changes, note=note if changelog.records_authors(client) else "")
+    except changeset.KeysChanged as error:
+        raise KeysNotRestored(
+            f"{error}; the hosts go back, but no key was written. Run the command again"
+        ) from error
+    except changeset.TooLarge as error:
+        commands = "; ".join(_revert_commands(group, targets)[:_SHOWN_COMMANDS])
+        raise KeysNotRestored(f"{error}. The hosts go back; for the keys: {commands}") from error
+
+
+def _revert_commands(group: Group, targets: UndoTargets) -> list[str]:
+    """Return the commands with which an operator can restore the keys subtree by subtree."""
+    commands = set()
+    for resource, to in targets.items():
+        for root, version in _versions_to_restore(group, resource, to).items():
+            commands.add(f"etcd-pyctl revert {quote(root + '/')} --to {version.revision}")
+    return sorted(commands)
+
+
+def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> list[KeyChange]:
+    """Return the writes that make a resource's keys those after rollout ``to``.
+
+    Keys with a lease belong to their owners, and are left out. So are urgent keys that changed by themselves,
+    what was written after the rollouts without changing a file, and the changes of other resources.
+
+    Raises KeysNotRestored if the values are gone, or if one of the keys was written after the rollouts.
+    """
+    versions = _versions_to_restore(group, resource, to)
+    store = LastGoodStore(client, group.paths, resource, group.resources[resource].progress.copies)
+    read = partial(store.history, versions.keys())
+    revision = read_revision(client, group.paths)
+    present = read(revision) or {}
+    good = _good_entries(store, versions, KeysAt(revision, present))
+    history = read_history(client, group.paths)
+    undone = rollouts_after(history, resource, to)
+
+    keys = [key for key in keys_with_other_values(good, present) if not is_leased(key, good, present)]
+    rolled_out = _rolled_out_keys(undone, good, read, revision)
+    if rolled_out is not None:
+        rolled_out -= keys_of_other_changes(history, undone)
+        keys = [key for key in keys if key in rolled_out]
+
+    if undone and undone[-1].ended_revision:
+        covered_revision = undone[-1].ended_revision
+    else:
+        covered_revision = _newest_revision_seen(group, resource, versions.keys(), default=revision)
+    _refuse_later_writes(keys, present, covered_revision, read)
+
+    if keys:  # Without a put of its trigger the hosts would not follow.
+        triggers = {subtree_of(version.subtree).trigger for version in versions.values()}
+        keys += (triggers & good.keys()) - set(keys)
+    return [_write_back(key, good, present) for key in keys]
+
+
+def _versions_to_restore(group: Group, resource: str, to: int) -> dict[str, Version]:
+    """Return the version after rollout ``to`` for each root whose keys have changed since."""
+    state = group.resources[resource]
+    versions = {}
+    for subtree_id, latest in group.latest_versions(resource).items():
+        root = root_of(subtree_id)
+        if root in state.last_good:
+            good = state.versions_after_undo(root, to)[0]
+            if not good.has_same_keys(latest):
+                versions[root] = good
+    return versions
+
+
+def _good_entries(store: LastGoodStore, versions: Mapping[str, Version], present: KeysAt) -> Entries:
+    """Read the keys of these versions, with the urgent changes since then. Raises KeysNotRestored."""
+    entries: dict[str, Entry] = {}
+    patterns: list[str] = []
+    for root in sorted(versions):
+        values = store.read_entries(versions[root], present.entries)
+        if values is None:
+            raise KeysNotRestored(
+                f"{root}: the history is compacted, and this user finds no copy of the keys"
+            )
+        entries.update(values)
+        patterns += subtree_of(versions[root].subtree).urgent
+    old = KeysAt(min((version.revision for version in versions.values()), default=0), entries)
+    read = partial(store.history, versions.keys())
+    return with_urgent_changes(old, revisions_of(entries), present, tuple(sorted(patterns)), read)
+
+
+def _rolled_out_keys(
+    undone: Sequence[Progress], good: Entries, read: ReadHistory, present_revision: int
+) -> set[str] | None:
+    """Return the keys that the undone rollouts have changed; None if neither records nor history tell."""
+    listed = keys_changed_by(undone)
+    if listed is not None:
+        return set(listed)
+    if not undone or undone[-1].is_open:
+        return None
+    at_end = read(undone[-1].ended_revision or present_revision)
+    return set(keys_with_other_values(good, at_end)) if at_end else None
+
+
+def _newest_revision_seen(group: Group, resource: str, roots: Collection[str], *, default: int) -> int:
+    """Return the latest revision at which hosts have read these roots. An open rollout covers up to there."""
+    latest = group.latest_versions(resource)
+    return max(
+        (version.revision for subtree_id, version in latest.items() if root_of(subtree_id) in roots),
+        default=default,
+    )
+
+
+def _refuse_later_writes(keys: Sequence[str], present: Entries, revision: int, read: ReadHistory) -> None:
+    """Raise KeysNotRestored if any of the keys was changed after the revision.
+
+    A put of the same value does not count, as far as the history still shows that.
+    """
+    earlier = read(revision)
+    later_puts = _puts_after(present, revision, keys)
+    if not earlier and later_puts:  # The revision is compacted, but the one before those puts may not be.
+        earlier = read(min(later_puts.values()) - 1)
+    earlier = earlier or present
+    changed = {*keys_with_other_values(earlier, present), *_puts_after(earlier, revision, keys)}
+    if names := ", ".join(sorted(changed.intersection(keys))[:MOST_NAMES]):
+        raise KeysNotRestored(
+            f"{names}: written after the rollout. The hosts go back, but no key was put back"
+        )
+
+
+def _puts_after(entries: Entries, revision: int, keys: Sequence[str]) -> Revisions:
+    """Return those of the keys that were last put after the revision, each with the revision of that put."""
+    return {
+        key: entries[key].mod_revision
+        for key in keys
+        if key in entries and entries[key].mod_revision > revision
+    }
+
+
+def _write_back(key: str, good: Entries, present: Entries) -> KeyChange:
+    """Return the put or deletion that restores a key, on condition that it is still as it was read."""
+    value = good[key].value if key in good else None
+    expected_revision = present[key].mod_revision if key in present else 0
+    return KeyChange(to_bytes(key), value, expected_revision)

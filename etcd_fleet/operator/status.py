@@ -1,0 +1,208 @@
+"""The state of a rollout group for people: its records, compared with the keys and the reports. No I/O.
+
+The rule for that state stands here for all commands; console/src/model/rollouts.ts has it for the console.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from etcd_fleet import legacy
+from etcd_fleet.operator.stored_keys import StoredKeys
+from etcd_fleet.protocol.codes import Reason, RolloutPhase
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import HostFailure
+from etcd_fleet.protocol.reports import HostReports, ResourceReport
+from etcd_fleet.protocol.template_names import (
+    host_of_templates_root,
+    is_templates_root,
+    templates_root,
+    text_hash,
+)
+from etcd_fleet.state.group import Group, ResourceState
+
+_MOST_HOSTS_IN_WARNING = 20
+
+Reports = Mapping[str, Mapping[str, ResourceReport]]
+"""The reports of a group's living hosts, by host and resource."""
+
+
+class Trouble(NamedTuple):
+    """What keeps a group from going on, other than a planned pause."""
+
+    phase: RolloutPhase
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class GroupView:
+    """All that the status of a group shows at one moment."""
+
+    group: Group
+    rollouts: Sequence[Progress]
+    """The latest rollout of each resource, from ``rollouts_of``."""
+    hosts: Sequence[HostReports]
+    """The living hosts that report to be in the group."""
+    now: float
+    stopped: Sequence[str] = ()
+    """The hosts of any group that have reports but no running agent."""
+
+    @property
+    def state(self) -> RolloutPhase:
+        """The state of the whole group: the first of halted, blocked, paused and in progress that applies."""
+        if trouble := self.trouble:
+            return trouble.phase
+        for phase in (RolloutPhase.PAUSED, RolloutPhase.IN_PROGRESS):
+            if self._resources_in(phase):
+                return phase
+        return RolloutPhase.DONE
+
+    @property
+    def trouble(self) -> Trouble | None:
+        """Why the group is halted or blocked; None if it is neither."""
+        if self.group.halt is not None:
+            return Trouble(RolloutPhase.HALTED, self.group.halt.reason)
+        for phase in (RolloutPhase.HALTED, RolloutPhase.BLOCKED):
+            if resources := self._resources_in(phase):
+                return Trouble(phase, f"the rollout of {', '.join(resources)}")
+        is_idle = not self.group.has_coordinator and not self.group.slots
+        if is_idle and (host := legacy.long_waiting_host(self.hosts, self.now)):
+            return Trouble(RolloutPhase.BLOCKED, f"{host} waits, and no host is changing")
+        return None
+
+    def _resources_in(self, phase: RolloutPhase) -> list[str]:
+        """Return the resources whose latest rollout is in this phase."""
+        return [rollout.resource for rollout in self.rollouts if rollout.state == phase]
+
+    @property
+    def reports(self) -> Reports:
+        """The reports of the group's living hosts."""
+        return {host.name: host.resources for host in self.hosts}
+
+    @property
+    def failures(self) -> list[HostFailure]:
+        """The recorded rollbacks, ordered by resource."""
+        return [
+            failure
+            for _, state in sorted(self.group.resources.items())
+            for failure in state.failures.values()
+        ]
+
+    @property
+    def warnings(self) -> list[str]:
+        """The lines about hosts that the guarantees do not hold for."""
+        return list(warnings_of(self.group, self.reports, self.stopped))
+
+
+def view_of(
+    group: Group, hosts: Sequence[HostReports], now: float, stored: StoredKeys | None = None
+) -> GroupView:
+    """Combine a group's records with the reports of all hosts, and with the stored keys if they are given."""
+    return GroupView(
+        group=group,
+        rollouts=rollouts_of(group, stored),
+        hosts=[host for host in hosts if host.group == group.paths.group],
+        now=now,
+        stopped=[host.name for host in hosts if not host.is_alive],
+    )
+
+
+def rollouts_of(group: Group, stored: StoredKeys | None = None) -> list[Progress]:
+    """Return the latest rollout of each resource, corrected by two things that its record cannot know.
+
+    Keys that no host has reported yet are shown as the next rollout. Without a coordinator, a rollout that
+    was in progress is blocked.
+    """
+    rollouts = []
+    for resource, state in sorted(group.resources.items()):
+        rollout = state.progress
+        if not rollout.is_running and _has_unreported_change(group, resource, stored):
+            rollout = Progress(
+                resource=resource,
+                number=rollout.number + 1,
+                reason="the keys have changed, and no host has reported that yet",
+                reason_code=Reason.UNREPORTED,
+            )
+        if rollout.is_running and not group.has_coordinator:
+            rollout = replace(
+                rollout,
+                state=RolloutPhase.BLOCKED,
+                reason="no agent coordinates the group",
+                reason_code=Reason.NO_COORDINATOR,
+                next="etcd-py-agent fleet",
+            )
+        if rollout.number:
+            rollouts.append(rollout)
+    return rollouts
+
+
+def _has_unreported_change(group: Group, resource: str, stored: StoredKeys | None) -> bool:
+    """Whether the resource has living hosts, and staged keys that are newer than any of them has read."""
+    if stored is None or not group.living(resource):
+        return False
+    return stored.is_newer_than(group.latest_versions(resource), counts_urgent=False)
+
+
+def hosts_by_version(group: Group, resource: str) -> dict[str, list[str]]:
+    """Return the living hosts, grouped by a description of the version that they run."""
+    hosts = defaultdict(list)
+    for member in group.living(resource):
+        hosts[_describe_version(group.resources[resource], member)].append(group.members[member].host)
+    return {version: sorted(hosts[version]) for version in sorted(hosts)}
+
+
+def _describe_version(state: ResourceState, member: str) -> str:
+    """Return a few words for the version that a member runs."""
+    status = state.statuses[member]
+    template = status.applied.get(templates_root(member), "")
+    if member in state.exposures and state.exposures[member].is_baking:
+        return "changing"
+    if not status.applied:
+        return "no files yet"
+    if state.is_off_last_good(member) or not state.has_last_good_for(member):
+        keys = f"revision {status.applied_revision}"
+        return f"{keys}, templates {text_hash(template)}" if template else keys
+    if not state.good_template(member) and state.progress.carries_template(template):
+        return "last good keys with the newer templates"  # A new host has no others.
+    return "last good"
+
+
+def warnings_of(group: Group, reports: Reports, stopped: Collection[str] = ()) -> Iterator[str]:
+    """Yield lines about hosts that the guarantees do not hold for. ``stopped`` is as in ``GroupView``."""
+    if names := _listed(_former_hosts(group).intersection(stopped)):
+        yield f"these hosts have no running agent, and may have an older version: {names}"
+    for host in sorted(_hosts_with_two_agents(group)):
+        yield f"two agents have the same id {host}; give each its own [host] id"
+    reporting = {host for host, resources in reports.items() if resources.keys() & group.resources.keys()}
+    if names := _listed((group.living_hosts() | reporting) - hosts_with_guarantees(group)):
+        yield f"the guarantees do not hold for older agents, and those that have not joined: {names}"
+
+
+def hosts_with_guarantees(group: Group) -> set[str]:
+    """Return the hosts that are members by today's protocol."""
+    return {member.host for member in group.members.values() if not legacy.is_old(member)}
+
+
+def _former_hosts(group: Group) -> set[str]:
+    """Return the hosts that have templates in the last good state, and are no members now."""
+    hosts: set[str] = set()
+    for state in group.resources.values():
+        hosts.update(host_of_templates_root(root) for root in state.last_good if is_templates_root(root))
+    return hosts - group.living_hosts()
+
+
+def _hosts_with_two_agents(group: Group) -> set[str]:
+    """Return the host ids under which several living members have the same resource."""
+    hosts: set[str] = set()
+    for resource in group.resources:
+        agents = Counter(group.members[member].host for member in group.living(resource))
+        hosts.update(host for host, count in agents.items() if count > 1)
+    return hosts
+
+
+def _listed(hosts: Iterable[str]) -> str:
+    """Return the first hosts in alphabetical order, as a list for a warning."""
+    return ", ".join(sorted(hosts)[:_MOST_HOSTS_IN_WARNING])

@@ -1,0 +1,125 @@
+"""Reads the versions of the keys themselves, so that a status need not trust that hosts have seen them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from itertools import islice
+
+from etcd_client import Client, Compacted, PermissionDenied, ops
+from etcd_fleet.operator.queries import read_revision
+from etcd_fleet.protocol.entries import (
+    Entries,
+    differing_keys,
+    entries_of,
+    in_subtree,
+    is_leased,
+    revisions_of,
+)
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.records import Version
+from etcd_fleet.protocol.subtrees import is_urgent, subtree_of
+from etcd_fleet.state.batches import read_all, subtree_reads
+from etcd_fleet.state.group import Group
+
+Values = Mapping[str, bytes | None]
+"""The values of some keys; None for one that does not exist."""
+
+
+def read_entries(client: Client, keys: Collection[str], revision: int = 0) -> Entries:
+    """Read those of the keys that exist now, or at a revision."""
+    return entries_of(read_all(client, [ops.get(key, revision=revision) for key in keys]))
+
+
+def read_values(client: Client, keys: Collection[str], revision: int = 0) -> Values:
+    """Read the values of these keys."""
+    entries = read_entries(client, keys, revision)
+    return {key: entries[key].value if key in entries else None for key in keys}
+
+
+def overwritten_keys(client: Client, values: Values) -> list[str]:
+    """Return the keys that no longer have these values."""
+    return differing_keys(values, read_values(client, values))
+
+
+class StoredKeys:
+    """The versions that the store held when a command began, as far as its user may read them.
+
+    The constructor and ``read`` raise EtcdError.
+    """
+
+    def __init__(self, client: Client, paths: Paths) -> None:
+        self.unreadable: set[str] = set()
+        """The ids of the subtrees that the user may not read."""
+        self._client = client
+        self._revision = read_revision(client, paths)
+        self._versions: dict[str, Version] = {}
+        self._entries: dict[str, Entries] = {}
+
+    def read(self, group: Group) -> None:
+        """Read each subtree that a living host follows in v3, unless it has been read before."""
+        followed: set[str] = set()
+        for resource in group.resources:
+            for status in group.living(resource).values():
+                if not status.is_v2:
+                    followed.update(status.subtrees)
+        self._read_permitted(sorted(followed - self._versions.keys() - self.unreadable))
+
+    def _read_permitted(self, subtree_ids: list[str], *, with_roots: bool = True) -> None:
+        """Read what is permitted. One forbidden key fails a whole request, which is then cut in halves."""
+        try:
+            self._read_versions(subtree_ids, with_roots=with_roots)
+        except PermissionDenied:
+            if len(subtree_ids) > 1:
+                middle = len(subtree_ids) // 2
+                self._read_permitted(subtree_ids[:middle])
+                self._read_permitted(subtree_ids[middle:])
+            elif with_roots and not subtree_of(subtree_ids[0]).trigger:
+                self._read_permitted(subtree_ids, with_roots=False)
+            else:
+                self.unreadable.update(subtree_ids)
+
+    def _read_versions(self, subtree_ids: list[str], *, with_roots: bool) -> None:
+        """Read the subtrees' keys without their values, and remember the version of each subtree."""
+        roots = [subtree.trigger or subtree.root for subtree in map(subtree_of, subtree_ids)]
+        answers = iter(read_all(self._client, subtree_reads(roots, with_roots=with_roots, keys_only=True)))
+        answers_per_subtree = 2 if with_roots else 1
+        for subtree_id in subtree_ids:
+            subtree = subtree_of(subtree_id)
+            self._entries[subtree_id] = entries_of(islice(answers, answers_per_subtree))
+            revisions = revisions_of(self._entries[subtree_id])
+            if subtree.trigger and subtree.trigger not in revisions:
+                self._versions[subtree_id] = Version()  # Without the trigger, hosts rightly stay as they are.
+            else:
+                self._versions[subtree_id] = subtree.version(revisions)
+
+    def values_on_their_way(self, group: Group) -> Values:
+        """Read the values that the staged keys had at the start, as far as they were not last good yet."""
+        keys: set[str] = set()
+        for resource, state in group.resources.items():
+            listed = state.progress.keys if state.progress.is_open else ()  # With the deleted ones.
+            for subtree_id in self._entries.keys() & group.latest_versions(resource).keys():
+                subtree, entries = subtree_of(subtree_id), self._entries[subtree_id]
+                good_revision = state.good_version(subtree.root).revision
+                newer = [key for key, entry in entries.items() if entry.mod_revision > good_revision]
+                for key in (*newer, *listed):
+                    is_staged = in_subtree(key, subtree.trigger or subtree.root) and not is_urgent(
+                        key, subtree.urgent
+                    )
+                    if is_staged and not is_leased(key, entries):
+                        keys.add(key)
+        try:
+            return read_values(self._client, keys, self._revision)
+        except Compacted:
+            return read_values(self._client, keys)
+
+    def is_newer_than(self, versions: Mapping[str, Version], *, counts_urgent: bool) -> bool:
+        """Whether the store is known to have had a change that these versions, by subtree id, lack."""
+        for subtree_id, version in versions.items():
+            stored = self._versions.get(subtree_id, Version())
+            if not stored.name or version.revision >= self._revision:
+                continue
+            if version.name != stored.name:
+                return True
+            if counts_urgent and version.urgent not in ("", stored.urgent):
+                return True
+        return False

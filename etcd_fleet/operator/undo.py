@@ -1,0 +1,106 @@
+"""The operator's side of an undo: choosing the rollouts, and asking the coordinator to take them back.
+
+That moves only the hosts; ``restore_keys.py`` puts the keys back. Functions with a client raise EtcdError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from etcd_client import Client, ops
+from etcd_fleet.operator.errors import NotApplicable, needing
+from etcd_fleet.protocol.codec import dump
+from etcd_fleet.protocol.codes import RolloutResult
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.state.batches import batches
+from etcd_fleet.state.group import Group
+from etcd_fleet.state.undo_scope import (
+    UndoTargets,
+    can_return_to,
+    is_undoable,
+    undo_request,
+    undo_targets,
+)
+
+
+def plan_undo(group: Group, to: int | None = None, resource: str | None = None) -> UndoTargets:
+    """Work out how far each resource goes back. Raises NotApplicable if there is nothing to undo.
+
+    It begins with the open rollouts, or else the latest completed one, or those after ``to``; of ``resource``
+    if that is given. ``undo_targets`` adds what goes with them.
+    """
+    resources = [name for name, state in group.resources.items() if state.last_good]
+    history = [
+        rollout
+        for name in resources
+        if resource in (None, name)
+        for rollout in group.resources[name].rollouts()
+    ]
+    if to is None:
+        targets = undo_targets(group, _choose_latest(group, history))
+    elif resource is None and len(resources) > 1:
+        raise NotApplicable(
+            f"--to needs --resource, because each counts its own rollouts: {', '.join(resources)}"
+        )
+    else:
+        targets = undo_targets(group, _choose_after(group, history, to))
+    if not targets:
+        name = group.paths.group
+        raise NotApplicable(
+            f"group {name} has no rollout with a last good state before it, so there is nothing to undo; "
+            f"see `rollout history {name}`"
+        )
+    return targets
+
+
+def _undoable(group: Group, history: Sequence[Progress]) -> list[Progress]:
+    """Return the rollouts that can still be taken back."""
+    return [rollout for rollout in history if is_undoable(group, rollout)]
+
+
+def _choose_latest(group: Group, history: Sequence[Progress]) -> list[Progress]:
+    """Return the open rollouts, or else the latest completed one.
+
+    Raises NotApplicable if an undo came after that one: a repeated command must not go further back.
+    """
+    if open_rollouts := [rollout for rollout in history if rollout.is_open]:
+        return open_rollouts
+    completed = sorted(_undoable(group, history), key=lambda rollout: rollout.revision)
+    if not completed:
+        return []
+    latest = completed[-1]
+    if any(
+        rollout.result == RolloutResult.UNDONE
+        and rollout.undo_revision > (latest.ended_revision or latest.revision)
+        for rollout in history
+    ):
+        raise NotApplicable(
+            f"the latest rollout of group {group.paths.group} is undone already; "
+            "undo --to N goes further back"
+        )
+    return [latest]
+
+
+def _choose_after(group: Group, history: Sequence[Progress], to: int) -> list[Progress]:
+    """Return the rollouts after number ``to``. Raises NotApplicable if hosts cannot return to that one."""
+    numbers = [rollout.number for rollout in history if can_return_to(group, rollout)]
+    if to not in numbers:
+        possible = ", ".join(map(str, numbers)) or "(none)"
+        raise NotApplicable(f"--to {to}: expected one of the completed rollouts {possible}")
+    return [rollout for rollout in _undoable(group, history) if rollout.number > to]
+
+
+def request_undo(
+    client: Client, group: Group, targets: UndoTargets, *, by: str, is_whole: bool = True
+) -> None:
+    """Write the requests for an undo. ``is_whole``: it extends to rollouts that begin with its changes later.
+
+    Each resource gets a request, because coordinators before 0.4.0 extend none.
+    """
+    puts = [
+        ops.put(group.paths.undo(resource), dump(undo_request(group, resource, to, by=by, is_whole=is_whole)))
+        for resource, to in targets.items()
+    ]
+    for batch in batches(puts):
+        with needing(f"write {group.paths.folder('undo')}", "--group", group.paths.group):
+            client.txn(success=batch)

@@ -1,0 +1,87 @@
+"""Looks at a rollout group once, or until its hosts have applied the keys: the loop of ``--wait``."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+from etcd_client import Client
+from etcd_fleet.operator.doubts import Doubt, find_doubts
+from etcd_fleet.operator.errors import NotApplicable
+from etcd_fleet.operator.queries import read_group, read_hosts
+from etcd_fleet.operator.status import GroupView, view_of
+from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.subtrees import root_of
+
+_POLL_S = 0.5
+
+
+class Patience:
+    """Paces a loop of looks, and tells when more of them would not help."""
+
+    def __init__(self) -> None:
+        self._first_seen_at: dict[Doubt, float] = {}
+        self._was_settled = False
+        self._look_began_at = time.monotonic()
+
+    def is_settled(self, doubts: Sequence[Doubt]) -> bool:
+        """Take the doubts of one look. Returns whether none is left that can pass by itself.
+
+        It takes two looks: a request, or a change that this user may not read, needs a moment to show.
+        """
+        now, was_settled = self._look_began_at, self._was_settled
+        self._first_seen_at = {doubt: self._first_seen_at.get(doubt, now) for doubt in doubts}
+        self._was_settled = all(
+            now - since >= doubt.patience_s for doubt, since in self._first_seen_at.items()
+        )
+        return was_settled and self._was_settled
+
+    def sleep(self) -> None:
+        """Wait for the next look. A large group must not keep the store busy."""
+        time.sleep(max(_POLL_S, 2 * (time.monotonic() - self._look_began_at)))
+        self._look_began_at = time.monotonic()
+
+
+class GroupObserver:
+    """Compares a group with the keys that the store held when the observer was made. Raises EtcdError."""
+
+    def __init__(self, client: Client, paths: Paths, report_prefix: str, resource: str | None = None) -> None:
+        self._client = client
+        self._paths = paths
+        self._report_prefix = report_prefix
+        self._resource = resource
+        self._stored = StoredKeys(client, paths)
+
+    @property
+    def unreadable_roots(self) -> list[str]:
+        """The roots of the subtrees that the user may not read, and for which the hosts are trusted."""
+        return sorted(map(root_of, self._stored.unreadable))
+
+    def look(self) -> GroupView:
+        """Read the group's records and the hosts' reports. Raises NotApplicable for an unknown resource."""
+        group = read_group(self._client, self._paths, self._resource)
+        self._stored.read(group)
+        return view_of(group, read_hosts(self._client, self._report_prefix), time.time(), self._stored)
+
+    def wait(self, limit_s: float) -> tuple[GroupView, list[Doubt]]:
+        """Poll until no doubt is left that can pass by itself, or until the time is up.
+
+        Returns the last view and its doubts; without doubts, all living hosts have the keys. Raises
+        NotApplicable if the group has no records to wait for.
+        """
+        ends_at, patience = time.monotonic() + limit_s, Patience()
+        awaited: Values | None = None
+        while True:
+            view = self.look()
+            if not view.group.resources:
+                raise NotApplicable(
+                    f"no agent of 0.2.0 or later has joined group {self._paths.group}: nothing to wait for"
+                )
+            if awaited is None:
+                awaited = self._stored.values_on_their_way(view.group)
+            doubts = list(find_doubts(view.group, self._stored, view.reports))
+            if patience.is_settled(doubts) or (doubts and time.monotonic() >= ends_at):
+                lost = overwritten_keys(self._client, awaited)
+                return view, [*(Doubt(f"{key} was undone or replaced meanwhile") for key in lost), *doubts]
+            patience.sleep()

@@ -1,0 +1,295 @@
+"""The record of a rollout, and its transitions. Only the coordinator writes it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+
+from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult
+from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, Version
+from etcd_fleet.protocol.subtrees import overlap, root_of
+from etcd_fleet.protocol.template_names import text_hash
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """One rollout of one resource. The fields are flat, as they are stored.
+
+    Lists of hosts and keys are cut at ``MOST_NAMES``. Each transition returns a new record.
+    """
+
+    # --- which rollout it is ---
+
+    resource: str = ""
+    number: int = 0
+    """Counts the resource's rollouts from 1. 0: there has been none."""
+
+    # --- its state ---
+
+    state: str = RolloutPhase.IN_PROGRESS
+    """Its ``RolloutPhase``; DONE exactly if it has a result."""
+    reason: str = ""
+    """Why it is in that phase, for people."""
+    reason_code: str = field(default=Reason.NONE, kw_only=True)
+    """The same as a ``Reason``."""
+    next: str = ""
+    """The command that an operator is advised to run."""
+    result: str = ""
+    """Its ``RolloutResult``; "" while it is open."""
+
+    # --- the change that it carries ---
+
+    revision: int = 0
+    """The revision of the write that began it; for templates, that of the group's keys at that time."""
+    keys: tuple[str, ...] = ()
+    """The keys whose values differ from the last good state."""
+    has_all_keys: bool = False
+    """``keys`` is known to be complete."""
+    author: str = ""
+    """The user who wrote ``revision``, if the store records that."""
+    note: str = ""
+    """The note of that write."""
+    changes: tuple[Change, ...] = field(default=(), kw_only=True)
+    """All writes that it carries, oldest first, with those of the rollouts that it has replaced."""
+
+    # --- times, in seconds since the epoch; no time limit depends on them ---
+
+    started: float = 0.0
+    ended: float = 0.0
+    """When it ended; 0 while it is open."""
+    progressed: float = 0.0
+    """When ``mark`` last changed."""
+
+    # --- how far it is ---
+
+    stage: int = 0
+    """The index of the present stage; less than ``stages``."""
+    stages: int = 1
+    """The number of stages, with those of the canaries and of all hosts."""
+    hosts: int = 0
+    """How many hosts the change affects."""
+    done: int = 0
+    """How many of them have baked it. During an undo: how many still have it."""
+    waiting: tuple[str, ...] = ()
+    """The hosts that it waits for. After its end: those that wait to catch up."""
+    failed: tuple[str, ...] = ()
+    """The hosts that have rolled the change back or refuse it."""
+    exposed: tuple[str, ...] = ()
+    """The hosts that have run something other than the last good state."""
+    dead: tuple[str, ...] = ()
+    """The exposed hosts that are not alive."""
+    extra_canary: str = field(default="", kw_only=True)
+    """The member that was last given a place beyond the stage's size, for a change that no host had run."""
+
+    # --- what an undo takes back, and what tells a newer change from this one ---
+
+    is_undone: bool = False
+    """An undo is in force, or has ended the rollout."""
+    templates: tuple[str, ...] = ()
+    """The text hashes of the templates, if these or the resource files have changed."""
+    targets: Mapping[str, Version] = field(default_factory=dict)
+    """The versions that differ from the last good state, by subtree id."""
+    writes: Mapping[str, int] | None = field(default=None, kw_only=True)
+    """For each root, the last write that changes a file. None if an earlier release wrote the record."""
+    revisions: tuple[int, ...] = ()
+    """The ``revision`` of the rollouts that it has replaced, and its own."""
+    ended_revision: int = 0
+    """The revision of the group's keys when it last ended."""
+    undo_revision: int = 0
+    """The revision of the latest request for an undo that was carried out."""
+
+    # --- earlier sizes of the group, so that hosts that come or go cannot release a change ---
+
+    followers: int = 0
+    """The most living hosts that it has concerned at once. It is blocked with fewer than half of them."""
+    stage_hosts: int = 0
+    """How many hosts lived when the stage began. Those that join later do not widen it."""
+    known_hosts: int = 0
+    """The most hosts that have had the resource since the rollout before. While some miss, pauses hold."""
+    inherited: int | None = None
+    """At least so many hosts count as exposed, with or without a record; see ``legacy.take_over``."""
+
+    # --- bookkeeping ---
+
+    mark: str = ""
+    """An opaque text that changes with each progress. The deadline runs from its last change."""
+    copies: str = ""
+    """The hosts' ``last_good_prefix``, where an operator finds the values for an undo."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the rollout has begun and not ended."""
+        return bool(self.number) and not self.result
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it is open and goes on by itself."""
+        return self.is_open and self.state == RolloutPhase.IN_PROGRESS
+
+    @property
+    def is_undo_in_force(self) -> bool:
+        """Whether hosts are being sent back to the last good state, or are kept there."""
+        return self.is_open and self.is_undone
+
+    @property
+    def is_open_or_completed(self) -> bool:
+        """Whether the rollout has begun, and has not ended in a way that dropped its change."""
+        return self.is_open or self.result == RolloutResult.COMPLETED
+
+    @property
+    def last_stage(self) -> int:
+        """The index of the stage of all hosts."""
+        return self.stages - 1
+
+    def is_touched_by(self, keys: Iterable[str]) -> bool:
+        """Whether any of these keys or prefixes is in a subtree that it changes."""
+        return any(
+            overlap(key.rstrip("/"), root_of(subtree_id)) for key in keys for subtree_id in self.targets
+        )
+
+    def carries_template(self, name: str) -> bool:
+        """Whether it is open, and rolls out templates with the same text as those of this name."""
+        return self.is_open and text_hash(name) in self.templates
+
+    # --- transitions ---
+
+    def successor(
+        self,
+        resource: str,
+        *,
+        revision: int,
+        known_hosts: int,
+        copies: str,
+        now: float,
+    ) -> Progress:
+        """Begin the next rollout, at its first stage.
+
+        If this one is still open, its exposed hosts stay exposed, so the next one keeps its bounds for them.
+        """
+        replaced = self if self.is_open else Progress(inherited=0)
+        return Progress(
+            resource=resource,
+            number=self.number + 1,
+            revision=revision,
+            has_all_keys=True,
+            changes=replaced.changes,
+            writes=replaced.writes,
+            started=now,
+            revisions=(*replaced.revisions, revision)[-MOST_NAMES:],
+            stage_hosts=replaced.stage_hosts,
+            known_hosts=known_hosts,
+            inherited=replaced.inherited,
+            copies=copies,
+        )
+
+    def carrying(
+        self,
+        keys: Iterable[str],
+        targets: Mapping[str, Version],
+        templates: tuple[str, ...],
+        *,
+        are_all_keys: bool,
+    ) -> Progress:
+        """Add changed keys to those that it lists, and take the newest versions as its change."""
+        all_keys = sorted({*self.keys, *keys})
+        return replace(
+            self,
+            keys=tuple(all_keys[:MOST_NAMES]),
+            has_all_keys=self.has_all_keys and are_all_keys and len(all_keys) < MOST_NAMES,
+            targets=targets,
+            templates=templates or self.templates,
+        )
+
+    def with_changes(self, changes: Iterable[Change]) -> Progress:
+        """Add changes to those that it lists, and take author and note from the one that began it."""
+        by_revision: dict[int, Change] = {}
+        for change in (*changes, *self.changes):
+            first = by_revision.get(change.revision, change)
+            by_revision[change.revision] = Change(
+                change.revision,
+                keys=tuple(sorted({*first.keys, *change.keys})[:MOST_NAMES]),
+                author=first.author or change.author,
+                note=first.note or change.note,
+            )
+        listed = tuple(by_revision[revision] for revision in sorted(by_revision)[-MOST_CHANGES:])
+        own = by_revision.get(self.revision, self)
+        return replace(self, changes=listed, author=own.author or self.author, note=own.note or self.note)
+
+    def at_next_stage(self, *, living_hosts: int) -> Progress:
+        """Begin the next stage, because the present one is over."""
+        return replace(self, stage=self.stage + 1, stage_hosts=living_hosts)
+
+    def promoted(self, *, to_all: bool, living_hosts: int, followers: int) -> Progress:
+        """Begin the next stage or the last one at an operator's request, and stop missing absent hosts."""
+        stage = self.last_stage if to_all else min(self.stage + 1, self.last_stage)
+        return replace(
+            self, stage=stage, stage_hosts=living_hosts, followers=followers, known_hosts=0, extra_canary=""
+        )
+
+    def in_phase(
+        self,
+        phase: RolloutPhase,
+        reason: Reason,
+        text: str,
+        *,
+        advice: str,
+        waiting: Iterable[str],
+        now: float,
+    ) -> Progress:
+        """Set the phase of an open rollout, and note whether it has made progress.
+
+        Progress is another stage, another number of finished hosts, or the start or end of a pause or halt.
+        """
+        is_suspended = phase in (RolloutPhase.PAUSED, RolloutPhase.HALTED)
+        mark = f"{is_suspended} {self.stage} {self.done}"
+        return replace(
+            self,
+            state=phase,
+            reason=text,
+            reason_code=reason,
+            next=advice,
+            waiting=tuple(waiting)[:MOST_NAMES],
+            mark=mark,
+            progressed=self.progressed if mark == self.mark else now,
+        )
+
+    def ended_with(
+        self, result: RolloutResult, reason: Reason, text: str, *, revision: int, now: float
+    ) -> Progress:
+        """End the rollout. Only a completed one goes on naming its failed hosts."""
+        return replace(
+            self,
+            state=RolloutPhase.DONE,
+            result=result,
+            reason=text,
+            reason_code=reason,
+            next="",
+            waiting=(),
+            failed=self.failed if result is RolloutResult.COMPLETED else (),
+            ended=now,
+            ended_revision=revision,
+        )
+
+    def reopened_for_undo(
+        self, request_revision: int, targets: Mapping[str, Version], templates: Iterable[str]
+    ) -> Progress:
+        """Put an undo of these versions and templates in force. An ended rollout is open again."""
+        return replace(
+            self,
+            result="",
+            ended=0.0,
+            stage=0,
+            is_undone=True,
+            undo_revision=request_revision,
+            inherited=0,
+            targets=targets,
+            templates=tuple(sorted(templates)),
+        )
+
+    def resumed(self) -> Progress:
+        """Lift the undo, so that the change begins again at the first stage."""
+        return replace(self, is_undone=False, stage=0, extra_canary="")
+
+    def for_history(self) -> Progress:
+        """Drop what matters only while it is the latest rollout."""
+        return replace(self, reason="", reason_code=Reason.NONE, targets={}, writes=None)

@@ -1,0 +1,347 @@
+"""The records of a rollout group, except ``Progress``. ``Paths`` has their keys. Pure.
+
+Agents of earlier releases read and write them too, so a stored field keeps its name and meaning. A new field
+needs a default that is right for the records without it. Times are seconds since the epoch, for people.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from etcd_fleet.protocol.codec import SparseRecord, load, stored_as
+from etcd_fleet.protocol.codes import GrantVerdict, HaltedBy, HostState, WaitNotice
+from etcd_fleet.protocol.policy import Rollout
+
+PROTOCOL = 3
+"""Marks the records of agents that keep the guarantees of docs/how-to/rollouts.md."""
+MAX_ERROR = 500
+"""The most characters of an error in a record."""
+MOST_NAMES = 10
+"""The most hosts or keys in one list of a record. A list of this length may be incomplete."""
+MOST_CHANGES = 50
+"""The most changes that a rollout lists; it keeps the newest."""
+UNDO_DEPTH = 5
+"""How many versions of a subtree are recorded before its last good one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """Identifies the keys of one subtree at one time, without their values."""
+
+    name: str = ""
+    """The hash of its staged keys and their revisions; "" if the keys have not been read."""
+    revision: int = 0
+    """The revision of the store at which a host read it."""
+    since: int = 0
+    """The revision of the last write to the subtree that changed a file of that host."""
+    after: int = field(default=0, kw_only=True)
+    """That host still had other files at this revision; 0 if unknown. A host that reads several writes at
+    once gives the last as ``since``, so the cause can be any write after this revision."""
+    urgent: str = ""
+    """The hash of its urgent keys; "" if the subtree has no urgent patterns."""
+    applied: str = field(default="", metadata=stored_as("has"))
+    """Only in a host's status: the name of the version that the host runs."""
+    subtree: str = ""
+    """Only in the last good state: the id of the subtree."""
+    rollout: int = 0
+    """Only in the last good state: the number of the rollout that tested it."""
+
+    def has_same_keys(self, other: Version) -> bool:
+        """Whether both the staged and the urgent keys are those of the other version."""
+        return self.name == other.name and self.urgent == other.urgent
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """One write to the store, with some of the keys that it has changed for a resource."""
+
+    revision: int = 0
+    keys: tuple[str, ...] = ()
+    author: str = ""
+    """Empty, like ``note``, unless the store records it and the coordinator may read the keys."""
+    note: str = ""
+
+
+# --- written by hosts ---
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A living agent of the group. The record has the agent's lease."""
+
+    host: str = "?"
+    zone: str = ""
+    """The host's value of the label that ``spread`` names."""
+    session: int = 0
+    """A random number that differs with each start of the agent."""
+    protocol: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class HostStatus(SparseRecord):
+    """What a member wants and what it runs, for one resource. The record has the agent's lease."""
+
+    # Its request
+    state: str = field(default=HostState.STARTING, metadata=stored_as("step"))
+    ticket: int = 0
+    """The number of its request. A grant is valid only for the ticket that it names."""
+    request: str = ""
+    """The ``ApplyKind`` that it waits to do, or has refused."""
+
+    # Its present version: the newest keys that it has read, and the templates that are deployed there
+    change: str = ""
+    """The hash of the staged keys of all its subtrees."""
+    subtrees: Mapping[str, Version] = field(default_factory=dict, metadata=stored_as("parts"))
+    """The version of each subtree, by the subtree's id."""
+    template: str = ""
+    """The name of its templates; see ``template_names.py``."""
+
+    # What it runs
+    applied: Mapping[str, str] = field(default_factory=dict)
+    """The names of the versions that its files come from, by root; empty if it has no files."""
+    applied_revision: int = 0
+    """The revision of the newest staged key that it runs."""
+
+    # What it knows about the present version
+    first_revision: int = 0
+    """The revision of the agent's first rendering. It cannot tell which earlier writes changed a file."""
+    is_change: bool = False
+    """The present version is not one that it may run without a stage."""
+    is_stale: bool = False
+    """A key has changed that it has not looked at yet."""
+    is_down: bool = False
+    """Its service did not run when it last looked."""
+    keys: tuple[str, ...] = ()
+    """Some keys whose values differ from the last good state, without writes that its layers override."""
+    changes: tuple[Change, ...] = field(default=(), kw_only=True)
+    """The latest puts of such keys, without authors. A deleted key has no revision, and is in none."""
+    shadowed: tuple[str, ...] = ()
+    """The roots with a changed key that a later layer overrides, so that this host cannot test it."""
+    error: str = ""
+    """Why it refuses the present version, or which service is down."""
+    restore_error: str = field(default="", metadata=stored_as("stuck"))
+    """Why it cannot return to the last good state."""
+
+    # Its settings
+    is_v2: bool = False
+    """It reads its keys through the v2 API, whose revisions are not those of the group's records."""
+    policy: Rollout = field(default_factory=Rollout)
+
+    # Only for ``legacy.py``
+    took: int = 0
+    """The rollout in which it changed its files."""
+    returned: int = 0
+    """The rollout for which it has tried to go back."""
+
+    # Set by the reader, and never stored
+    is_ahead_of_store: bool = False
+    """The store was restored, and the host still has the keys from before that."""
+
+
+@dataclass(frozen=True, slots=True)
+class Exposure:
+    """A member has run a version other than the last good one.
+
+    The record has no lease, so a host that the change has killed still counts. ``ticket``, ``rollout``,
+    ``change`` and ``template`` are those of its latest attempt.
+    """
+
+    host: str = "?"
+    ticket: int = 0
+    rollout: int = 0
+    change: str = ""
+    template: str = ""
+    is_baking: bool = False
+    """Its latest attempt has no result yet."""
+    has_baked: bool = False
+    """This attempt or an earlier one stayed healthy to the end, and the host has not gone back since."""
+
+    @classmethod
+    def begin_bake(cls, host: str, grant: Grant, status: HostStatus, *, has_baked: bool) -> Exposure:
+        """Return the record of a host that is about to use the grant for its present version."""
+        return cls(
+            host=host,
+            ticket=grant.ticket,
+            rollout=grant.rollout,
+            change=status.change,
+            template=status.template,
+            is_baking=True,
+            has_baked=has_baked,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Slot:
+    """A host is changing its files. The record has a lease of its own, which the host ends afterwards."""
+
+    host: str = "?"
+    resource: str = ""
+    revision: int = 0
+    since: float = 0.0
+    session: int = 0
+    """The session of the ``Member`` that holds the slot."""
+
+
+@dataclass(frozen=True, slots=True)
+class HostFailure:
+    """A host has rolled back the version that ``change`` and ``template`` name."""
+
+    host: str = "?"
+    resource: str = ""
+    revision: int = 0
+    change: str = ""
+    error: str = ""
+    at: float = 0.0
+    retries: bool = False
+    """The host is not sure that the change is to blame, and will ask to try it again."""
+    rollout: int = 0
+    template: str = ""
+
+
+# --- written by the coordinator, or by operators ---
+
+
+@dataclass(frozen=True, slots=True)
+class Halt:
+    """No host of the group may start a change.
+
+    An operator's halt has the person in ``host`` and their reason in ``error``. The coordinator's halt
+    repeats the fields of the latest ``HostFailure``.
+    """
+
+    by: str = HaltedBy.OPERATOR
+    host: str = ""
+    resource: str = ""
+    revision: int = 0
+    change: str = ""
+    ranges: tuple[str, ...] = ()
+    """The roots of the resource's subtrees."""
+    error: str = ""
+    at: float = 0.0
+
+    @property
+    def is_by_operator(self) -> bool:
+        """Whether a person has halted the group, and not failures."""
+        return self.by != HaltedBy.AGENT
+
+    @property
+    def reason(self) -> str:
+        """The line that tells people why the group is halted."""
+        if not self.is_by_operator:
+            return describe_rollback(self)
+        text = f"halted by {self.host or 'an operator'}"
+        return f"{text}: {self.error}" if self.error else text
+
+
+def describe_rollback(cause: Halt | HostFailure) -> str:
+    """Return the line that tells people which rollback has halted a rollout."""
+    return f"halted: {cause.resource} of revision {cause.revision} was rolled back on {cause.host}"
+
+
+def load_halt(value: bytes) -> Halt:
+    """Read a halt. Anything but the coordinator's record counts as an operator's, the safe assumption."""
+    halt = load(Halt, value)
+    if not halt.is_by_operator:
+        return halt
+    if halt == Halt() and HaltedBy.OPERATOR.encode() not in value:
+        return Halt(error="the halt key holds no document")
+    return Halt(host=halt.host, error=halt.error, at=halt.at)
+
+
+@dataclass(frozen=True, slots=True)
+class RolloutRequest:
+    """Asks the coordinator to promote or to undo a rollout. Its key says which."""
+
+    rollout: int = 0
+    """The number of the latest rollout that the sender has seen."""
+    stage: int = 0
+    """For a promotion: the stage that is to end."""
+    by: str = ""
+    to_all: bool = False
+    """For a promotion: go on with the last stage."""
+    to: int | None = None
+    """For an undo: take back all rollouts after this one. None: the changes of ``rollout``."""
+    keys: tuple[str, ...] = ()
+    """For an undo: all keys that those rollouts have changed, if they are known."""
+    is_whole: bool = False
+    """For an undo with ``to``: it extends to other resources, as one without ``to`` always does."""
+
+
+@dataclass(frozen=True, slots=True)
+class Grant:
+    """The coordinator's message to a member about one resource: the answer to its ticket."""
+
+    verdict: str = GrantVerdict.WAIT
+    ticket: int = 0
+    reason: str = ""
+    """Why the host must wait, for people."""
+    reason_code: str = field(default="", kw_only=True)
+    """The same as a ``WaitReason``."""
+    rollout: int = 0
+    """The open rollout that the step belongs to; 0 for a repair, or for catching up."""
+    bake_s: float = 0.0
+    halt: int = 0
+    """The revision of a halt that the host may ignore."""
+    last_good: int = 0
+    """If not 0, the host does not run the last good state, and must read it again. The value is the revision
+    of that state's latest change, so that each such change wakes the host."""
+    is_undo: bool = False
+    """The host must return to the last good state even if it is exposed."""
+
+    @property
+    def has_slot(self) -> bool:
+        """Whether it lets the host take a slot."""
+        return self.verdict != GrantVerdict.WAIT
+
+    def deferred(self, notice: WaitNotice | None) -> Grant:
+        """Return a grant that tells the host to wait, with the same news of the last good state."""
+        return Grant(
+            ticket=self.ticket,
+            reason=notice.text if notice else "",
+            reason_code=notice.reason if notice else "",
+            last_good=self.last_good,
+            is_undo=self.is_undo,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Assignment(SparseRecord):
+    """All grants of a member. It is the only key that a host watches, and has the coordinator's lease."""
+
+    slot: int = 0
+    """The index of the slot that the host is to take for any of its grants."""
+    size: int = 0
+    """The group has fewer than 2 ** ``size`` members. The exact number would change too often."""
+    grants: Mapping[str, Grant] = field(default_factory=dict, metadata=stored_as("turns"))
+    """The grant for each resource that has one."""
+    protocol: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class LastGood:
+    """The last good version of a subtree or of a host's templates, and the versions before it."""
+
+    version: Version = Version()
+    rollout: int = 0
+    before: Version = Version()
+    older: tuple[Version, ...] = ()
+
+    @classmethod
+    def of(cls, versions: Sequence[Version]) -> LastGood:
+        """Return the record of these versions, newest first. Those beyond ``UNDO_DEPTH`` are dropped."""
+        return cls(
+            version=versions[0],
+            rollout=versions[0].rollout,
+            before=versions[1] if len(versions) > 1 else Version(),
+            older=tuple(versions[2 : 1 + UNDO_DEPTH]),
+        )
+
+    def versions(self, subtree_id: str) -> tuple[Version, ...]:
+        """Return the versions, newest first. Those that name no subtree get the one of the record's key."""
+        versions = []
+        for version in (replace(self.version, rollout=self.rollout), self.before, *self.older):
+            if not version.name:
+                break
+            versions.append(replace(version, subtree=version.subtree or subtree_id))
+        return tuple(versions)

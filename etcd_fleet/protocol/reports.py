@@ -1,0 +1,94 @@
+"""Reads the reports that hosts write about themselves, with or without a rollout group. Pure.
+
+    <prefix>/<host>             {version, started, group, labels, canary, plans, services}, with a lease: the
+                                key is there while the agent lives; with TLS it also has certificate_expires
+    <prefix>/<host>/<resource>  {state, revision, hash, since, error, reload_pending, drift, keys}, without a
+                                lease: the last report stays readable when the host is gone
+
+Reports stay plain JSON objects, because ``--json`` passes on the fields of every release. Any field may be
+missing or of another type. etcd_agent/fleet/report.py writes them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import unquote
+
+from etcd_client import KeyValue
+from etcd_fleet.protocol.codec import parse_object
+from etcd_fleet.protocol.codes import State
+from etcd_fleet.protocol.entries import in_subtree
+
+ResourceReport = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class HostReports:
+    """All reports of one host."""
+
+    name: str
+    about: Mapping[str, Any] | None = None
+    """Its report about itself; None if its agent does not run."""
+    resources: Mapping[str, ResourceReport] = field(default_factory=dict)
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether its agent runs and reaches the store."""
+        return self.about is not None
+
+    @property
+    def group(self) -> str:
+        """Its rollout group; "" if it has none or is not alive."""
+        return str((self.about or {}).get("group") or "")
+
+    @property
+    def well(self) -> bool:
+        """Whether it is alive and all its resources are well."""
+        return self.is_alive and all(map(is_well, self.resources.values()))
+
+
+def hosts_of(prefix: str, kvs: Iterable[KeyValue]) -> list[HostReports]:
+    """Parse the keys below ``prefix``, which has no final "/". Hosts and resources are sorted by name."""
+    about: dict[str, Mapping[str, Any]] = {}
+    resources: defaultdict[str, dict[str, ResourceReport]] = defaultdict(dict)
+    for kv in kvs:
+        match kv.key.decode("utf-8", "replace").removeprefix(f"{prefix}/").split("/"):
+            case [host]:
+                about[unquote(host)] = parse_object(kv.value)
+            case [host, resource]:
+                resources[unquote(host)][unquote(resource)] = parse_object(kv.value)
+    return [
+        HostReports(name, about.get(name), dict(sorted(resources[name].items())))
+        for name in sorted({*about, *resources})
+    ]
+
+
+def is_well(report: ResourceReport) -> bool:
+    """Whether the resource is applied and reloaded, and nothing else has changed its files since."""
+    return _is_loaded(report) and not report.get("drift")
+
+
+def roots_read(report: ResourceReport) -> list[str]:
+    """Return the roots of the subtrees that the reported resource follows."""
+    roots = report.get("keys")
+    return list(map(str, roots)) if isinstance(roots, list) else []
+
+
+def keys_read(report: ResourceReport, keys: Iterable[str]) -> list[str]:
+    """Return those of the keys that the reported resource follows."""
+    roots = roots_read(report)
+    return [key for key in keys if any(in_subtree(key, root) for root in roots)]
+
+
+def has_applied(report: ResourceReport, revision: int) -> bool:
+    """Whether the service runs the keys of this revision or of a later one."""
+    applied = report.get("revision")
+    return _is_loaded(report) and isinstance(applied, int) and applied >= revision
+
+
+def _is_loaded(report: ResourceReport) -> bool:
+    """Whether the files are applied and no reload is pending."""
+    return report.get("state") == State.APPLIED and not report.get("reload_pending")

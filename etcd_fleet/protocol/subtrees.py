@@ -1,0 +1,118 @@
+"""Subtrees of keys, their urgent keys, and names for their versions. Pure.
+
+A version is named by its keys and their revisions, not by the revision at which a host read them, which
+increases with every write to the store. So hosts that read at different moments use the same name, a deletion
+counts as a change, and a name tells nothing about a value.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from functools import cached_property, lru_cache
+from typing import Generic, NamedTuple, TypeVar
+from urllib.parse import quote, unquote
+
+from etcd_fleet.protocol.entries import Revisions, in_subtree
+from etcd_fleet.protocol.records import Version
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class KeySubtree:
+    """The key ``root`` and all keys below it, as one resource follows them."""
+
+    root: str
+    urgent: tuple[str, ...] = ()
+    """The absolute patterns of its urgent keys. All other keys are *staged*."""
+    trigger: str = ""
+    """The resource's trigger key, absolute. If there is one, only its changes make a new version."""
+
+    @cached_property
+    def id(self) -> str:
+        """The text that stands for it in records: ``ROOT``, or ``ROOT,TRIGGER,PATTERN...``."""
+        parts = (self.root, self.trigger, *self.urgent) if self.trigger or self.urgent else (self.root,)
+        return ",".join(quote(part, safe="/*") for part in parts)
+
+    def select(self, keys: Mapping[str, T]) -> dict[str, T]:
+        """Return the part of a table whose keys are in this subtree."""
+        return within(keys, [self.root])
+
+    def version(self, revisions: Revisions, revision: int = 0) -> Version:
+        """Return its version, given all keys of the resource as they were read at ``revision``."""
+        if self.trigger:
+            return Version(version_name({self.trigger: revisions.get(self.trigger, 0)}), revision)
+        staged, urgent = split_urgent(self.select(revisions), self.urgent)
+        return Version(version_name(staged), revision, urgent=version_name(urgent) if self.urgent else "")
+
+
+@lru_cache(maxsize=1 << 14)
+def subtree_of(subtree_id: str) -> KeySubtree:
+    """Return the subtree that has this id."""
+    if "," not in subtree_id:
+        return KeySubtree(unquote(subtree_id))
+    root, trigger, *urgent = map(unquote, subtree_id.split(","))
+    return KeySubtree(root, tuple(urgent), trigger)
+
+
+@lru_cache(maxsize=1 << 14)
+def root_of(subtree_id: str) -> str:
+    """Return the root of the subtree that has this id."""
+    return subtree_of(subtree_id).root
+
+
+@lru_cache(maxsize=1 << 14)
+def subtree_at(root: str, patterns: tuple[str, ...], trigger: str) -> KeySubtree:
+    """Return the subtree at a root, with those of the urgent patterns that can match a key in it."""
+    return KeySubtree(root, tuple(pattern for pattern in patterns if _begin_alike(root, pattern)), trigger)
+
+
+def within(keys: Mapping[str, T], roots: Iterable[str]) -> dict[str, T]:
+    """Return the part of a table whose keys are at or below any of the roots."""
+    return {key: item for root in roots for key, item in keys.items() if in_subtree(key, root)}
+
+
+def overlap(one_root: str, other_root: str) -> bool:
+    """Whether two subtrees have keys in common."""
+    return in_subtree(one_root, other_root) or in_subtree(other_root, one_root)
+
+
+class SplitKeys(NamedTuple, Generic[T]):
+    """A table of keys, divided into those whose changes go through the stages and those that do not."""
+
+    staged: Mapping[str, T]
+    urgent: Mapping[str, T]
+
+
+def split_urgent(keys: Mapping[str, T], patterns: tuple[str, ...]) -> SplitKeys[T]:
+    """Divide a table into its staged and its urgent keys."""
+    if not patterns:
+        return SplitKeys(keys, {})
+    staged, urgent = {}, {}
+    for key, item in keys.items():
+        if is_urgent(key, patterns):
+            urgent[key] = item
+        else:
+            staged[key] = item
+    return SplitKeys(staged, urgent)
+
+
+@lru_cache(maxsize=1 << 14)
+def is_urgent(key: str, patterns: tuple[str, ...]) -> bool:
+    """Whether a pattern matches the key, or a key above it."""
+    return any(key.count("/") >= pattern.count("/") and _begin_alike(key, pattern) for pattern in patterns)
+
+
+def _begin_alike(key: str, pattern: str) -> bool:
+    """Whether the key matches the pattern part by part, as far as the shorter of them goes."""
+    return all(map(fnmatchcase, key.split("/"), pattern.split("/")))
+
+
+def version_name(revisions: Revisions) -> str:
+    """Return the hash of keys and their revisions. All releases must compute the same one."""
+    pairs = sorted([(key.encode(errors="surrogateescape"), revision) for key, revision in revisions.items()])
+    text = b"".join([b"%d %d %b" % (len(key), revision, key) for key, revision in pairs])
+    return hashlib.sha256(text).hexdigest()[:32]

@@ -1,0 +1,85 @@
+"""The text of an invitation: one line with a checksum. Pure."""
+
+from __future__ import annotations
+
+import base64
+import json
+import zlib
+from dataclasses import asdict, dataclass, field
+from enum import StrEnum
+
+from etcd_common.textfiles import text_of
+from etcd_fleet.setup import SetupError
+from etcd_fleet.setup.profiles import checked_name
+
+_MARK = "etcd-py-invitation-1:"
+MOST_BYTES = 1 << 20
+
+
+class Kind(StrEnum):
+    """Who is invited."""
+
+    MEMBER = "member"
+    AGENT = "agent"
+    OPERATOR = "operator"
+
+    def user(self, name: str) -> str:
+        """Return the user of a host or a person. Raises SetupError for a name that cannot be used."""
+        if self is not Kind.OPERATOR:
+            return f"{self}-{checked_name(name)}"
+        if name == "root" or name.startswith(("member-", "agent-", "invitation-")):
+            raise SetupError(f"the name {name!r} is reserved: expected the name of a person")
+        return checked_name(name)
+
+
+_PROGRAMS = {Kind.MEMBER: "etcd-py", Kind.AGENT: "etcd-py-agent", Kind.OPERATOR: "etcd-pyctl"}
+
+
+@dataclass(frozen=True, slots=True)
+class Invitation:
+    """What a host or a person needs to fetch their login.
+
+    password: of the temporary user. key: decrypts the login. ca: in PEM. hosts: a member's addresses.
+    """
+
+    kind: Kind
+    name: str
+    endpoints: list[str]
+    ca: str
+    password: str = field(repr=False)
+    key: str = field(repr=False)
+    hosts: list[str] = field(default_factory=list)
+    group: str = ""
+    is_shared: bool = False
+    metrics_sources: list[str] = field(default_factory=list)
+
+    @property
+    def user(self) -> str:
+        return self.kind.user(self.name)
+
+    def encode(self) -> str:
+        # zlib's checksum and end mark show any damage.
+        return _MARK + base64.b64encode(zlib.compress(json.dumps(asdict(self)).encode())).decode()
+
+
+def decode(content: bytes, kind: Kind) -> Invitation:
+    """Parse an invitation, also one that a mail program has wrapped. Raises SetupError."""
+    try:
+        text = "".join(text_of(content, wide=True).split())
+    except ValueError:
+        text = "?"
+    if not text.startswith(_MARK):
+        found = "not an invitation" if text else "empty"
+        raise SetupError(f"the input is {found}: expected the output of `etcd-pyctl invite {kind}`")
+    try:
+        fields = json.loads(zlib.decompress(base64.b64decode(text.removeprefix(_MARK), validate=True)))
+        invitation = Invitation(**fields | {"kind": Kind(fields["kind"])})
+        checked_name(invitation.name)
+        if not all(str(url).startswith("https://") for url in invitation.endpoints):
+            raise ValueError
+    except (ValueError, TypeError, KeyError, zlib.error):
+        raise SetupError("the invitation is truncated or damaged: copy all of it again") from None
+    if invitation.kind is not kind:
+        command = f"{_PROGRAMS[invitation.kind]} join"
+        raise SetupError(f"this invites the {invitation.kind} {invitation.name}: give it to `{command}`")
+    return invitation

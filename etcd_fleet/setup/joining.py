@@ -1,0 +1,114 @@
+"""The invited side: exchanges an invitation for a login. It changes nothing until the join has succeeded."""
+
+from __future__ import annotations
+
+import json
+import re
+import ssl
+import tempfile
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from typing import BinaryIO
+
+from cryptography.fernet import Fernet, InvalidToken
+
+from etcd_client.connection.transport import causes_of
+from etcd_client.errors import NotNow, PermissionDenied, Unauthenticated
+from etcd_fleet.protocol.codec import parse_object
+from etcd_fleet.setup import SetupError
+from etcd_fleet.setup.accounts import record_key, ticket_of
+from etcd_fleet.setup.invitation import MOST_BYTES, Invitation, Kind, decode
+from etcd_fleet.setup.members import current_endpoints
+from etcd_fleet.setup.profiles import Profile
+
+_CLOCK_S = 300
+_NOT_VALID_NOW = (9, 10)  # OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """What an invitation yields. The profile's CA file is temporary. `files` is empty in a repeated join."""
+
+    profile: Profile
+    files: Mapping[str, str] = field(default_factory=dict, repr=False)
+
+
+def read_invitation(file: BinaryIO, kind: Kind) -> Invitation:
+    """Read an invitation from a file or a pipe. Raises SetupError."""
+    if file.isatty():
+        raise SetupError(f"expected the output of `etcd-pyctl invite {kind}`, as a file or from a pipe")
+    return decode(file.read(MOST_BYTES), kind)
+
+
+@contextmanager
+def redeemed(
+    invitation: Invitation,
+    saved_password: str | None,
+    cert_file: str | None = None,
+    key_file: str | None = None,
+) -> Iterator[Login]:
+    """Yield the login, and mark the invitation as used if the block succeeds. Raises SetupError, EtcdError.
+
+    saved_password: from an earlier join of the same cluster, which can so be repeated.
+    """
+    with tempfile.NamedTemporaryFile("w", suffix=".crt") as ca:
+        ca.write(invitation.ca)
+        ca.flush()
+        cluster = _reach(
+            Profile(tuple(invitation.endpoints), ca.name, cert_file=cert_file, key_file=key_file)
+        )
+        own = replace(cluster, user=invitation.user, password=saved_password)
+        ticket = replace(cluster, user=ticket_of(invitation.user), password=invitation.password)
+        key, sealed, content = record_key(invitation.user), "", None
+        with ticket.client() as client:
+            with suppress(Unauthenticated, PermissionDenied, InvalidToken):
+                if record := client.get(key):
+                    sealed = str(parse_object(record.value).get("sealed"))
+                    content = json.loads(Fernet(invitation.key).decrypt(sealed.encode()))
+            if content:
+                yield Login(replace(own, password=content["password"]), content["files"])
+                kept = {"sealed": sealed} if invitation.is_shared else {}
+                client.put(key, json.dumps({"used": True, **kept}))
+            elif saved_password and can_log_in(own):
+                yield Login(own)
+            else:
+                raise SetupError(
+                    f"the invitation of {invitation.name} has expired, or was used, replaced or revoked: "
+                    f"get a new one with `etcd-pyctl invite {invitation.kind}`"
+                )
+
+
+def can_log_in(profile: Profile) -> bool:
+    """Whether the cluster accepts the profile's user. Raises EtcdError if it does not answer."""
+    with profile.client() as client:
+        try:
+            client.member_list()
+        except Unauthenticated:
+            return False
+    return True
+
+
+def _reach(cluster: Profile) -> Profile:
+    """Return the profile with today's members, after checking the connection and the clock."""
+    with cluster.client() as client:
+        try:
+            endpoints = current_endpoints(client)
+            metrics = client.pages().fetch("GET", "/metrics").content
+        except NotNow as error:
+            advice = "check that a member runs, and that its port is open to this host"
+            for cause in causes_of(error):
+                if isinstance(cause, ssl.SSLCertVerificationError):
+                    advice = "is the invitation for another cluster?"
+                    if cause.verify_code in _NOT_VALID_NOW:
+                        advice = f"check the clock of this host, which shows {time.strftime('%F %R %Z')}"
+                        break
+            raise SetupError(f"cannot connect to the cluster: {error}; {advice}") from error
+    clock = re.search(rb"^etcdpy_time_seconds (\S+)$", metrics, re.MULTILINE)
+    if clock and (difference_s := abs(float(clock[1]) - time.time())) > _CLOCK_S:
+        raise SetupError(
+            f"the clock of this host differs by {difference_s / 60:.0f} minutes from that of the cluster: "
+            "correct it, as with `timedatectl set-ntp true`"
+        )
+    return replace(cluster, endpoints=endpoints, follows_members=True)

@@ -1,0 +1,168 @@
+"""Finds the values of the last good state: in the store's history, or in copies that outlast a compaction.
+
+    <last_good_prefix>/<group>/<resource>/<subtree>/<version>/<part>
+
+The copies stand apart from the group's other keys, in a folder for each subtree, so that a role can have
+exactly those whose originals it may read.
+"""
+
+from __future__ import annotations
+
+import json
+import zlib
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from itertools import chain
+
+from etcd_client import Client, OutOfRange, PermissionDenied, ops
+from etcd_fleet import legacy
+from etcd_fleet.protocol.entries import (
+    Entries,
+    entries_of,
+    from_rows,
+    key_text,
+    revisions_of,
+    rows_of,
+)
+from etcd_fleet.protocol.paths import Paths, copies_folder
+from etcd_fleet.protocol.records import Version
+from etcd_fleet.protocol.subtrees import KeySubtree, root_of, subtree_of
+from etcd_fleet.state.batches import read_all, subtree_reads
+from etcd_fleet.state.group import Group, ResourceState
+
+_PART_BYTES = 512 << 10
+_MOST_BYTES = 256 << 20
+_UNDECIDED_COPIES = 2
+"""So many of the newest copies are kept although no record names them: they may be about to become good."""
+
+
+class LastGoodStore:
+    """Reads and copies the last good state of one resource of a group. Every method raises EtcdError."""
+
+    def __init__(self, client: Client, paths: Paths, resource: str, copies_prefix: str) -> None:
+        self._client = client
+        self._paths = paths
+        self._resource = resource
+        self._copies_prefix = copies_prefix
+
+    @property
+    def cluster_id(self) -> int | None:
+        """The id of the cluster that gave the latest answer."""
+        return self._client.cluster_id
+
+    def read_records(self, roots: Iterable[str], member: str | None = None) -> ResourceState:
+        """Read the last good versions of these roots; for a member also its exposure and the rollout.
+
+        A host never reads the whole group, so that its cost does not depend on the group's size.
+        """
+        paths, resource = self._paths, self._resource
+        reads = []
+        for root in roots:
+            key = paths.last_good(resource, KeySubtree(root).id)
+            reads += [ops.get(key), ops.get_prefix(f"{key},")]  # Both forms of a subtree's id.
+        if member is not None:
+            reads += [ops.get(paths.exposure(resource, member)), ops.get(paths.progress(resource))]
+        return Group(paths, chain.from_iterable(read_all(self._client, reads))).resources[resource]
+
+    def history(self, roots: Collection[str], revision: int) -> Entries | None:
+        """Read subtrees as they were at a revision; None if the store does not have that revision."""
+        with suppress(OutOfRange):
+            try:
+                answers = read_all(self._client, subtree_reads(roots, with_roots=True, revision=revision))
+            except PermissionDenied:
+                answers = read_all(self._client, subtree_reads(roots, with_roots=False, revision=revision))
+            return entries_of(answers)
+        return None
+
+    def read_entries(
+        self, version: Version, present: Entries, running: Entries | None = None
+    ) -> Entries | None:
+        """Read the keys and values of a last good version; None if neither history nor a copy has them.
+
+        The resource's ``present`` keys, or those that the host is ``running``, spare a request if they match.
+        """
+        subtree = subtree_of(version.subtree)
+        if subtree.trigger:
+            entries = self._find_with_trigger(version, running)
+        else:
+            entries = self._find(version, present, running)
+        if entries is None:
+            return None
+        return subtree.select(legacy.with_unrecorded_urgent_keys(version, entries, present))
+
+    def _find(self, version: Version, present: Entries, running: Entries | None) -> Entries | None:
+        """Return the first keys that have the version's name, trying the cheapest source first."""
+        no_keys: Entries = {}
+        for entries in (no_keys, present, running):
+            if _is_version(entries, version):
+                return entries
+        entries = self.history([root_of(version.subtree)], version.revision)
+        if _is_version(entries, version):
+            return entries
+        entries = self._read_copy(version)
+        return entries if _is_version(entries, version) else None
+
+    def _find_with_trigger(self, version: Version, running: Entries | None) -> Entries | None:
+        """Return the keys of a version whose name covers only its trigger.
+
+        The name cannot tell whether the other keys have changed since, so the present keys are no source.
+        """
+        if _is_version(running, version):
+            entries = running
+        else:
+            entries = self.history([root_of(version.subtree)], version.revision)
+        return entries or self._read_copy(version)
+
+    def _read_copy(self, version: Version) -> Entries | None:
+        """Read the copy of a version; None if it is missing, damaged or not permitted."""
+        folder = self._folder(root_of(version.subtree))
+        with suppress(PermissionDenied, zlib.error, ValueError, TypeError):
+            parts = self._client.get_prefix(f"{folder}{_copy_name(version)}/").kvs
+            text = zlib.decompressobj().decompress(b"".join(kv.value for kv in parts), _MOST_BYTES)
+            return from_rows(json.loads(text))
+        return None
+
+    def save_copies(self, versions: Mapping[str, Version], entries: Entries) -> None:
+        """Copy these versions, given by subtree id, unless another host has. ``entries`` are their keys."""
+        reads = [ops.get_prefix(self._folder(root_of(subtree_id)), keys_only=True) for subtree_id in versions]
+        for subtree_id, listing in zip(versions, read_all(self._client, reads), strict=True):
+            subtree = subtree_of(subtree_id)
+            folder, name = self._folder(subtree.root), _copy_name(versions[subtree_id])
+            oldest_first = sorted(listing, key=lambda kv: kv.mod_revision)
+            parts = [key_text(kv.key).removeprefix(folder) for kv in oldest_first]
+            if f"{name}/0000" in parts:
+                continue
+            selected = subtree.select(entries)
+            if selected or subtree.trigger:  # Otherwise its name shows that it has no keys.
+                self._write_copy(f"{folder}{name}/", selected)
+                self._delete_old_copies(subtree.root, parts, keep=name)
+
+    def _write_copy(self, prefix: str, entries: Entries) -> None:
+        """Write entries in compressed parts. The first part comes last, and so shows that all are there."""
+        data = zlib.compress(json.dumps(rows_of(entries)).encode())
+        for start in reversed(range(0, len(data), _PART_BYTES)):
+            self._client.put(f"{prefix}{start // _PART_BYTES:04}", data[start : start + _PART_BYTES])
+
+    def _delete_old_copies(self, root: str, parts: Sequence[str], *, keep: str) -> None:
+        """Delete the copies that no undo can need. ``parts`` are the folder's keys, oldest first."""
+        recorded = self.read_records([root]).last_good.get(root, ())
+        names = [part.partition("/")[0] for part in parts]
+        for name in set(names) - {keep, *map(_copy_name, recorded), *names[-_UNDECIDED_COPIES:]}:
+            self._client.delete_prefix(f"{self._folder(root)}{name}/")
+
+    def _folder(self, root: str) -> str:
+        """Return the prefix of all copies of a subtree."""
+        return copies_folder(self._copies_prefix, self._paths.group, self._resource, root)
+
+
+def _is_version(entries: Entries | None, version: Version) -> bool:
+    """Whether the entries are those of a last good version, as far as its names tell."""
+    if entries is None:
+        return False
+    found = subtree_of(version.subtree).version(revisions_of(entries))
+    return found.name == version.name and version.urgent in ("", found.urgent)
+
+
+def _copy_name(version: Version) -> str:
+    """Return the part of a copy's keys that identifies the version."""
+    return f"{version.name}-{version.urgent}" if version.urgent else version.name

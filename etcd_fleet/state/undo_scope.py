@@ -1,0 +1,117 @@
+"""Works out which rollouts an undo covers, for the coordinator and the command alike. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from etcd_fleet.protocol.codes import RolloutResult
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import UNDO_DEPTH, RolloutRequest
+from etcd_fleet.state.group import Group
+
+UndoTargets = Mapping[str, int]
+"""For each resource of an undo, the number of the last rollout that stays."""
+
+
+def is_undoable(group: Group, rollout: Progress) -> bool:
+    """Whether the rollout is open, or the last good state has a version of it and one from before it."""
+    if rollout.is_open:
+        return True
+    for versions in group.resources[rollout.resource].last_good.values():
+        if any(version.rollout == rollout.number for version in versions[:-1]):
+            return True
+    return False
+
+
+def can_return_to(group: Group, rollout: Progress) -> bool:
+    """Whether the rollout was completed, and the records still have the whole state after it."""
+    for versions in group.resources[rollout.resource].last_good.values():
+        may_have_dropped_versions = len(versions) > UNDO_DEPTH
+        if may_have_dropped_versions and versions[-1].rollout > rollout.number:
+            return False
+    return rollout.result == RolloutResult.COMPLETED
+
+
+def undoable_rollouts(group: Group) -> list[Progress]:
+    """Return the rollouts of all resources that can still be taken back."""
+    return [
+        rollout
+        for state in group.resources.values()
+        if state.last_good
+        for rollout in state.rollouts()
+        if is_undoable(group, rollout)
+    ]
+
+
+def undo_targets(group: Group, chosen: Sequence[Progress]) -> UndoTargets:
+    """Return the targets that undo the chosen rollouts, and leave no half of a change in any resource.
+
+    A resource can only go back as a whole, so its later rollouts are undone too, and their other halves.
+    """
+    targets: dict[str, int] = {}
+    remaining, queue = undoable_rollouts(group), list(chosen)
+    while queue:
+        undone = queue.pop()
+        before = undone.number - 1
+        targets[undone.resource] = min(before, targets.get(undone.resource, before))
+        for rollout in [rollout for rollout in remaining if _goes_with(rollout, undone)]:
+            remaining.remove(rollout)
+            queue.append(rollout)
+    return dict(sorted(targets.items()))
+
+
+def undo_request(group: Group, resource: str, to: int, *, by: str, is_whole: bool) -> RolloutRequest:
+    """Return the request that takes a resource back to the state after rollout ``to``."""
+    state = group.resources[resource]
+    keys = keys_changed_by(rollouts_after(state.rollouts(), resource, to)) or ()
+    return RolloutRequest(rollout=state.progress.number, by=by, to=to, keys=keys, is_whole=is_whole)
+
+
+def _goes_with(rollout: Progress, undone: Progress) -> bool:
+    """Whether a rollout follows an undone one, or shares a write or a deployment of templates with it."""
+    if rollout.resource == undone.resource:
+        return rollout.number >= undone.number
+    if rollout.templates and undone.templates and _were_open_together(rollout, undone):
+        return True
+    return not _revisions_of(rollout).isdisjoint(_revisions_of(undone))
+
+
+def _revisions_of(rollout: Progress) -> set[int]:
+    """Return the revisions of all writes that a rollout carries."""
+    return {rollout.revision, *rollout.revisions, *(change.revision for change in rollout.changes)} - {0}
+
+
+def _were_open_together(one: Progress, other: Progress) -> bool:
+    """Whether neither rollout had ended or been undone before both had begun."""
+    later_start = max(one.revision, other.revision)
+    return all(
+        (rollout.is_open and not rollout.is_undone)
+        or later_start <= (rollout.ended_revision or rollout.undo_revision)
+        for rollout in (one, other)
+    )
+
+
+def rollouts_after(history: Iterable[Progress], resource: str, number: int) -> list[Progress]:
+    """Return the resource's rollouts after the one of this number, in order."""
+    later = [rollout for rollout in history if rollout.resource == resource and rollout.number > number]
+    return sorted(later, key=lambda rollout: rollout.number)
+
+
+def keys_of_other_changes(history: Iterable[Progress], undone: Sequence[Progress]) -> set[str]:
+    """Return the keys of later writes that changed no file in the undone rollouts, but did in other ones."""
+    own = [change for rollout in undone for change in rollout.changes]
+    if not own:  # Coordinators before 0.4.0 list none.
+        return set()
+    last_revision = max(change.revision for change in own)
+    keys: set[str] = set()
+    for rollout in history:
+        if rollout.is_open_or_completed and not rollout.is_undone:
+            keys.update(*(change.keys for change in rollout.changes if change.revision > last_revision))
+    return keys.difference(*(change.keys for change in own))
+
+
+def keys_changed_by(rollouts: Sequence[Progress]) -> tuple[str, ...] | None:
+    """Return all keys that the rollouts have changed; None without rollouts, or if a list is incomplete."""
+    if not rollouts or not all(rollout.has_all_keys for rollout in rollouts):
+        return None
+    return tuple(sorted({key for rollout in rollouts for key in rollout.keys}))

@@ -1,0 +1,132 @@
+"""Brings the urgent keys of an older version up to date, and leaves its staged keys as they are.
+
+A transaction that has changed both kinds of keys is staged as a whole, so its urgent keys must stay behind
+too. To find such transactions, the time between the two versions is cut into intervals, until each has either
+no staged change or only one revision. The caller supplies the function that reads the store's history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from etcd_fleet.protocol.entries import Entries, Revisions, differing_keys, is_leased, revisions_of
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.subtrees import root_of, split_urgent, subtree_of, within
+
+ReadHistory = Callable[[int], Entries | None]
+"""Returns the keys at a revision; None if the revision has been compacted."""
+
+
+class KeysAt(NamedTuple):
+    """Keys as of a revision of the store."""
+
+    revision: int
+    entries: Entries
+
+
+def with_urgent_changes(
+    old: KeysAt,
+    seen: Revisions,
+    new: KeysAt,
+    patterns: tuple[str, ...],
+    read: ReadHistory,
+    rollout: Progress | None = None,
+) -> Entries:
+    """Return the keys ``old`` after those transactions up to ``new`` that changed only urgent keys.
+
+    ``seen`` is what the store had at the old revision; ``old`` may lack staged changes of that time.
+    ``rollout`` is the open rollout that leads away from ``old``, if any; it helps after a compaction.
+    """
+    entries = dict(old.entries)
+    if not patterns or not _Interval(old.revision, seen, new, patterns).urgent_changes:
+        return entries
+    for interval in _intervals(old.revision, seen, new, patterns, read):
+        for key in _independent_changes(interval, entries, rollout):
+            entries.pop(key, None)
+            if key in interval.end.entries:
+                entries[key] = interval.end.entries[key]
+    return entries
+
+
+class _Interval:
+    """What has changed after the revision ``start``, at which the store had ``before``, up to ``end``."""
+
+    def __init__(self, start: int, before: Revisions, end: KeysAt, patterns: tuple[str, ...]) -> None:
+        self.start = start
+        self.end = end
+        at_start = split_urgent(before, patterns)
+        self.at_end = split_urgent(revisions_of(end.entries), patterns)
+        self.staged_changes = differing_keys(at_start.staged, self.at_end.staged)
+        self.urgent_changes = differing_keys(at_start.urgent, self.at_end.urgent)
+
+    def last_staged_put(self) -> int:
+        """Return the revision of the latest put of a staged key within the interval, or 0."""
+        revisions = (self.at_end.staged.get(key, 0) for key in self.staged_changes)
+        return max(
+            (revision for revision in revisions if self.start < revision <= self.end.revision), default=0
+        )
+
+    def last_possible_staged_change(self) -> int:
+        """Return the latest revision at which a staged key may have changed. A deletion shows none."""
+        has_deletion = any(key not in self.at_end.staged for key in self.staged_changes)
+        return self.end.revision if has_deletion else self.last_staged_put()
+
+    def cut_point(self, compacted: int) -> int | None:
+        """Return a revision after ``compacted`` that splits the interval; None if none would help."""
+        earliest = max(self.start, compacted)
+        if not self.staged_changes or self.end.revision <= earliest + 1:
+            return None
+        put = self.last_staged_put()
+        if put > earliest:
+            return min(put, self.end.revision - 1)  # First after the put, then before it.
+        return (earliest + self.end.revision) // 2  # A deletion has to be searched for.
+
+
+def _intervals(
+    start: int, before: Revisions, end: KeysAt, patterns: tuple[str, ...], read: ReadHistory
+) -> Iterator[_Interval]:
+    """Yield consecutive intervals up to ``end``: without a staged change, of one revision, or compacted."""
+    compacted = start
+    ends = [end]  # A stack, with the earliest on top.
+    while ends:
+        interval = _Interval(start, before, ends[-1], patterns)
+        cut = interval.cut_point(compacted)
+        if cut is None:
+            yield interval
+            ends.pop()
+            start, before = interval.end.revision, revisions_of(interval.end.entries)
+        elif (entries := read(cut)) is None:
+            compacted = cut
+        else:
+            ends.append(KeysAt(cut, entries))
+
+
+def _independent_changes(interval: _Interval, earlier: Entries, rollout: Progress | None) -> list[str]:
+    """Return the urgent keys that have changed in the interval, and not together with a staged key."""
+    if not interval.staged_changes:
+        return interval.urgent_changes
+    if interval.end.revision <= interval.start + 1:
+        return []  # It is one transaction.
+    # The history is compacted. But hosts have seen it, and the rollout lists what they held back.
+    if rollout is not None and _lists_all_changes(rollout, interval):
+        return [key for key in interval.urgent_changes if key not in rollout.keys]
+    # Only a lease or a later revision still shows that a key has changed by itself.
+    last_staged = interval.last_possible_staged_change()
+    return [
+        key
+        for key in interval.urgent_changes
+        if is_leased(key, interval.end.entries, earlier) or interval.at_end.urgent.get(key, 0) > last_staged
+    ]
+
+
+def _lists_all_changes(rollout: Progress, interval: _Interval) -> bool:
+    """Whether the rollout carries exactly the interval's staged changes, and its list of keys is complete."""
+    revisions = revisions_of(interval.end.entries)
+    roots = [
+        root_of(subtree_id)
+        for subtree_id, target in rollout.targets.items()
+        if subtree_of(subtree_id).version(revisions).name == target.name
+    ]
+    changes = dict.fromkeys(interval.staged_changes)
+    return rollout.has_all_keys and within(changes, roots) == changes

@@ -1,0 +1,198 @@
+"""The status and the history of a rollout group as lines and as documents."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import asdict
+from typing import Any
+
+from etcd_common.display.streams import Styled, joined, styled
+from etcd_fleet.operator.status import GroupView, hosts_by_version
+from etcd_fleet.protocol.codes import RolloutPhase
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import MOST_NAMES, Change
+from etcd_fleet.views.hosts import age, fleet_document, summary, table
+
+_COLOURS: dict[str, str] = {
+    RolloutPhase.DONE: "green",
+    RolloutPhase.BLOCKED: "red",
+    RolloutPhase.HALTED: "red",
+    RolloutPhase.PAUSED: "yellow",
+}
+_HISTORY_COLUMNS = "RESOURCE NUMBER START END RESULT HOSTS REVISION KEYS AUTHOR NOTE EXPOSED"
+_PUBLIC_FIELDS = (
+    "resource number state reason next result revision keys author note started ended progressed "
+    "stage stages hosts done waiting failed exposed dead is_undone templates"
+)
+"""The fields of ``Progress`` that ``--json`` shows, and on which scripts rely."""
+
+
+def group_lines(view: GroupView) -> Iterator[str | Styled]:
+    """Yield what ``rollout status`` shows to a person."""
+    yield f"group    {view.group.paths.group}: {summary(view.hosts)}"
+    yield _state_line(view)
+    for index, slot in sorted(view.group.slots.items()):
+        since = age(view.now - slot.since)
+        yield f"slot {index:<3} {slot.host}: {slot.resource} to revision {slot.revision}, since {since}"
+    if not view.group.slots:
+        yield "slots    none is taken"
+    for failure in view.failures:
+        yield (
+            f"rolled back: {failure.host}: {failure.resource} of revision {failure.revision}, "
+            f"{age(view.now - failure.at)} ago: {failure.error}"
+        )
+    for warning in view.warnings:
+        yield joined("", [styled("warning", fg="yellow"), f"  {warning}"])
+    for rollout in view.rollouts:
+        yield ""
+        yield from _rollout_lines(rollout, view)
+
+
+def _state_line(view: GroupView) -> str | Styled:
+    """Return the line that says whether the group runs; for a halt, with its age and the host's error."""
+    trouble, halt = view.trouble, view.group.halt
+    if trouble is None:
+        return "state    " + styled("running", fg="green")
+    text = trouble.text
+    if halt and halt.at:
+        text += f", {age(view.now - halt.at)} ago"
+    if halt and halt.error and not halt.is_by_operator:
+        text += f": {halt.error}"
+    return "state    " + styled(trouble.phase.upper(), fg="red") + f": {text}"
+
+
+def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]:
+    """Yield the paragraph about one rollout. Lines without content are left out."""
+    state = styled(rollout.state.upper(), fg=_COLOURS.get(rollout.state))
+    reason = f": {rollout.reason}" if rollout.reason else ""
+    yield joined("", [f"rollout  {rollout.resource} #{rollout.number}: ", state, reason])
+    if rollout.started:
+        yield _hosts_line(rollout, view.now)
+    if len(rollout.changes) > 1:
+        yield from map(change_line, rollout.changes)
+    lists: dict[str, Sequence[str]] = {
+        "author": _authors(rollout),
+        "note": _notes(rollout) if len(rollout.changes) <= 1 else (),
+        "keys": _changed_inputs(rollout),
+        "exposed": _exposed_hosts(rollout),
+        "waits for": rollout.waiting,
+        "failed": rollout.failed,
+    }
+    for title, names in lists.items():
+        if any(names):
+            yield f"{title:<8} {', '.join(names)}"
+    for version, hosts in hosts_by_version(view.group, rollout.resource).items():
+        more = f" and {len(hosts) - MOST_NAMES} more" if len(hosts) > MOST_NAMES else ""
+        yield f"version  {version}: {', '.join(hosts[:MOST_NAMES])}{more}"
+    if rollout.next:
+        yield f"next     {rollout.next}"
+
+
+def change_line(change: Change) -> str:
+    """Return the line about one of several changes of a rollout."""
+    author = f" by {change.author}" if change.author else ""
+    note = f" ({change.note})" if change.note else ""
+    return f"change   revision {change.revision}{author}: {', '.join(change.keys)}{note}"
+
+
+def _authors(rollout: Progress) -> list[str]:
+    """Return each author of the rollout's changes once."""
+    return list(dict.fromkeys(filter(None, [*(change.author for change in rollout.changes), rollout.author])))
+
+
+def _notes(rollout: Progress) -> list[str]:
+    """Return each note of the rollout's changes once."""
+    return list(dict.fromkeys(filter(None, [*(change.note for change in rollout.changes), rollout.note])))
+
+
+def advice_for(program: str, advice: str) -> str:
+    """Return an advised command as one of this program. Records name the agent's, which all releases have."""
+    return " && ".join(command.replace("etcd-py-agent", program, 1) for command in advice.split(" && "))
+
+
+def _hosts_line(rollout: Progress, now: float) -> str:
+    """Return the line that says how many hosts have the change, and when the rollout began or ended."""
+    if rollout.is_undone:
+        what = "still have the undone version"
+    elif rollout.keys:
+        what = f"have changed to revision {rollout.revision}"
+    else:
+        what = "have changed"
+    when = f"started {age(now - rollout.started)}" if rollout.is_open else f"ended {age(now - rollout.ended)}"
+    return f"hosts    {rollout.done} of {rollout.hosts} {what}; {when} ago"
+
+
+def _exposed_hosts(rollout: Progress) -> list[str]:
+    """Return the exposed hosts that still matter: all of an open rollout, and the dead ones after an undo."""
+    if rollout.is_undone:
+        return [f"{host} (not alive, and may still run the undone version)" for host in rollout.dead]
+    if not rollout.is_open:
+        return []
+    living = [host for host in rollout.exposed if host not in rollout.dead]
+    return living + [f"{host} (not alive)" for host in rollout.dead]
+
+
+def _changed_inputs(rollout: Progress) -> Sequence[str]:
+    """Return the rollout's keys, and a remark if it carries templates."""
+    return (*rollout.keys, "(templates or resource file)") if rollout.templates else rollout.keys
+
+
+def history_lines(rollouts: Iterable[Progress]) -> Iterator[str]:
+    """Return the table of ``rollout history``."""
+    return table([_HISTORY_COLUMNS.split(), *map(_history_row, rollouts)])
+
+
+def _history_row(rollout: Progress) -> list[str]:
+    """Return the cells of one rollout in the history."""
+    return [
+        rollout.resource,
+        str(rollout.number),
+        _local_time(rollout.started),
+        _local_time(rollout.ended),
+        rollout.result or rollout.state,
+        f"{rollout.done}/{rollout.hosts}",
+        ",".join(str(change.revision) for change in rollout.changes) or str(rollout.revision),
+        ", ".join(_changed_inputs(rollout)),
+        ", ".join(_authors(rollout)),
+        "; ".join(_notes(rollout)),
+        ", ".join(rollout.exposed),
+    ]
+
+
+def _local_time(seconds: float) -> str:
+    """Format seconds since the epoch; "" if they are 0 or no plausible time."""
+    return time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(seconds)) if 0 < seconds < 2**35 else ""
+
+
+def rollout_document(rollout: Progress) -> dict[str, Any]:
+    """Return a rollout for ``--json``, without the coordinator's bookkeeping."""
+    document = {name: getattr(rollout, name) for name in _PUBLIC_FIELDS.split()}
+    return document | {"changes": list(map(asdict, rollout.changes))}
+
+
+def group_document(view: GroupView) -> dict[str, Any]:
+    """Return what ``rollout status --json`` prints."""
+    group = view.group
+    return {
+        "group": group.paths.group,
+        "state": view.state,
+        "halted": group.halt is not None,
+        "halt": asdict(group.halt) if group.halt else None,
+        "slots": {
+            str(index): {
+                "host": slot.host,
+                "resource": slot.resource,
+                "revision": slot.revision,
+                "since": slot.since,
+            }
+            for index, slot in sorted(group.slots.items())
+        },
+        "failures": [asdict(failure) for failure in view.failures],
+        "rollouts": [
+            rollout_document(rollout) | {"versions": hosts_by_version(group, rollout.resource)}
+            for rollout in view.rollouts
+        ],
+        "warnings": view.warnings,
+        "hosts": fleet_document(view.hosts)["hosts"],
+    }
