@@ -11,8 +11,8 @@ from unittest.mock import patch
 
 from benchmarks.growth.job import DIMENSIONS, Job, Row
 from benchmarks.servers import BenchError
-from etcd_agent.apply.redact import Secrets
 from etcd_agent.cli import main as agent
+from etcd_agent.masking.redact import Secrets
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.render.renderer import Renderer

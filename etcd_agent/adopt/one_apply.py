@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.applier import ResourceApplier, snapshot_with
-from etcd_agent.apply.plan import Plan
+from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.preview import Change, Preview, preview_of
 from etcd_agent.daemon.passes import builtin_plugins, make_applier
 from etcd_agent.errors import ReloadError

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from etcd_agent.adopt.draft import Draft
 from etcd_agent.adopt.one_apply import one_apply
 from etcd_agent.adopt.place import AgentPlace
-from etcd_agent.apply import hardening
+from etcd_agent.apply.service import hardening
 from etcd_agent.daemon.passes import builtin_plugins
 from etcd_agent.errors import AgentError, CheckError, StoreError
 from etcd_agent.hooks.loader import PluginSet

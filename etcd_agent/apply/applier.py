@@ -19,19 +19,19 @@ from functools import partial
 from etcd_agent.apply.announcer import Announcer
 from etcd_agent.apply.audit import Audit
 from etcd_agent.apply.context import ApplyContext
-from etcd_agent.apply.declared_secrets import DeclaredSecrets
-from etcd_agent.apply.hardening import with_remedy
+from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.one_pass import Pass, unchanged
-from etcd_agent.apply.plan import Plan
 from etcd_agent.apply.planner import Planner
-from etcd_agent.apply.redact import Result, cleaned, concealed, masked
-from etcd_agent.apply.sensitive import SensitiveKeys
+from etcd_agent.apply.service.hardening import with_remedy
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.disk.stage import Stage
 from etcd_agent.errors import AgentError, CheckError, FilesError, RenderError, unexpected
 from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.masking.declared_secrets import DeclaredSecrets
+from etcd_agent.masking.redact import Result, cleaned, concealed, masked
+from etcd_agent.masking.sensitive import SensitiveKeys
 from etcd_agent.model.access import ServiceAccess
 from etcd_agent.model.gate import ApplyKind, ApplyStep, Gate, HostFiles, PassResult
 from etcd_agent.model.results import HELD, RESUMED, ROLLED_BACK, Entry, PassOutcome, RenderedFile, Snapshot
@@ -67,7 +67,7 @@ class ResourceApplier:
         self._context = context
         self._gate = gate
         self._declared = declared
-        self._sensitive = SensitiveKeys(config.resources, context)
+        self._sensitive = SensitiveKeys(config.resources, context.files, context.manifest)
         self._announcer = Announcer(config.host_id, plugins, audit, context.manifest)
         self._planner = Planner(config, plugins, context)
         for resource in config.resources:

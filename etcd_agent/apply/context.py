@@ -10,17 +10,17 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from etcd_agent.apply.checks import Checker
+from etcd_agent.apply.files.checks import Checker
+from etcd_agent.apply.files.swap import Swap
 from etcd_agent.apply.installer import Installer
-from etcd_agent.apply.memory import Memory
-from etcd_agent.apply.observer import Observer
-from etcd_agent.apply.probation import Probations
-from etcd_agent.apply.reloads import Reloads
-from etcd_agent.apply.retries import Retries
-from etcd_agent.apply.service import ServiceControl
-from etcd_agent.apply.service_watch import ServiceWatch
-from etcd_agent.apply.startup import Startup
-from etcd_agent.apply.swap import Swap
+from etcd_agent.apply.service.control import ServiceControl
+from etcd_agent.apply.service.memory import Memory
+from etcd_agent.apply.service.observer import Observer
+from etcd_agent.apply.service.probation import Probations
+from etcd_agent.apply.service.reloads import Reloads
+from etcd_agent.apply.service.retries import Retries
+from etcd_agent.apply.service.service_watch import ServiceWatch
+from etcd_agent.apply.service.startup import Startup
 from etcd_agent.disk import stage
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import DestinationLocks

@@ -11,9 +11,9 @@ from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
 
-from etcd_agent.apply.health import unhealthy
 from etcd_agent.apply.installer import Installer
-from etcd_agent.apply.observer import States
+from etcd_agent.apply.service.health import unhealthy
+from etcd_agent.apply.service.observer import States
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.errors import CheckError, HealthError, ReloadError
 from etcd_agent.model.results import HELD, RESUMED, ROLLED_BACK, UNCHANGED, PassOutcome

@@ -16,17 +16,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from etcd_agent.apply.checks import Checker
-from etcd_agent.apply.memory import Memory
+from etcd_agent.apply.files.checks import Checker
+from etcd_agent.apply.files.plan import Plan
+from etcd_agent.apply.files.swap import Swap
 from etcd_agent.apply.modes import Override, Timing
-from etcd_agent.apply.plan import Plan
-from etcd_agent.apply.probation import Probations
-from etcd_agent.apply.redact import masked
-from etcd_agent.apply.reloads import Reloads
-from etcd_agent.apply.retries import Retries
-from etcd_agent.apply.service import BakeInterruptedError, ServiceControl
-from etcd_agent.apply.service_watch import ServiceWatch
-from etcd_agent.apply.swap import Swap
+from etcd_agent.apply.service.control import BakeInterruptedError, ServiceControl
+from etcd_agent.apply.service.memory import Memory
+from etcd_agent.apply.service.probation import Probations
+from etcd_agent.apply.service.reloads import Reloads
+from etcd_agent.apply.service.retries import Retries
+from etcd_agent.apply.service.service_watch import ServiceWatch
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.manifest import Content, HeldContent, Manifest, Phase
 from etcd_agent.disk.state_folder import StateFolder
@@ -39,6 +38,7 @@ from etcd_agent.errors import (
     NoEffectError,
     ReloadError,
 )
+from etcd_agent.masking.redact import masked
 from etcd_agent.model.blame import RollbackFacts, Verdict, judge
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.results import (

@@ -6,10 +6,10 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from etcd_agent.apply.files.plan import Plan, awaits_trigger
 from etcd_agent.apply.follow_up import follow_up
 from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.modes import Override, Timing
-from etcd_agent.apply.plan import Plan, awaits_trigger
 from etcd_agent.apply.planner import Planner
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.errors import AgentError, CheckError, ConfigError, HealthError, ReloadError

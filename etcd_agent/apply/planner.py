@@ -11,13 +11,13 @@ from dataclasses import replace
 from functools import lru_cache, partial
 
 from etcd_agent.apply.context import ApplyContext
+from etcd_agent.apply.files.plan import Plan, go_back, guard_no_keys, make_plan, record_of
 from etcd_agent.apply.modes import Override
-from etcd_agent.apply.plan import Plan, go_back, guard_no_keys, make_plan, record_of
-from etcd_agent.apply.redact import masked
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import printable
 from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.masking.redact import masked
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Safety
 from etcd_agent.render.isolation import Isolated

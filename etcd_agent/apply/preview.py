@@ -6,11 +6,11 @@ import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from etcd_agent.apply import redact
 from etcd_agent.apply.applier import ResourceApplier, snapshot_with
-from etcd_agent.apply.plan import Plan, diff
+from etcd_agent.apply.files.plan import Plan, diff
 from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import AgentError, ReplacedStoreError, unexpected
+from etcd_agent.masking import redact
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.selinux.denials import Denial

@@ -14,7 +14,7 @@ from typing import Any
 
 import click
 
-from etcd_agent.apply.plan import Plan
+from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.preview import Change, Preview, readers
 from etcd_agent.cli.person import as_person, check_access
 from etcd_agent.cli.proposal import proposed_change

@@ -25,10 +25,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from etcd_agent.apply import service_watch
 from etcd_agent.apply.applier import ResourceApplier
-from etcd_agent.apply.reloads import Reloads, targets
-from etcd_agent.apply.startup import Startup
+from etcd_agent.apply.service import service_watch
+from etcd_agent.apply.service.reloads import Reloads, targets
+from etcd_agent.apply.service.startup import Startup
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon import passes
 from etcd_agent.daemon.control import Endpoints, Order

@@ -11,7 +11,7 @@ import logging
 import sys
 from typing import TextIO
 
-from etcd_agent.apply.redact import masked
+from etcd_agent.masking.redact import masked
 from etcd_common.display import safe_line
 
 _PRIORITIES = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3, logging.CRITICAL: 2}

@@ -13,15 +13,15 @@ from typing import Any
 from etcd_agent.apply.applier import ResourceApplier, exit_status
 from etcd_agent.apply.audit import Audit
 from etcd_agent.apply.context import ApplyContext
-from etcd_agent.apply.declared_secrets import DeclaredSecrets
-from etcd_agent.apply.reloads import Reloads
-from etcd_agent.apply.startup import Startup
+from etcd_agent.apply.service.reloads import Reloads
+from etcd_agent.apply.service.startup import Startup
 from etcd_agent.daemon.control import Order
 from etcd_agent.disk import stage
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.errors import AgentError
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.masking.declared_secrets import DeclaredSecrets
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.results import APPLIED, WAITING, PassOutcome, Snapshot
 from etcd_agent.model.service import LONGEST_START_TIMEOUT_S

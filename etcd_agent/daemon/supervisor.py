@@ -18,7 +18,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
-from etcd_agent.apply.plan import vanished
+from etcd_agent.apply.files.plan import vanished
 from etcd_agent.daemon.environment import variables
 from etcd_agent.daemon.scheduler import Pacer
 from etcd_agent.errors import AgentError, GuardError, StoreError

@@ -19,10 +19,10 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, cast
 
-from etcd_agent.apply import service_watch
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.context import ApplyContext
-from etcd_agent.apply.service_watch import ServiceWatch
+from etcd_agent.apply.service import service_watch
+from etcd_agent.apply.service.service_watch import ServiceWatch
 from etcd_agent.daemon import passes
 from etcd_agent.daemon.control import Order
 from etcd_agent.daemon.scheduler import Scheduler

@@ -13,7 +13,7 @@ from pathlib import Path
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from etcd_agent.apply.plan import diff, make_plan
+from etcd_agent.apply.files.plan import diff, make_plan
 from etcd_agent.config.agent_file import load
 from etcd_agent.config.resource_file import load_resource
 from etcd_agent.config.toml_table import locate

@@ -10,7 +10,8 @@ from random import Random
 
 import pytest
 
-from etcd_agent.apply import health, observer, retries, service
+from etcd_agent.apply.service import control as service
+from etcd_agent.apply.service import health, observer, retries
 from etcd_agent.model.results import State
 from etcd_agent.model.settings import Health, Reload
 from etcd_agent.systemd import unit_state, units

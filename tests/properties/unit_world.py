@@ -11,7 +11,7 @@ from random import Random
 
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.context import ApplyContext
-from etcd_agent.apply.service_watch import ServiceWatch
+from etcd_agent.apply.service.service_watch import ServiceWatch
 from etcd_agent.daemon import passes
 from etcd_agent.daemon.scheduler import Scheduler
 from etcd_agent.errors import StoppedError

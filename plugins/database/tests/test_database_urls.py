@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from psycopg.conninfo import conninfo_to_dict
 
 from etcd_agent import RenderError
-from etcd_agent.apply.redact import Secrets
+from etcd_agent.masking.redact import Secrets
 from etcd_agent.model import omissions
 from tests.plugin_support import plugin_module, rendered, resource_of, view_of
 

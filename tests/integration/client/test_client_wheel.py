@@ -21,7 +21,8 @@ from tests.waiting import SCENARIO_S
 
 IMPORT_ALL = """
 import importlib, importlib.util, pkgutil, etcd_client
-assert not any(map(importlib.util.find_spec, ("etcd_server", "etcd_agent", "etcd_ctl", "etcd_fleet", "apsw", "click")))
+absent = ("etcd_server", "etcd_agent", "etcd_ctl", "etcd_fleet", "apsw", "click")
+assert not any(map(importlib.util.find_spec, absent))
 for module in pkgutil.walk_packages(etcd_client.__path__, "etcd_client."):
     importlib.import_module(module.name)
 """

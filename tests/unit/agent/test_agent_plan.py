@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from etcd_agent.apply.plan import Plan, content_hash, diff, make_plan, record_of, sha256, wanted_state
+from etcd_agent.apply.files.plan import Plan, content_hash, diff, make_plan, record_of, sha256, wanted_state
 from etcd_agent.disk.manifest import Content, FileRecord, HeldContent, Manifest, Phase, from_json, to_json
 from etcd_agent.errors import GuardError
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot

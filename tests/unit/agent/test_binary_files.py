@@ -9,7 +9,7 @@ import re
 
 import pytest
 
-from etcd_agent.apply.plan import diff
+from etcd_agent.apply.files.plan import diff
 from etcd_agent.errors import AgentError, RenderError
 from etcd_agent.model.results import APPLIED, UNCHANGED, Entry, Snapshot
 from tests.unit.agent.support import Host, load_config

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 import requests
 
-from etcd_agent.apply.plan import diff
+from etcd_agent.apply.files.plan import diff
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon import passes
 from etcd_agent.daemon.http import order

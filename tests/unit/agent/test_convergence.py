@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from etcd_agent import warn
-from etcd_agent.apply.plan import vanished
+from etcd_agent.apply.files.plan import vanished
 from etcd_agent.daemon.control import Order
 from etcd_agent.errors import CheckError, GuardError, ReloadError
 from etcd_agent.fleet.report import document_of, is_news

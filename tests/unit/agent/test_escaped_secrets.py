@@ -9,7 +9,7 @@ import pytest
 from jinja2.utils import htmlsafe_json_dumps
 from markupsafe import escape as html_escape
 
-from etcd_agent.apply.redact import Secrets
+from etcd_agent.masking.redact import Secrets
 
 ESCAPES = {
     "html": lambda text: str(html_escape(text)),

@@ -10,8 +10,8 @@ from fnmatch import fnmatchcase
 
 import pytest
 
-from etcd_agent.apply.redact import Secrets
 from etcd_agent.errors import RenderError
+from etcd_agent.masking.redact import Secrets
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.render.renderer import Renderer
 from etcd_agent.store.key_index import KeyIndex

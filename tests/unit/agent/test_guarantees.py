@@ -8,7 +8,7 @@ import pytest
 
 from etcd_agent import Activity, AgentError, Applied, ReloadError, ServiceState, hookimpl, units
 from etcd_agent.apply.applier import exit_status
-from etcd_agent.apply.startup import Startup
+from etcd_agent.apply.service.startup import Startup
 from etcd_agent.errors import GuardError, StoreError
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING
 from etcd_agent.systemd.unit_state import UnitState

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcd_agent import Activity, Applied, Problem, ServiceState, hookimpl, procfs, units
-from etcd_agent.apply import hardening, service_watch
+from etcd_agent.apply.service import hardening, service_watch
 from etcd_agent.errors import CheckError, HealthError
 from etcd_agent.model.results import APPLIED, HELD, RESUMED, ROLLED_BACK, UNCHANGED, PassOutcome
 from tests.unit.agent.support import KEY, Host, configure, make_applier, snapshot

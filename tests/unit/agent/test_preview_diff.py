@@ -1,7 +1,7 @@
 """The diff of a preview keeps its form when secrets are masked in it."""
 
 from etcd_agent.apply.preview import Preview
-from etcd_agent.apply.redact import MASK, Secrets
+from etcd_agent.masking.redact import MASK, Secrets
 from tests.unit.agent.support import KEY, Host, configure, snapshot
 
 

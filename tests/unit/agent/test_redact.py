@@ -15,10 +15,10 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from etcd_agent import Activity, ServiceState
-from etcd_agent.apply.redact import MASK, Secrets, masked
 from etcd_agent.daemon import logs
 from etcd_agent.errors import AgentError, CheckError, ReloadError
 from etcd_agent.hooks.specs import hookimpl
+from etcd_agent.masking.redact import MASK, Secrets, masked
 from etcd_agent.model.results import Event, Problem, State
 from etcd_agent.model.settings import Resource
 from etcd_agent.store.keyspace import View

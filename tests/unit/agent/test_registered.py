@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_agent import RenderError
-from etcd_agent.apply.plan import vanished
+from etcd_agent.apply.files.plan import vanished
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import Template
 from etcd_client._discovery.drain import Mark

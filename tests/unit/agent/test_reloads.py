@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_agent.apply.reloads import Reloads, targets
+from etcd_agent.apply.service.reloads import Reloads, targets
 from etcd_agent.errors import ReloadError
 from etcd_agent.model.results import Applied, State
 from etcd_agent.model.settings import Reload, Resource

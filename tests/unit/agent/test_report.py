@@ -8,11 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_agent.apply.declared_secrets import DeclaredSecrets
 from etcd_agent.daemon.scheduler import Scheduler
 from etcd_agent.errors import CheckError, ConfigError, StoreError
 from etcd_agent.fleet.report import StoreReporter, check_prefixes, document_of, is_news
 from etcd_agent.fleet.sharing import open_gate
+from etcd_agent.masking.declared_secrets import DeclaredSecrets
 from etcd_agent.model.results import (
     ROLLED_BACK,
     UNCHANGED,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_agent.apply.formats import problem
+from etcd_agent.apply.files.formats import problem
 from etcd_agent.errors import ConfigError, StoreError
 from etcd_agent.store import follower
 from etcd_client import Client, Unauthenticated

@@ -11,13 +11,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
-from etcd_agent.apply.hardening import with_remedy
-from etcd_agent.apply.health import Failing, HealthChecks, new_failures, unhealthy
-from etcd_agent.apply.memory import Memory
-from etcd_agent.apply.observer import Observer, Reloading, States
-from etcd_agent.apply.reloads import Reloads
-from etcd_agent.apply.startup import Startup
-from etcd_agent.apply.swap import templates_of
+from etcd_agent.apply.files.swap import templates_of
+from etcd_agent.apply.service.hardening import with_remedy
+from etcd_agent.apply.service.health import Failing, HealthChecks, new_failures, unhealthy
+from etcd_agent.apply.service.memory import Memory
+from etcd_agent.apply.service.observer import Observer, Reloading, States
+from etcd_agent.apply.service.reloads import Reloads
+from etcd_agent.apply.service.startup import Startup
 from etcd_agent.disk.manifest import Content, Manifest, changed_keys
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import AgentError, ReloadError, StoppedError, described

@@ -10,7 +10,7 @@ import os
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
-from etcd_agent.apply.plan import Plan, sha256
+from etcd_agent.apply.files.plan import Plan, sha256
 from etcd_agent.disk import paths
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.generations import Generation

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from etcd_agent.apply import redact
 from etcd_agent.errors import AgentError, StoreError
+from etcd_agent.masking import redact
 from etcd_agent.model.results import APPLIED, UNCHANGED, Entry, Snapshot
 from etcd_client._tools.secrets import Secrets
 from etcd_client.types import to_bytes

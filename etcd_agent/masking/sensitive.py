@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
-from etcd_agent.apply.context import ApplyContext
-from etcd_agent.apply.redact import Secrets
+from etcd_agent.disk.files import FileSystem
+from etcd_agent.disk.manifest import Manifest
+from etcd_agent.masking.redact import Secrets
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource, minimal_ranges
 from etcd_agent.store.keyspace import in_subtree
@@ -16,8 +17,11 @@ from etcd_agent.store.keyspace import in_subtree
 class SensitiveKeys:
     """The keys of all sensitive resources of a configuration."""
 
-    def __init__(self, resources: Iterable[Resource], context: ApplyContext) -> None:
-        self._context = context
+    def __init__(
+        self, resources: Iterable[Resource], files: FileSystem, manifest_of: Callable[[Resource], Manifest]
+    ) -> None:
+        self._files = files
+        self._manifest_of = manifest_of
         self._tops = minimal_ranges(top for each in resources if each.sensitive for top in each.ranges)
         self._seen: dict[str, Snapshot] = {}
 
@@ -47,11 +51,11 @@ class SensitiveKeys:
                     if any(in_subtree(key, top) for top in tops)
                 )
             if not seen and resource.sensitive:
-                files = map(self._context.files.read, self._context.manifest(resource).owned)
+                files = map(self._files.read, self._manifest_of(resource).owned)
                 yield from (state.content for state in files if state is not None)
 
         def public() -> Iterator[str]:
-            yield from (resource.name, resource.source, *self._context.manifest(resource).owned)
+            yield from (resource.name, resource.source, *self._manifest_of(resource).owned)
             for name in (name for each in resource.templates for name in (each.src, each.dest)):
                 # A file is often named after its program, and the program's user may have the same name.
                 yield from (name, *re.findall(r"\w+", os.path.basename(name)))

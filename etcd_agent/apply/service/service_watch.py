@@ -9,9 +9,9 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from etcd_agent.apply.observer import Observer, States
-from etcd_agent.apply.redact import Secrets, concealed, current_secrets
+from etcd_agent.apply.service.observer import Observer, States
 from etcd_agent.errors import AgentError
+from etcd_agent.masking.redact import Secrets, concealed, current_secrets
 from etcd_agent.model.results import Applied
 from etcd_agent.model.settings import Resource
 from etcd_agent.process import procfs

@@ -15,9 +15,8 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import cached_property
 
-from etcd_agent.apply import formats, overlay
-from etcd_agent.apply.plan import NEW_FILE_MODE, Plan
-from etcd_agent.apply.redact import Secrets
+from etcd_agent.apply.files import formats, overlay
+from etcd_agent.apply.files.plan import NEW_FILE_MODE, Plan
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.neighbours import Tree, among_neighbours
@@ -25,6 +24,7 @@ from etcd_agent.disk.stage import Stage
 from etcd_agent.errors import CheckError, FilesError
 from etcd_agent.hooks.builtin import environment
 from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.masking.redact import Secrets
 from etcd_agent.model.results import FileState, Snapshot, Staged, StagedFile
 from etcd_agent.model.settings import Command, Resource
 from etcd_agent.process import commands

@@ -8,8 +8,8 @@ import re
 import time
 from collections.abc import Callable, Collection, Mapping
 
-from etcd_agent.apply.memory import Memory
-from etcd_agent.apply.observer import Reloading, States
+from etcd_agent.apply.service.memory import Memory
+from etcd_agent.apply.service.observer import Reloading, States
 from etcd_agent.errors import HealthError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Applied

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from etcd_agent.apply.memory import Memory
-from etcd_agent.apply.redact import masked
-from etcd_agent.apply.service import ServiceControl
+from etcd_agent.apply.service.control import ServiceControl
+from etcd_agent.apply.service.memory import Memory
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import AgentError, ReloadError
+from etcd_agent.masking.redact import masked
 from etcd_agent.model.blame import MOST_ATTEMPTS, FailedAttempts, Verdict
 from etcd_agent.model.results import HELD, PassOutcome
 from etcd_agent.model.settings import Resource, Retry
