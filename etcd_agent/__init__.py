@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from etcd_agent.model.omissions import warn
     from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged, StagedFile
     from etcd_agent.model.service import Activity, ServiceState
-    from etcd_agent.model.settings import Resource
+    from etcd_agent.model.settings import Resource, UpstreamCheck
     from etcd_agent.process import commands, procfs
     from etcd_agent.process.workers import idle
     from etcd_agent.selinux.domain import labelling_new_files
@@ -47,6 +47,7 @@ __all__ = [
     "Staged",
     "StagedFile",
     "Table",
+    "UpstreamCheck",
     "Use",
     "View",
     "attached",
@@ -93,6 +94,7 @@ _PLACES = {
     "Activity": "model.service:Activity",
     "ServiceState": "model.service:ServiceState",
     "Resource": "model.settings:Resource",
+    "UpstreamCheck": "model.settings:UpstreamCheck",
     "commands": "process.commands",
     "procfs": "process.procfs",
     "idle": "process.workers:idle",

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from typing import Any
@@ -19,7 +19,14 @@ from typing import Any
 from etcd_agent.adopt import backup as backups
 from etcd_agent.adopt import main_file, sandbox_check, settings_files
 from etcd_agent.adopt.backup import Backup, digests
-from etcd_agent.adopt.draft import Draft, extended, new_resource, with_services
+from etcd_agent.adopt.draft import (
+    Draft,
+    checked_upstreams,
+    extended,
+    new_resource,
+    with_checks,
+    with_services,
+)
 from etcd_agent.adopt.one_apply import OneApply, one_apply
 from etcd_agent.adopt.undo import changing, old_service_files, remove_rendered, restore_service
 from etcd_agent.apply.applier import snapshot_with
@@ -29,9 +36,10 @@ from etcd_agent.config.toml_edit import with_settings
 from etcd_agent.daemon.passes import applier_of, builtin_plugins
 from etcd_agent.errors import AgentError, ConfigError, GuardError, HealthError, StoreError
 from etcd_agent.hooks.adoption import Adoption
+from etcd_agent.hooks.builtin import http_problem
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Snapshot
-from etcd_agent.model.settings import Resource
+from etcd_agent.model.settings import Health, Resource
 from etcd_agent.selinux.denials import Denial
 from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View, in_subtree
@@ -80,7 +88,8 @@ class AdoptionPlan:
     services: Sequence[str] = ()
 
     @property
-    def is_empty(self) -> bool:
+    def adopts_nothing(self) -> bool:
+        """Whether no file comes to follow further keys. Settings may change nevertheless."""
         return not self.adoption.templates and not self.services
 
     @property
@@ -89,7 +98,10 @@ class AdoptionPlan:
 
 
 class Adopter:
-    """Adopts one service: call ``plan``, ``preview`` and ``carry_out``. Only the last changes anything."""
+    """Adopts one service: call ``plan``, ``preview`` and ``carry_out``. Only the last changes anything.
+
+    ``with_health_checks`` completes a plan. It sends requests to the service, so it is not repeated.
+    """
 
     def __init__(self, draft: Draft, store: Store, request: Request) -> None:
         self._place, self._draft, self._config = draft.place, draft, draft.config
@@ -115,7 +127,7 @@ class Adopter:
         settings = self.settings_files(shown)
         with changing(self._config), ExitStack() as undo:
             # A person may have thought for long, and other hosts may have run the same command meanwhile.
-            plan = self.plan()
+            plan = self._with_checks_of(shown.adoption, self.plan())
             if (plan.adoption.files, plan.text) != (shown.adoption.files, shown.text):
                 raise GuardError("a file has changed since the plan; nothing was changed")
             self._refuse_conflicts(plan)
@@ -164,8 +176,8 @@ class Adopter:
         text = with_settings(text, settings, path)
         return text, self._draft.resource(path, text, has_templates=present is not None)
 
-    def plan(self) -> AdoptionPlan:
-        """Read the keys, and ask the plugin for its proposal."""
+    def _proposal(self, checked: Collection[str] | None) -> tuple[Adoption, Snapshot]:
+        """Read the keys, and return the plugin's proposal with them. See the hook for ``checked``."""
         before = self._resource
         everything = replace(
             before, keys=("",), outside_keys=(), plugins={self._plugin: before.plugins[self._plugin]}
@@ -177,7 +189,14 @@ class Adopter:
             keys=View(everything, stored),
             generated=self._generated(),
             addresses=self._request.addresses,
+            checked=checked,
         )
+        return adoption, stored
+
+    def plan(self) -> AdoptionPlan:
+        """Plan the files and the keys."""
+        before = self._resource
+        adoption, stored = self._proposal(None)
         values = {before.prefix + key: value.encode() for key, value in adoption.keys.items()}
         services = self._new_services(adoption)
         if not adoption.templates and not services:
@@ -189,6 +208,30 @@ class Adopter:
         return AdoptionPlan(
             adoption, resource, text, read_keys(self._config, self._store, resource), values, services
         )
+
+    def with_health_checks(self, plan: AdoptionPlan) -> AdoptionPlan:
+        """Add the missing checks of upstreams. A file without their table gets them only with an upstream."""
+        checked = checked_upstreams(plan.text)
+        if checked is None and not plan.adoption.templates:
+            return plan
+        return self._with_checks_of(self._proposal(checked or ())[0], plan)
+
+    def _with_checks_of(self, tried: Adoption, plan: AdoptionPlan) -> AdoptionPlan:
+        """Return the plan with the health checks of a proposal."""
+        adoption = replace(plan.adoption, health_checks=tried.health_checks, unchecked=tried.unchecked)
+        if not tried.health_checks:
+            return replace(plan, adoption=adoption)
+        path = plan.resource.source
+        if (text := with_checks(plan.text, tried.health_checks)) is None:
+            reason = f"{path} has an inline table for health; write it as [health], and adopt again"
+            return replace(plan, adoption=replace(plan.adoption, unchecked=(*tried.unchecked, reason)))
+        return replace(plan, adoption=adoption, text=text, resource=self._draft.resource(path, text))
+
+    def has_nothing_to_do(self, plan: AdoptionPlan) -> bool:
+        """Whether nothing is adopted, and neither options nor health checks change an adopted service."""
+        texts = {self._place.path: self._draft.agent_text, plan.resource.source: plan.text}
+        has_news = any(settings_files.would_change(path, text) for path, text in texts.items())
+        return plan.adopts_nothing and not (self._resource.templates and has_news)
 
     def _new_services(self, adoption: Adoption) -> list[str]:
         """Return the keys of services to read: below the requested folder, or that of an earlier adopt."""
@@ -231,6 +274,8 @@ class Adopter:
     def preview(self, plan: AdoptionPlan) -> Preview:
         """Plan the apply and run its checks. Raises if keys conflict, or the store would refuse them."""
         self._refuse_conflicts(plan)
+        if self._request.health_url and plan.adopts_nothing:  # otherwise the reload tries it
+            _require_health(self._request.health_url, plan.resource.health)
         try:
             changeset.check(self._store.client, plan.changes)
         except EtcdError as error:
@@ -314,6 +359,12 @@ class Adopter:
         return (
             f"{self._place.command} adopt {self._plugin}{f' --name {name}' * (name != self._plugin)} --undo"
         )
+
+
+def _require_health(url: str, health: Health) -> None:
+    """Raise HealthError unless the URL answers as expected: each later change would be reported as failed."""
+    if reason := http_problem(url, health.expect, health.timeout_s, health.host):
+        raise HealthError(f"--health-url {url}: {reason}. Nothing was changed")
 
 
 def _store_error(error: EtcdError) -> AgentError:

@@ -6,6 +6,7 @@ Nothing here writes the agent's own files: they are loaded from copies in a temp
 from __future__ import annotations
 
 import os
+import re
 import tempfile
 import tomllib
 from collections.abc import Sequence
@@ -18,8 +19,9 @@ from etcd_agent.config.agent_file import load
 from etcd_agent.config.toml_edit import literal, with_settings
 from etcd_agent.errors import ConfigError
 from etcd_agent.hooks.adoption import Adoption
-from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.model.settings import AgentConfig, Resource, UpstreamCheck
 
+_BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
 _NEW_RESOURCE = """\
 #:schema /usr/share/etcd-py-agent/schemas/resource.json
 # Written by `etcd-py-agent adopt {plugin}`. You may edit it; a later adopt keeps your changes.
@@ -30,6 +32,10 @@ prefix = {prefix}
 keys = []
 
 [plugins.{plugin}]
+
+# After a change of an upstream's servers, its site must answer with a status below 500, or the change is
+# rolled back. A later adopt adds the missing checks; enabled = false switches one off.
+[health.upstreams]
 """
 
 
@@ -62,6 +68,26 @@ def with_services(text: str, resource: Resource, plugin: str, keys: Sequence[str
     if isinstance(urgent, list) and folder not in urgent and resource.trigger is None:
         settings["rollout.urgent"] = [*urgent, folder]
     return with_settings(text, settings, resource.source)
+
+
+def checked_upstreams(text: str) -> list[str] | None:
+    """The names in ``[health.upstreams]`` of the text, also disabled ones; None without that table."""
+    upstreams = tomllib.loads(text).get("health", {}).get("upstreams")
+    return None if upstreams is None else list(upstreams)
+
+
+def with_checks(text: str, checks: Sequence[UpstreamCheck]) -> str | None:
+    """The text of the resource's file with these checks; None if an inline table is in the way."""
+    for check in checks:
+        fields = {"http": check.http, "host": check.host, "ignore": list(check.ignore)}
+        name = check.upstream if _BARE_KEY.fullmatch(check.upstream) else literal(check.upstream)
+        lines = (f"{field} = {literal(value)}\n" for field, value in fields.items() if value)
+        text = text.rstrip("\n") + f"\n\n[health.upstreams.{name}]\n" + "".join(lines)
+    try:
+        tomllib.loads(text)
+    except tomllib.TOMLDecodeError:
+        return None
+    return text
 
 
 def _template(dest: str, contents: str) -> str:

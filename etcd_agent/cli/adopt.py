@@ -51,7 +51,7 @@ def _setting(text: str) -> tuple[str, str]:
 @click.option(
     "--set", "settings", type=checked(_setting), multiple=True, metavar="NAME=VALUE", help="a plugin setting"
 )
-@click.option("--health-url", metavar="URL", help="must answer 200 after this reload and each later one")
+@click.option("--health-url", metavar="URL", help="a further check: must answer 200 after each reload")
 @click.option(
     "--prefix", type=checked(agent_setup.key_prefix), metavar="KEY", help="above the keys  [default: /PLUGIN]"
 )
@@ -73,10 +73,10 @@ def _setting(text: str) -> tuple[str, str]:
 def adopt(context: click.Context, /, **options: Any) -> None:
     """Let the upstreams of a running nginx follow keys.
 
-    Moves the servers of each upstream block into keys, and writes the resource file. In your files only the
-    server lines change: they become one include. It shows the plan and asks; then it checks, reloads and
-    tests health, and restores everything if that fails. On further hosts it uses the existing keys. Run it
-    again after you have added an upstream.
+    Moves the servers of each upstream block into keys, and writes the resource file, with a health check for
+    each upstream's site. In your files only the server lines change: they become one include. It shows the
+    plan and asks; then it checks, reloads and tests health, and restores everything if that fails. On further
+    hosts it uses the existing keys. Run it again after you have added an upstream, or with other options.
 
     \b
     Exit status:
@@ -89,7 +89,7 @@ def adopt(context: click.Context, /, **options: Any) -> None:
     \b
     Examples:
       etcd-py-agent adopt nginx --dry-run
-      etcd-py-agent adopt nginx --health-url http://localhost/ --start
+      etcd-py-agent adopt nginx --start
       etcd-py-agent adopt nginx --undo
     """
     logs.set_up("critical", "text")  # the command reports each failure itself
@@ -149,8 +149,10 @@ def _adopt(draft: Draft, store: Store, request: Request, options: Mapping[str, A
             _warn(f"the existing keys differ: {conflict}")
         click.echo(json.dumps({key: value.decode() for key, value in plan.values.items()}, indent=2))
         return
+    with progress("trying the sites"):
+        plan = adopter.with_health_checks(plan)
     _show(plan)
-    if plan.is_empty:
+    if adopter.has_nothing_to_do(plan):
         show_denials(adopter.denials(plan))
         echo("There is nothing to adopt. Nothing was changed.")
         if options["start"] and not options["dry_run"]:
@@ -172,7 +174,7 @@ def _adopt(draft: Draft, store: Store, request: Request, options: Mapping[str, A
     agent_setup.warn_of_hidden(draft.place, draft.config, plan.adoption.writable)
     if not agent_setup.passes_in_sandbox(draft.place, partial(adopter.check_in_sandbox, plan)):
         _stop(CheckError.exit_status)
-    _ask("Adopt these upstreams?", options)
+    _ask("Change these settings?" if plan.adopts_nothing else "Adopt these upstreams?", options)
     with progress("reloading"):
         adopted = adopter.carry_out(plan, found)
     echo("", f"Adopted: {adopted.detail}", *adopted.writes, "")
@@ -230,6 +232,11 @@ def _show(plan: AdoptionPlan) -> None:
     _section("Will also get the instances that register below:", [f"{key}/" for key in plan.services])
     _section("New keys:", [f"{key} = {value.decode()}" for key, value in plan.values.items()])
     _section("New settings:", [f"{name} = {literal(value)}" for name, value in adoption.settings.items()])
+    _section(
+        "Health checks, which passed just now; a change that brings a status from 500 is rolled back:",
+        [f"upstream {check.upstream}: {check}" for check in adoption.health_checks],
+    )
+    _section("Gets no health check:", adoption.unchecked)
     _section("The existing keys differ:", adoption.conflicts)
     _section("Stays as it is:", adoption.unmoved)
     for warning in adoption.warnings:

@@ -24,12 +24,16 @@ Schema = dict[str, Any]
 _ANY_NAME = "NAME"
 """In a minimal file: a table whose name the user chooses."""
 _TEMPLATE = 'src = "a"\ndest = "/a"\n'
+_UPSTREAM_CHECK = f'[health.upstreams.{_ANY_NAME}]\nhttp = "http://a/"\nenabled = false\n'
 FILES: dict[str, tuple[str, Callable[[str], object], tuple[str, ...]]] = {
     "agent": ("Settings of etcd-py-agent", load, (f'[reloads.{_ANY_NAME}]\ncmd = "a"', 'backend = "etcd"')),
     "resource": (
         "A resource of etcd-py-agent: conf.d/*.toml",
         load_resource,
-        (f'[resource]\nkeys = ["/a"]\n[[template]]\n{_TEMPLATE}', f'[template]\nkeys = ["/a"]\n{_TEMPLATE}'),
+        (
+            f'[resource]\nkeys = ["/a"]\n[[template]]\n{_TEMPLATE}{_UPSTREAM_CHECK}',
+            f'[template]\nkeys = ["/a"]\n{_TEMPLATE}',
+        ),
     ),
     "service": (
         "A service that etcd-py-agent registers: services.d/*.toml",

@@ -16,11 +16,12 @@ from typing import Any
 
 from etcd_agent.config import confd_file, converters
 from etcd_agent.config import toml_table as tables
+from etcd_agent.config.health_table import health_settings
 from etcd_agent.config.rollout_table import resource_settings
 from etcd_agent.config.toml_table import Table, read_toml
 from etcd_agent.disk import paths
 from etcd_agent.errors import ConfigError
-from etcd_agent.model.settings import Check, Health, Reload, Resource, Rollback, Rollout, Template, Wait
+from etcd_agent.model.settings import Check, Reload, Resource, Rollback, Rollout, Template, Wait
 from etcd_agent.process import commands
 from etcd_client.layers import spellings
 
@@ -149,7 +150,7 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
         allow_no_keys=allow_no_keys,
         check=_check(root.table("check"), defaults),
         reload=_reload(root.table("reload"), defaults),
-        health=_health(root.table("health")),
+        health=health_settings(root.table("health"), root.table("plugins").raw),
         rollback=_rollback(root.table("rollback"), defaults),
         rollout=resource_settings(root.table("rollout"), defaults.rollout),
         plugins=_attached(root.table("plugins"), defaults),
@@ -379,20 +380,6 @@ def _own_reload(table: Table, timeout_s: float) -> Reload:
     if reload.cmd is not None and reload.unit is not None:
         raise table.error("reload has either cmd or unit, not both", "unit")
     return reload
-
-
-def _health(table: Table) -> Health:
-    health = Health(
-        http=table.take("http", converters.url, None),
-        expect=table.take("expect", tables.integer(100, 599), 200),
-        cmd=table.take("cmd", tables.command, None),
-        waits_for_start="retries" not in table,
-        retries=table.take("retries", tables.integer(0, 1000), 5),
-        interval_s=table.take("interval", tables.duration, 1.0),
-        timeout_s=table.take("timeout", converters.positive_duration, 5.0),
-    )
-    table.finish()
-    return health
 
 
 def _rollback(table: Table, defaults: ResourceDefaults) -> Rollback:

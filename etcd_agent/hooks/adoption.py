@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from etcd_agent.model.settings import UpstreamCheck
+
 
 @dataclass(frozen=True, slots=True)
 class Adoption:
@@ -35,3 +37,7 @@ class Adoption:
     warnings: tuple[str, ...] = ()
     services: tuple[str, ...] = ()
     """The names whose registered instances the plugin's setting ``services`` would add to what is adopted."""
+    health_checks: tuple[UpstreamCheck, ...] = ()
+    """New health checks, which the plugin has tried with success."""
+    unchecked: tuple[str, ...] = ()
+    """The upstreams that get no health check, and why."""

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from urllib.parse import urlsplit
 
 from etcd_agent.errors import ReloadError
 from etcd_agent.hooks.specs import hookimpl
@@ -92,7 +93,7 @@ class BuiltinPlugin:
     def agent_health(self, resource: Resource, applied: Applied) -> Problem | None:
         health = resource.health
         if health.http is not None:
-            reason = http_problem(health.http, health.expect, health.timeout_s)
+            reason = http_problem(health.http, health.expect, health.timeout_s, health.host)
             if reason:
                 return Problem(reason, health.http)
         if health.cmd is not None:
@@ -170,12 +171,20 @@ def _systemctl_arguments(action: str) -> tuple[str, ...]:
     return (units.RESTART if action == "restart" else units.RELOAD,)
 
 
-def http_problem(url: str, expect: int, timeout_s: float) -> str | None:
-    """Why ``url`` does not answer ``expect`` in time, or None. Proxies of the environment are ignored."""
+def http_problem(url: str, expect: int, timeout_s: float, host: str | None = None) -> str | None:
+    """Why ``url`` does not answer ``expect`` in time, or None. Proxies of the environment are ignored.
+
+    ``host`` is the Host header, and with https the name that the certificate must have.
+    """
     import requests  # imported on first use: it is slow to load
 
     with requests.Session() as session:
         session.trust_env = False
+        if host:
+            session.headers["Host"] = host
+            adapter = requests.adapters.HTTPAdapter()
+            adapter.init_poolmanager(1, 1, server_hostname=urlsplit(f"//{host}").hostname)
+            session.mount("https://", adapter)
         try:
             with workers.idle():
                 answer = session.get(url, timeout=timeout_s, allow_redirects=False)

@@ -178,13 +178,15 @@ class PluginSet:
         return list(map(Problem, lost)) + self._refusals(hook, self._each(hook, arguments))
 
     def failing_checks(self, resource: Resource, applied: Applied, *, before_apply: bool) -> dict[str, str]:
-        """The refusals of ``agent_health`` by plugin; ``before_apply``, only of those that allow that."""
-        failing = {}
+        """The refusals of ``agent_health`` by check; ``before_apply``, only of plugins that allow that."""
+        failing: dict[str, str] = {}
         for record, call in self._each("agent_health", {"resource": resource, "applied": applied}):
             if before_apply and not _allows_early_health(record):
                 continue
-            if refusals := self._refusals("agent_health", [(record, call)]):
-                failing[record.name] = "; ".join(map(str, refusals))
+            for refusal in self._refusals("agent_health", [(record, call)]):
+                check = getattr(refusal, "check", "")  # a plugin may have a class of its own
+                name = f"{record.name}:{check}" if check else record.name
+                failing[name] = f"{failing[name]}; {refusal}" if name in failing else str(refusal)
         return failing
 
     def is_healthy_before_apply(self, resource: Resource, applied: Applied) -> bool | None:

@@ -122,12 +122,13 @@ class AgentSpecs:
         """
 
     @hookspec
-    def agent_health(self, resource: Resource, applied: Applied) -> Problem | str | None:
+    def agent_health(self, resource: Resource, applied: Applied) -> Problem | list[Problem] | str | None:
         """Report that the service is not healthy with its new files. *Veto.* Since 1.0.
 
         Called after the reload of a running service, until every plugin returns None or its time is over.
         If the plugin sets ``HEALTH_BEFORE_APPLY = True``, it is also called before files are replaced, to
         learn whether the service works with the old ones; ``applied.changed`` is then empty.
+        A plugin with several checks returns a list, and names each in ``Problem.check``.
         """
 
     @hookspec
@@ -136,13 +137,19 @@ class AgentSpecs:
 
     @hookspec(firstresult=True)
     def agent_adopt(
-        self, resource: Resource, keys: View, generated: Collection[str], addresses: bool = False
+        self,
+        resource: Resource,
+        keys: View,
+        generated: Collection[str],
+        addresses: bool = False,
+        checked: Collection[str] | None = None,
     ) -> Adoption | None:
         """Propose how the service's present files would follow keys, and change nothing. *Provider.*
 
         Only ``etcd-py-agent adopt`` calls it. ``resource`` may have no templates yet. ``keys`` are all keys
         below its prefix. ``generated`` are the real paths that the agent writes, which cannot be edited.
-        ``addresses``: the option ``--addresses`` was given.
+        ``addresses``: the option ``--addresses`` was given. ``checked`` are the upstreams that need no new
+        health check; None: none does.
         """
 
     @hookspec
@@ -157,6 +164,7 @@ class AgentSpecs:
         """
 
 
-def problems(answers: Sequence[Problem | str]) -> list[Problem]:
+def problems(answers: Sequence[Problem | list[Problem] | str]) -> list[Problem]:
     """The refusals among a veto's answers, each as a Problem."""
-    return [Problem(answer) if isinstance(answer, str) else answer for answer in answers]
+    refusals = (each for answer in answers for each in (answer if isinstance(answer, list) else [answer]))
+    return [Problem(refusal) if isinstance(refusal, str) else refusal for refusal in refusals]

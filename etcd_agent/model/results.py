@@ -166,10 +166,14 @@ class Applied:
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A plugin's refusal: one line for a person, and the key or file at fault."""
+    """A plugin's refusal: one line for a person, and the key or file at fault.
+
+    ``check`` names one of a plugin's several health checks, so that its failure does not hide another's.
+    """
 
     message: str
     where: str = ""
+    check: str = ""
 
     def __str__(self) -> str:
         return f"{self.where}: {self.message}" if self.where else self.message

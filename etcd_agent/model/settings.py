@@ -104,10 +104,27 @@ class Reload:
 
 
 @dataclass(frozen=True, slots=True)
+class UpstreamCheck:
+    """``[health.upstreams.NAME]``: a request that a site passes to the upstream, with the header ``host``.
+
+    It fails with a status from 500 that is not in ``ignore``.
+    """
+
+    upstream: str
+    http: str
+    host: str | None = None
+    ignore: tuple[int, ...] = ()
+
+    def __str__(self) -> str:
+        return f"{self.http} (Host: {self.host})" if self.host else self.http
+
+
+@dataclass(frozen=True, slots=True)
 class Health:
     """The condition after a reload; if it fails, the resource is rolled back.
 
     ``waits_for_start``: the resource does not set ``retries``, so they go on while a service may be starting.
+    ``host``: the Host header of ``http``. The plugin nginx runs the checks of ``upstreams``.
     """
 
     http: str | None = None
@@ -117,11 +134,13 @@ class Health:
     interval_s: float = 1.0
     timeout_s: float = 5.0
     waits_for_start: bool = field(default=False, compare=False)
+    host: str | None = None
+    upstreams: tuple[UpstreamCheck, ...] = ()
 
     @property
     def configured(self) -> bool:
         """Whether the resource has a check of its own, beside those of plugins."""
-        return self.http is not None or self.cmd is not None
+        return self.http is not None or self.cmd is not None or bool(self.upstreams)
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,7 +38,20 @@ from etcd_agent import (
 )
 
 from ..common import certificates, key_reader, processes, undefined, web_service
-from . import access, adoption, blocks, check, fields, inclusion, model, names, process, references, stream
+from . import (
+    access,
+    adoption,
+    blocks,
+    check,
+    fields,
+    inclusion,
+    model,
+    names,
+    process,
+    references,
+    stream,
+    upstream_health,
+)
 from .configuration import Configuration
 from .invocation import Invocation
 
@@ -110,12 +123,16 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 
 @hookimpl
 def agent_adopt(
-    resource: Resource, keys: View, generated: Collection[str], addresses: bool = False
+    resource: Resource,
+    keys: View,
+    generated: Collection[str],
+    addresses: bool = False,
+    checked: Collection[str] | None = None,
 ) -> Adoption | None:
     settings = settings_of(resource)
-    return (
-        None if settings is None else adoption.propose(_nginx(settings), keys, generated, addresses=addresses)
-    )
+    if settings is None:
+        return None
+    return adoption.propose(_nginx(settings), keys, generated, addresses=addresses, checked=checked)
 
 
 @hookimpl
@@ -243,8 +260,8 @@ def _nginx(settings: Settings) -> process.Nginx:
 
 
 @hookimpl
-def agent_health(resource: Resource, applied: Applied) -> Problem | None:
-    """The workers accept connections and serve the configuration on disk."""
+def agent_health(resource: Resource, applied: Applied) -> Problem | list[Problem] | None:
+    """The workers accept connections and serve the configuration on disk, and the upstreams answer."""
     settings = settings_of(resource)
     if settings is None:
         return None
@@ -259,9 +276,10 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
         if all(worker.leaving for worker in process.workers(master)):
             return Problem("nginx has no worker that accepts connections")
     expected = _expected_marker(applied)
-    if not settings.marker or expected is None:
-        return None
-    return _marker_problem(settings.marker, expected, resource.health.timeout_s)
+    timeout_s = resource.health.timeout_s
+    if settings.marker and expected and (problem := _marker_problem(settings.marker, expected, timeout_s)):
+        return problem
+    return upstream_health.problems(resource, settings.conf, applied) or None
 
 
 def _expected_marker(applied: Applied) -> str | None:

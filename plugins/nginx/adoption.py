@@ -19,7 +19,7 @@ from etcd_agent import Adoption, CheckError, View
 from ..common import processes
 from ..common.directives import Keys, Values, converted, parameters
 from ..common.key_reader import NAME
-from . import fields, grammar
+from . import fields, grammar, site_requests, upstream_health
 from .addresses import CannotMoveError, Sites, Target, new_block
 from .blocks import NO_SERVER
 from .configuration import Configuration, Directive, File
@@ -36,6 +36,7 @@ _HEAD = re.compile(r"(?:\s*#.*)*")
 _OF_A_TOOL = re.compile(
     r"(?i)(?:do not|don't) (?:edit|modify)|managed by|ansible managed|generated (?:by|from)"
 )
+_UNREACHED = "no site is known to pass it a request from this host without a login"
 _RESOLVED = re.compile(r" # (\S+:\d+)")
 
 
@@ -69,9 +70,12 @@ class _Upstream:
         return f"{kind} {self.name} ({self.block.where})"
 
 
-def propose(nginx: Nginx, keys: View, generated: Collection[str], *, addresses: bool) -> Adoption:
+def propose(
+    nginx: Nginx, keys: View, generated: Collection[str], *, addresses: bool, checked: Collection[str] | None
+) -> Adoption:
     """Return the proposal for this nginx; with ``addresses`` also for those without an upstream.
 
+    Unless ``checked`` is None, it has a health check for each other upstream that a site reaches.
     Raises CheckError if the configuration cannot be read, and RenderError for a wrong existing key.
     """
     given = keys.resource.settings(fields.PLUGIN) or {}
@@ -100,7 +104,7 @@ def propose(nginx: Nginx, keys: View, generated: Collection[str], *, addresses: 
     if proposal.templates:
         proposal.warnings += _warnings(nginx, configuration, proposal.edits)
     settings |= _socket_setting(keys, proposal.sockets)
-    return Adoption(
+    adoption = Adoption(
         keys=proposal.keys,
         watched=tuple(proposal.watched),
         templates=proposal.templates,
@@ -116,6 +120,32 @@ def propose(nginx: Nginx, keys: View, generated: Collection[str], *, addresses: 
         warnings=tuple(proposal.warnings),
         services=tuple(dict.fromkeys(proposal.services)),
     )
+    if checked is None:
+        return adoption
+    names = [name for name in proposal.followers if name not in checked]
+    return _with_health_checks(adoption, nginx, names, upstreams, keys.resource.health.timeout_s)
+
+
+def _with_health_checks(
+    adoption: Adoption, nginx: Nginx, names: Sequence[str], upstreams: Sequence[_Upstream], timeout_s: float
+) -> Adoption:
+    """Add a check for each of these upstreams whose site answers now, and the reasons for the others."""
+    if nginx.master() is None:
+        return replace(adoption, unchecked=tuple(f"upstream {name}: nginx is not running" for name in names))
+    # In the edited files, adopted addresses have their upstream's name.
+    requests = site_requests.by_upstream(Configuration(nginx.conf, adoption.files))
+    candidates = {
+        name: [replace(check, upstream=name) for check in requests.get(name.lower(), ())] for name in names
+    }
+    servers = {name: ["the adopted address"] for name in names} | {
+        upstream.name: [" ".join(server.arguments) for server in upstream.servers]
+        for upstream in upstreams
+        if upstream.block.context == "http"
+    }
+    passing, reasons = upstream_health.first_passing(candidates, servers, timeout_s)
+    unchecked = [f"upstream {name}: {reason}; adopt again when it works" for name, reason in reasons.items()]
+    unchecked += (f"upstream {name}: {_UNREACHED}" for name in names if not candidates[name])
+    return replace(adoption, health_checks=tuple(passing), unchecked=tuple(unchecked))
 
 
 def _other_conf(nginx: Nginx) -> str | None:
@@ -208,6 +238,7 @@ class _Proposal:
         self.conflicts: list[str] = []
         self.warnings: list[str] = []
         self.services: list[str] = []
+        self.followers: list[str] = []  # the upstreams in http that follow keys, or will
 
     def add(self, upstream: _Upstream) -> None:
         """Add an upstream. Raises CannotMoveError, and has then added nothing."""
@@ -219,7 +250,7 @@ class _Proposal:
         is_resumed = has_include and os.path.realpath(upstream.dest) not in self._generated
         if not is_resumed and (has_include or len(own) < len(upstream.servers)):
             if any(template.dest == upstream.dest for template in self._view.resource.templates):
-                self.services.append(upstream.name)
+                self._note_follower(upstream.key)
             besides = f"; the server in {own[0].where} is used besides them" if own else ""
             raise CannotMoveError(f"follows keys already{besides}")
         if is_resumed:  # the command was interrupted, or the site was copied from an adopted host
@@ -233,6 +264,13 @@ class _Proposal:
             self.edits.setdefault(server.file, []).append(
                 _edit(server.file.text, server.statement, replacement)
             )
+
+    def _note_follower(self, key: str) -> None:
+        """Note that the upstream at ``key`` follows the resource's keys."""
+        folder, _, name = key.rpartition("/")
+        self.services.append(name)
+        if folder == fields.FOLDERS["http"]:
+            self.followers.append(name)
 
     def _check_movable(self, upstream: _Upstream) -> None:
         if not NAME.fullmatch(upstream.name):
@@ -274,7 +312,7 @@ class _Proposal:
     def _add_servers(self, key: str, label: str, servers: list[dict[str, Any]], *, is_hashed: bool) -> None:
         """Let the upstream at ``key`` follow new keys, or compare its servers with the existing ones."""
         self.watched.append(key)
-        self.services.append(key.rpartition("/")[2])
+        self._note_follower(key)
         self.templates[_dest(self._configuration, key)] = _TEMPLATE.format(key)
         addresses = (server["address"] for server in servers)
         self.sockets += (

@@ -1,0 +1,208 @@
+"""Derives from nginx's sites the requests that reach each upstream, for the health checks of ``adopt``. Pure.
+
+A request that nginx answers itself, as with a redirect or a login, says nothing about the upstream's servers.
+So this module follows nginx's choice of a server and of a location, and leaves such requests out.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from urllib.parse import quote
+
+from etcd_agent import UpstreamCheck
+
+from . import access, references
+from .configuration import Configuration, Directive
+
+_PASSES = ("proxy_pass", "fastcgi_pass", "uwsgi_pass", "scgi_pass")
+_LISTEN = re.compile(
+    r"(?P<host>\[[0-9A-Fa-f.]*(?::[0-9A-Fa-f.]*){2,7}\]|\*|[\w.-]+)(?::(?P<port>[0-9]{1,5}))?"
+)
+_LOCATION = re.compile(r"(=|\^~|~\*|~|) ?(.*)", re.DOTALL)
+_HOST_NAME = re.compile(r"[A-Za-z0-9][\w.-]*", re.ASCII)
+_FIXED_START = re.compile(r"\^(/[\w/-]*)")
+_ANY_IPV4, _ANY_IPV6 = "0.0.0.0", "[::]"
+_REDIRECTS = ("redirect", "permanent")
+_MOST_JUMPS = 10  # nginx's limit of internal redirects
+_NO_FILE = "etcd-py-agent-health"
+
+
+@dataclass(frozen=True, slots=True)
+class _Listener:
+    """A ``listen`` line of a ``server`` block."""
+
+    server: Directive
+    host: str
+    port: int
+    options: Sequence[str]
+
+
+def by_upstream(configuration: Configuration) -> dict[str, list[UpstreamCheck]]:
+    """Return the requests that reach each upstream, by its name in lower case. Short paths come first."""
+    sites = _Sites(configuration)
+    found: dict[str, list[tuple[str, UpstreamCheck]]] = defaultdict(list)
+    for listener in sites.listeners:
+        origin, host = sites.origin(listener), sites.host_header(listener)
+        if origin is None or host is None:
+            continue
+        for path in sites.sample_paths(listener.server):
+            if (passing := sites.pass_for(listener.server, path)) is not None:
+                name = references.host_of(passing.arguments[0]).partition("$")[0]
+                url = origin + quote(path, errors="surrogateescape")
+                check = UpstreamCheck(name, url, host or None, sites.statuses_of_limits(passing))
+                found[name.lower()].append((path, check))
+    return {
+        name: list(dict.fromkeys(check for _, check in sorted(pairs, key=lambda pair: len(pair[0]))))
+        for name, pairs in found.items()
+    }
+
+
+class _Sites:
+    """The ``server`` blocks in ``http``."""
+
+    def __init__(self, configuration: Configuration) -> None:
+        directives = [found for found in access.real_directives(configuration) if found.context == "http"]
+        self._bodies: dict[Directive, list[Directive]] = defaultdict(list)
+        for directive in directives:
+            self._bodies[directive.blocks[-1]].append(directive)
+        servers = (found for found in directives if found.name == "server" and found.statement.is_block)
+        self.listeners = [listener for server in servers for listener in self._listeners(server)]
+
+    def _lines(self, block: Directive, name: str) -> list[Directive]:
+        """Return the directives of this name in the block itself."""
+        return [line for line in self._bodies[block] if line.name == name]
+
+    def _words(self, blocks: Sequence[Directive], name: str) -> list[str]:
+        """Return the arguments of a directive in the innermost block that has it: it hides the outer ones."""
+        lines = next(filter(None, (self._lines(block, name) for block in reversed(blocks))), [])
+        return [word for line in lines for word in line.arguments]
+
+    # The choice of the server.
+
+    def _listeners(self, server: Directive) -> Iterator[_Listener]:
+        """Yield the TCP addresses of a server."""
+        lines = [line.arguments for line in self._lines(server, "listen") if line.arguments]
+        for address, *options in lines or [["80"]]:
+            found = _LISTEN.fullmatch(f"*:{address}" if address.isdecimal() else address)
+            if found and "quic" not in options and 0 < (port := int(found["port"] or 80)) < 2**16:
+                yield _Listener(server, found["host"].replace("*", _ANY_IPV4), port, options)
+
+    def _sharing(self, host: str, port: int) -> list[_Listener]:
+        """Return the listeners on one address, in nginx's order."""
+        return [other for other in self.listeners if (other.host, other.port) == (host, port)]
+
+    def origin(self, listener: _Listener) -> str | None:
+        """Return the scheme, address and port that reach a listener from this host; None if none does."""
+        # An option in one server's line holds for all servers on that address.
+        options = {word for other in self._sharing(listener.host, listener.port) for word in other.options}
+        around = (*listener.server.blocks, listener.server)
+        is_tls = "ssl" in options or self._words(around, "ssl") == ["on"]
+        if "proxy_protocol" in options or (is_tls and self._words(around, "ssl_verify_client") == ["on"]):
+            return None
+        hosts = [listener.host]
+        if loopbacks := {_ANY_IPV4: ("127.0.0.1", "127.0.0.2"), _ANY_IPV6: ("[::1]",)}.get(listener.host):
+            # A server that names the address itself gets all its requests.
+            hosts = [host for host in loopbacks if not self._sharing(host, listener.port)]
+        return f"{'https' if is_tls else 'http'}://{hosts[0]}:{listener.port}" if hosts else None
+
+    def host_header(self, listener: _Listener) -> str | None:
+        """Return the Host header that selects the server; "" if it needs none, None if none is known."""
+        names = self._words([listener.server], "server_name")
+        plain = (name.removeprefix(".") for name in names)
+        wildcards = (f"www{name[1:]}" for name in names if name.startswith("*."))
+        if name := next(filter(_HOST_NAME.fullmatch, (*plain, *wildcards)), None):
+            return name
+        sharing = self._sharing(listener.host, listener.port)
+        defaults = (other for other in sharing if {"default_server", "default"} & set(other.options))
+        return "" if next(defaults, sharing[0]).server is listener.server else None
+
+    # The choice of the location.
+
+    def sample_paths(self, block: Directive) -> Iterator[str]:
+        """Yield paths that may lead to the locations in a block, also to nested ones."""
+        for location in self._lines(block, "location"):
+            modifier, pattern = _pattern_of(location)
+            if modifier.startswith("~"):
+                yield from ("/", "/index.php", *_FIXED_START.findall(pattern)[:1])
+            elif pattern.startswith("/"):
+                yield pattern
+                if self._lines(location, "try_files"):
+                    yield f"{pattern.rstrip('/')}/{_NO_FILE}"
+            yield from self.sample_paths(location)
+
+    def pass_for(self, server: Directive, path: str) -> Directive | None:
+        """Return the ``proxy_pass`` or its like that gets a request; None if nginx answers it itself."""
+        location = None if self._redirects(server, path) else self._location_for(server, path)
+        if location is not None and self._lines(location, "internal"):
+            return None
+        for _ in range(_MOST_JUMPS):
+            if location is None or self._redirects(location, path) or self._refuses(location):
+                return None
+            for line in self._bodies[location]:
+                if line.name in _PASSES and line.arguments:
+                    return line
+            tried = self._words([location], "try_files")
+            if not tried or ("$uri/" in tried and path.endswith("/")):  # a folder may exist
+                return None
+            path = re.split(r"[?$]", tried[-1])[0]
+            location = self._location_for(server, path)
+        return None
+
+    def _location_for(self, block: Directive, path: str) -> Directive | None:
+        """Return the location for a path or @name: an exact one, a regular expression, the longest prefix."""
+        locations = [(*_pattern_of(line), line) for line in self._lines(block, "location")]
+        for modifier, pattern, location in locations:
+            if pattern == path and (modifier == "=" or path.startswith("@")):
+                return location
+        prefixes = [found for found in locations if found[0] in ("", "^~") and path.startswith(found[1])]
+        modifier, _, longest = max(prefixes, key=lambda found: len(found[1]), default=("", "", None))
+        nested = self._location_for(longest, path) if longest else None
+        if modifier == "^~" or (nested and _pattern_of(nested)[0] in ("=", "~", "~*")):
+            return nested or longest
+        for modifier, pattern, location in locations:
+            if modifier.startswith("~") and _matches(pattern, path, ignores_case=modifier == "~*"):
+                return self._location_for(location, path) or location
+        return nested or longest
+
+    def _redirects(self, block: Directive, path: str) -> bool:
+        """Whether ``return`` or ``rewrite`` in the block answers the request."""
+        rewrites = (line.arguments for line in self._lines(block, "rewrite") if len(line.arguments) > 1)
+        return bool(self._lines(block, "return")) or any(
+            (words[-1] in _REDIRECTS or "://" in words[1]) and _matches(words[0], path) for words in rewrites
+        )
+
+    def _refuses(self, location: Directive) -> bool:
+        """Whether nginx asks this host for a login, or denies it the location."""
+        around = (*location.blocks, location)
+        has_login = any(
+            self._words(around, name) not in ([], ["off"]) for name in ("auth_basic", "auth_request")
+        )
+        is_allowed = any(word.startswith("127.") for word in self._words(around, "allow"))
+        if is_allowed and self._words(around, "satisfy") == ["any"]:
+            return False
+        return has_login or ("all" in self._words(around, "deny") and not is_allowed)
+
+    def statuses_of_limits(self, passing: Directive) -> tuple[int, ...]:
+        """Return the statuses from 500 with which nginx refuses too many requests here."""
+        limits = (name for name in ("limit_req", "limit_conn") if self._words(passing.blocks, name))
+        words = ((self._words(passing.blocks, f"{name}_status") or ["503"])[0] for name in limits)
+        return tuple(sorted({int(word) for word in words if re.fullmatch("5[0-9][0-9]", word)}))
+
+
+def _pattern_of(location: Directive) -> tuple[str, str]:
+    """Return the modifier and the pattern of a location. nginx needs no space between them."""
+    found = _LOCATION.fullmatch(" ".join(location.arguments))
+    assert found is not None
+    return found[1], found[2]
+
+
+def _matches(pattern: str, path: str, *, ignores_case: bool = False) -> bool:
+    """Whether a regular expression of nginx matches. One that Python cannot read does not."""
+    try:
+        in_python = re.sub(r"\(\?<(?=\w)", "(?P<", pattern)
+        return re.search(in_python, path, re.IGNORECASE if ignores_case else 0) is not None
+    except re.error:
+        return False

@@ -1,0 +1,145 @@
+"""Runs the checks of ``[health.upstreams]``: requests through a site of this nginx to an upstream's servers.
+
+Any answer below 500 passes, because a login, a redirect and a missing page all come from a working server.
+"""
+
+from __future__ import annotations
+
+import http.client
+import re
+import ssl
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from urllib.parse import quote, urlsplit
+
+from etcd_agent import Applied, Problem, Resource, UpstreamCheck, idle
+
+from . import fields, inclusion
+
+_SERVER = re.compile(r"^\s*server ([^;]*);", re.MULTILINE)
+_WEIGHT = re.compile(r"\bweight=([0-9]{1,9})")
+# Other clients take turns too, so one round could miss a server.
+_ROUNDS = 4
+_MOST_REQUESTS = 32
+_REPEAT_S = 1.0
+_BODY_S = 0.1
+_MOST_THREADS = 8
+_MOST_CANDIDATES = 3
+
+
+class _Connection(http.client.HTTPConnection):
+    """A connection to the address of a check, with TLS if its URL says so."""
+
+    def __init__(self, check: UpstreamCheck, timeout_s: float) -> None:
+        url = urlsplit(check.http)
+        self._is_tls = url.scheme == "https"
+        super().__init__(url.hostname or "", url.port or (443 if self._is_tls else 80), timeout=timeout_s)
+        self._name = urlsplit(f"//{check.host}").hostname if check.host else url.hostname
+
+    def connect(self) -> None:
+        super().connect()
+        if self._is_tls:
+            # The request has no secret and goes to this host, and a certificate says nothing about a server.
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            self.sock = context.wrap_socket(self.sock, server_hostname=self._name)
+
+
+def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
+    """Check the upstreams whose files have changed, or before a change all. Each is a check of its own.
+
+    An upstream without servers is left out, since its last instance may have been drained. So is one whose
+    site is switched off.
+    """
+    if not resource.health.upstreams:
+        return []
+    files = inclusion.on_disk(applied.changed or applied.files)
+    dests = {inclusion.servers_key(content): dest for dest, content in files.items()}
+    due = {
+        check: dest
+        for check in resource.health.upstreams
+        if (dest := dests.get(f"{fields.FOLDERS['http']}/{check.upstream}"))
+    }
+    servers = {check: _SERVER.findall(files[dest].decode(errors="replace")) for check, dest in due.items()}
+    failed = _failures(servers, resource.health.timeout_s)
+    return [
+        Problem(f"{check}: {reason}", f"upstream {check.upstream}", check=check.upstream)
+        for check, reason in failed.items()
+        if not any(inclusion.unread(conf, {due[check]: files[due[check]]}))
+    ]
+
+
+def first_passing(
+    candidates: Mapping[str, Sequence[UpstreamCheck]], servers: Mapping[str, Sequence[str]], timeout_s: float
+) -> tuple[list[UpstreamCheck], dict[str, str]]:
+    """Try each upstream's candidates in turn. Returns those that pass, and the others' first failures.
+
+    ``servers`` are the arguments of the ``server`` lines, by upstream.
+    """
+    passing: dict[str, UpstreamCheck] = {}
+    reasons: dict[str, str] = {}
+    for turn in range(_MOST_CANDIDATES):
+        tried = [checks[turn] for name, checks in candidates.items() if name not in passing and checks[turn:]]
+        failed = _failures({check: servers[check.upstream] for check in tried}, timeout_s)
+        for check in tried:
+            if check in failed:
+                reasons.setdefault(check.upstream, f"{check}: {failed[check]}")
+            else:
+                passing[check.upstream] = check
+    return list(passing.values()), {name: reason for name, reason in reasons.items() if name not in passing}
+
+
+def _request_count(lines: Sequence[str]) -> int:
+    """Return how many requests reach each of these servers by round robin; 0 if all are down."""
+    servers = [line for line in lines if "down" not in line.split()]
+    if len(servers) <= 1:
+        return len(servers)
+    weights = (int(found[1]) if (found := _WEIGHT.search(line)) else 1 for line in servers)
+    return min(_ROUNDS * sum(weights), _MOST_REQUESTS)
+
+
+def _failures(servers: Mapping[UpstreamCheck, Sequence[str]], timeout_s: float) -> dict[UpstreamCheck, str]:
+    """Run the checks of upstreams with these ``server`` lines, and return the reasons of those that fail."""
+    counts = {check: _request_count(lines) for check, lines in servers.items()}
+    # Side by side, so that the time limits of several dead sites do not add up.
+    with idle(), ThreadPoolExecutor(_MOST_THREADS) as threads:
+        reasons = list(threads.map(lambda check: _failure(check, counts[check], timeout_s), counts))
+    return {check: reason for check, reason in zip(counts, reasons, strict=True) if reason}
+
+
+def _failure(check: UpstreamCheck, count: int, timeout_s: float) -> str:
+    """Return why one of the requests fails, or "". A slow site gets fewer of them."""
+    url = urlsplit(check.http)
+    target = quote(f"{url.path or '/'}{'?' * bool(url.query)}{url.query}", safe="/?&=%:@+,;")
+    headers = {"User-Agent": "etcd-py-agent", **({"Host": check.host} if check.host else {})}
+    end_s = time.monotonic() + _REPEAT_S
+    try:
+        # One connection, because each worker of nginx has its own turn of servers.
+        with closing(_Connection(check, timeout_s)) as connection:
+            for number in range(1, count + 1):
+                connection.request("GET", target, headers=headers)
+                with connection.getresponse() as answer:
+                    if answer.status >= 500 and answer.status not in check.ignore:
+                        return f"answers {answer.status}"
+                    if number == count or (number >= count // _ROUNDS and time.monotonic() > end_s):
+                        break
+                    _skip_body(connection, answer)
+    except (OSError, http.client.HTTPException) as error:
+        return f"no answer: {type(error).__name__}"
+    return ""
+
+
+def _skip_body(connection: _Connection, answer: http.client.HTTPResponse) -> None:
+    """Make the connection ready for the next request. A download or an endless stream ends it instead."""
+    if connection.sock is None:  # nginx has announced that it closes it
+        return
+    end_s = time.monotonic() + _BODY_S
+    connection.sock.settimeout(_BODY_S)
+    with suppress(OSError, http.client.HTTPException):
+        while time.monotonic() < end_s:
+            if not answer.read1(2**16):
+                connection.sock.settimeout(connection.timeout)
+                return
+    connection.close()

@@ -1,0 +1,188 @@
+"""The health checks that ``adopt`` derives, with a real store and a real nginx that is also all backends."""
+
+from __future__ import annotations
+
+import subprocess
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import requests
+
+from etcd_agent.hooks.builtin import http_problem
+from etcd_client import Client
+from tests.plugin_load import NGINX, TEMPORARY, HttpLoad
+from tests.plugin_support import AgentProcess, ended
+from tests.servers import free_ports, start_server
+from tests.tls import Issuer
+from tests.unit.agent.command import run
+from tests.unit.agent.support import write_tree
+from tests.waiting import WAIT_S, wait_until
+
+pytestmark = pytest.mark.skipif(not Path(NGINX).exists(), reason="nginx is not installed")
+STATUSES = (200, 201, 302, 401, 404, 500)
+SITES = {"shop": 200, "tls": 200, "login": 200, "down": 500}
+
+
+class Web:
+    """Sites by name behind a default server that always answers 200. ``down`` has a backend with 500."""
+
+    def __init__(self, folder: Path, store_url: str, client: Client) -> None:
+        self.folder, self.client = folder, client
+        self.port, self.tls_port, *ports = free_ports(2 + len(STATUSES))
+        self.backends = {status: f"127.0.0.1:{port}" for status, port in zip(STATUSES, ports, strict=True)}
+        self.issuer = Issuer(folder)
+        certificate, key = self.issuer.issue("server")
+        listen = f"listen 127.0.0.1:{self.port};"
+        heads = {
+            "tls": f"listen 127.0.0.1:{self.tls_port} ssl; ssl_certificate {certificate}; "
+            f"ssl_certificate_key {key};",
+            "login": f"{listen} auth_basic a; auth_basic_user_file /dev/null;",
+        }
+        blocks = [f"{name}_temp_path {folder}/temp;" for name in TEMPORARY]
+        blocks += (f"server {{ listen {at}; return {status} /a; }}" for status, at in self.backends.items())
+        blocks.append(f"server {{ {listen} return 200 default; }} include sites/*;")
+        sites = {
+            f"sites/{name}": f"upstream {name} {{ server {self.backends[status]}; }}\n"
+            f"server {{ {heads.get(name, listen)} server_name {name}.test {'web' * (name == 'shop')};\n"
+            f"location / {{ proxy_pass http://{name}; }} }}"
+            for name, status in SITES.items()
+        }
+        head = f"daemon off; pid {folder}/pid; error_log {folder}/log; events {{}}\n"
+        write_tree(folder, {"nginx.conf": f"{head}http {{ access_log off; {' '.join(blocks)} }}", **sites})
+        self.agent = AgentProcess(folder)
+        self.agent.write(store_url, {})
+        self.resource = folder / "etc/conf.d/nginx.toml"
+        self.process = subprocess.Popen([NGINX, "-p", folder, "-c", f"{folder}/nginx.conf"])
+
+    def command(self, *arguments: str) -> tuple[int, str]:
+        status, *output = run("--config", f"{self.folder}/etc/agent.toml", *arguments)
+        return status, "".join(output)
+
+    def adopt(self, *options: str) -> tuple[int, str]:
+        return self.command("adopt", "nginx", "--conf", f"{self.folder}/nginx.conf", *options)
+
+    def health(self) -> Any:
+        return tomllib.loads(self.resource.read_text()).get("health")
+
+    def hurry(self) -> None:
+        """Let the first failure of a check count."""
+        text = self.resource.read_text()
+        self.resource.write_text(
+            text.replace("[health.upstreams]", "[health]\nretries = 0\n[health.upstreams]")
+        )
+
+    def put(self, site: str, status: int, server: int = 1) -> tuple[int, str]:
+        """Give a site the backend with this status, and apply that."""
+        self.client.put(f"/demo/nginx/upstreams/{site}/servers/{server}", self.backends[status])
+        return self.command("once")
+
+    def status_of(self, site: str) -> int | None:
+        url, headers = f"http://127.0.0.1:{self.port}/", {"Host": f"{site}.test"}
+        with requests.Session() as session:
+            session.trust_env = False
+            try:
+                return session.get(url, headers=headers, timeout=WAIT_S, allow_redirects=False).status_code
+            except requests.ConnectionError:
+                return None
+
+
+@pytest.fixture(scope="module")
+def store_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with start_server("etcd-py", tmp_path_factory.mktemp("store")) as store:
+        yield store.url
+
+
+@pytest.fixture
+def web(tmp_path: Path, store_url: str) -> Iterator[Web]:
+    with Client(store_url) as client:
+        client.delete_prefix("/")
+        started = Web(tmp_path, store_url, client)
+        try:
+            wait_until(lambda: started.status_of("shop") == 200, "nginx serves")
+            yield started
+        finally:
+            started.agent.close()
+            ended([started.process])
+
+
+def test_a_backend_that_answers_500_is_rolled_back_with_nothing_configured(web: Web) -> None:
+    status, said = web.adopt("--yes")
+    assert status == 0 and f"upstream shop: http://127.0.0.1:{web.port}/ (Host: shop.test)\n" in said, said
+    assert "(Host: down.test): answers 500" in said and "upstream login: no site" in said
+    assert web.health()["upstreams"].keys() == {"shop", "tls"}
+    web.agent.start()
+    wait_until(lambda: web.command("status")[0] == 0, web.agent.tail)
+    web.client.put("/demo/nginx/upstreams/shop/servers/1", web.backends[500])
+    wait_until(lambda: "answers 500" in web.command("status")[1], web.agent.tail)
+    wait_until(lambda: web.status_of("shop") == 200, web.agent.tail)
+
+
+def test_only_harmful_changes_fail(web: Web) -> None:
+    assert web.adopt("--yes")[0] == 0
+    web.hurry()
+    assert web.command("once")[0] == 0
+    for status in (302, 401, 404, 200):
+        assert (web.put("shop", status)[0], web.status_of("shop")) == (0, status)
+    assert [web.put(site, 201)[0] for site in ("login", "tls")] == [0, 0]
+    status, said = web.put("tls", 500)
+    assert status == 5 and "upstream tls: https://" in said
+    assert web.put("tls", 200)[0] == 0
+
+    with HttpLoad(web.port, threads=1):
+        assert web.put("shop", 500, server=2)[0] == 5
+    assert {web.status_of("shop") for _ in range(4)} == {200}
+    assert web.put("shop", 201, server=2)[0] == 0
+
+    web.client.delete_prefix("/demo/nginx/upstreams/shop/")
+    assert (web.command("apply", "--force", "nginx")[0], web.status_of("shop")) == (0, 502)
+    (web.folder / "sites/tls").unlink()
+    assert web.put("tls", 201)[0] == 0
+
+
+def test_a_site_that_is_down_neither_hides_nor_fails_the_change_of_another(web: Web) -> None:
+    assert web.adopt("--yes")[0] == 0
+    web.hurry()
+    with web.resource.open("a") as file:
+        file.write(f'[health.upstreams.down]\nhttp = "http://127.0.0.1:{web.port}/"\nhost = "down.test"\n')
+    web.command("once")
+    assert (web.put("shop", 500)[0], web.status_of("shop")) == (5, 200)
+    assert (web.put("shop", 201)[0], web.status_of("shop")) == (0, 201)
+
+
+def test_a_second_adopt_takes_new_options_and_adds_missing_checks(web: Web) -> None:
+    assert web.adopt("--yes")[0] == 0 and web.command("once")[0] == 0
+    before = web.resource.read_text()
+    assert web.adopt()[0] == 0
+    status, said = web.adopt("--yes", "--health-url", f"http://{web.backends[404]}/")
+    assert (status, web.resource.read_text()) == (5, before) and "answers 404" in said
+
+    url = f"http://{web.backends[200]}/"
+    assert web.adopt("--dry-run", "--health-url", url)[0] == 6
+    assert web.adopt("--yes", "--health-url", url)[0] == 0 and web.health()["http"] == url
+    assert web.adopt("--yes", "--report")[0] == 0
+    assert tomllib.loads((web.folder / "etc/agent.toml").read_text())["report"]["enabled"]
+    assert web.put("down", 200)[0] == 0
+    assert web.adopt("--yes")[0] == 0 and "down" in web.health()["upstreams"]
+
+    # A resource of an earlier release, and a script without --yes.
+    web.resource.write_text("\n\n".join(part for part in before.split("\n\n") if "[health" not in part))
+    status, said = web.adopt()
+    assert (status, web.health()) == (0, None) and "nothing to adopt" in said
+
+
+def test_a_health_url_with_a_host(web: Web, monkeypatch: pytest.MonkeyPatch) -> None:
+    url = f"http://127.0.0.1:{web.port}/"
+    assert web.adopt("--yes", "--health-url", url)[0] == 0
+    web.resource.write_text(
+        web.resource.read_text().replace("[health]\n", '[health]\nhost = "down.test"\nretries = 0\n')
+    )
+    status, said = web.put("shop", 201)
+    assert status == 5 and "answers 500, expected 200" in said, said
+
+    monkeypatch.setattr("requests.adapters.DEFAULT_CA_BUNDLE_PATH", str(web.issuer.ca))
+    secure = f"https://127.0.0.1:{web.tls_port}/"
+    assert http_problem(secure, 200, WAIT_S, "localhost") is None
+    assert http_problem(secure, 200, WAIT_S, "other.test") == "no answer: SSLError"
