@@ -257,12 +257,12 @@ class Adopter:
 
     def _refuse_conflicts(self, plan: AdoptionPlan) -> None:
         # A resource with another template has other content, which ends the hold of a rollback.
-        bad = applier_of(self._config).manifest(self._resource).bad if self._resource.templates else None
-        if bad is not None and bad.is_by_hand:
+        hold = applier_of(self._config).record(self._resource).hold if self._resource.templates else None
+        if hold is not None and hold.is_by_hand:
             name = self._resource.name
             raise GuardError(
-                f"the resource {name} was {bad.error}, and adopt would apply its present keys again. Nothing "
-                "was changed. Correct the keys first, or accept them: "
+                f"the resource {name} was {hold.error}, and adopt would apply its present keys again. "
+                "Nothing was changed. Correct the keys first, or accept them: "
                 f"{self._place.command} apply --force {name}"
             )
         if plan.adoption.conflicts and not self._request.use_keys:

@@ -1,9 +1,7 @@
 """The entry to this folder for ``run``, ``once``, ``plan`` and ``apply``.
 
-A pass has these steps: choose the version (here, with the gate of a rollout group), render (``planner.py``),
-check (``checks.py``), replace (``swap.py``), reload and observe (``service.py``), announce
-(``announcer.py``). ``one_pass.py`` decides which of them are needed, and ``installer.py`` keeps the manifest
-in step with them.
+It chooses the version of each pass (with the gate of a rollout group), runs it (``one_pass.py``), and
+announces the result. DESIGN.md explains the rest.
 """
 
 from __future__ import annotations
@@ -26,6 +24,7 @@ from etcd_agent.apply.planner import Planner
 from etcd_agent.apply.service.hardening import with_remedy
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest, Phase
+from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.disk.stage import Stage
 from etcd_agent.errors import AgentError, CheckError, FilesError, RenderError, unexpected
 from etcd_agent.hooks.loader import PluginSet
@@ -62,10 +61,9 @@ class ResourceApplier:
 
         With ``limits``, values are checked and templates rendered in separate processes.
         """
-        self._sync_only = config.sync_only
         self._plugins = plugins
         self._context = context
-        self._gate = gate
+        self._gate = gate if context.has_services else None
         self._declared = declared
         self._sensitive = SensitiveKeys(config.resources, context.files, context.manifest)
         self._announcer = Announcer(config.host_id, plugins, audit, context.manifest)
@@ -165,6 +163,13 @@ class ResourceApplier:
     def manifest(self, resource: Resource) -> Manifest:
         return self._context.manifest(resource)
 
+    def record(self, resource: Resource) -> ServiceRecord:
+        return self._context.record(resource)
+
+    def is_reload_pending(self, resource: Resource) -> bool:
+        """Whether a reload is pending that this agent has to do."""
+        return self._context.has_services and self.record(resource).is_reload_pending
+
     def history(self, resource: Resource) -> list[Generation]:
         """The saved generations that a rollback can restore, oldest first."""
         generations = self._context.state(resource).generations
@@ -187,11 +192,11 @@ class ResourceApplier:
         and reload even if no file changed. Raises an AgentError when the resource is FAILED. The result is
         passed to ``agent_event`` in either case.
         """
-        timing = Timing.LATER if defer and not self._sync_only else Timing.NOW
+        timing = Timing.LATER if defer and self._context.has_services else Timing.NOW
         one_pass = self._pass(resource, snapshot, timing, Override.ALL if force else Override.NONE)
         if noop:
             result = self._announced(one_pass, Pass.dry_run)
-        elif self._gate is not None and resource.rollout.group and not self._sync_only:
+        elif self._gate is not None and resource.rollout.group:
             result = self._run_in_group(self._gate, one_pass)
         else:
             result = self._announced(one_pass, Pass.apply)
@@ -262,7 +267,7 @@ class ResourceApplier:
             sources = self._planner.renderer.sources(resource)
             resource = replace(resource, sources=tuple(sorted(sources.items())))
         # This may run a command, so it is asked here: the gate calls `observe` under its lock.
-        is_stopped = wanted.installer.service.awaits_boot(self.manifest(resource).current)
+        is_stopped = wanted.installer.work.inspector.awaits_boot(self.manifest(resource).current)
         observe = partial(self._host_files, resource, snapshot, is_stopped)
         apply = partial(self._run_step, gate, wanted.timing)
         return gate.reconcile(resource, snapshot, observe, apply, force=wanted.override is Override.ALL)
@@ -285,7 +290,7 @@ class ResourceApplier:
 
     def _host_files(self, resource: Resource, snapshot: Snapshot | None, is_stopped: bool) -> HostFiles:
         manifest = self.manifest(resource)
-        current, bad = manifest.current, manifest.bad
+        current, hold = manifest.current, self.record(resource).hold
         is_repaired = resource.drift == "repair" and manifest.target is None
         return HostFiles(
             current.hash,
@@ -295,7 +300,7 @@ class ResourceApplier:
             is_missing=is_repaired and not all(map(os.path.lexists, current.files)),
             is_service_stopped=is_stopped,
             is_held_by_hand=bool(
-                bad and bad.is_by_hand and snapshot and bad.data_revision == snapshot.data_revision
+                hold and hold.is_by_hand and snapshot and hold.data_revision == snapshot.data_revision
             ),
         )
 

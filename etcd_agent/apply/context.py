@@ -13,19 +13,21 @@ from functools import partial
 from etcd_agent.apply.files.checks import Checker
 from etcd_agent.apply.files.swap import Swap
 from etcd_agent.apply.installer import Installer
-from etcd_agent.apply.service.control import ServiceControl
+from etcd_agent.apply.rules.seen import Policy
+from etcd_agent.apply.service.control import ManagedService, NoService, Service
+from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Observer
-from etcd_agent.apply.service.probation import Probations
 from etcd_agent.apply.service.reloads import Reloads
-from etcd_agent.apply.service.retries import Retries
 from etcd_agent.apply.service.service_watch import ServiceWatch
 from etcd_agent.apply.service.startup import Startup
+from etcd_agent.apply.steps.work import Work
 from etcd_agent.disk import stage
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.manifest import Manifest
 from etcd_agent.disk.ownership import Owners
+from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import Gate
@@ -68,11 +70,11 @@ class ApplyContext:
         self._safety = safety
         self._retry = retry
         self._startup = startup or Startup()
-        self._sync_only = sync_only
+        self.has_services = not sync_only
         self._keep_stage = keep_stage
         self._clock = clock
         self._sleep = _idly(sleep)
-        self._gate = gate
+        self._gate = gate if self.has_services else None
         self._locks = locks
         self._reloads = reloads or Reloads()
         self._on_swap = on_swap
@@ -80,7 +82,7 @@ class ApplyContext:
         self._states: dict[str, StateFolder] = {}
         self._memories: defaultdict[str, Memory] = defaultdict(Memory)
         self.files = files or FileSystem()
-        self.checker = Checker(self.files, plugins, sync_only=sync_only)
+        self.checker = Checker(self.files, plugins if self.has_services else None)
         self.service_watch = ServiceWatch(self._observer)
         self.owners = Owners(resources, lambda resource: self.state(resource).stored_manifest().owned)
 
@@ -93,47 +95,63 @@ class ApplyContext:
     def manifest(self, resource: Resource) -> Manifest:
         return self.state(resource).manifest()
 
+    def record(self, resource: Resource) -> ServiceRecord:
+        return self.state(resource).record()
+
     def memory(self, resource: Resource) -> Memory:
         return self._memories[resource.name]
 
     def begin(self, resource: Resource) -> Installer:
         """Make the installer for one pass over the resource."""
         state, memory = self.state(resource), self.memory(resource)
-        gate = self._gate if resource.rollout.group and not self._sync_only else None
-        service = ServiceControl(
+        gate = self._gate if resource.rollout.group else None
+        inspector = Inspector(
             resource,
             state,
             memory=memory,
-            startup=self._startup,
             plugins=self._plugins,
             observer=self._observer,
+            startup=self._startup,
+            sleep=self._sleep,
+        )
+        work = Work(
+            resource=resource,
+            policy=Policy(resource, self._retry, self.has_services),
+            state=state,
+            memory=memory,
+            checker=self.checker,
+            swap=Swap(resource, self.files, state),
+            inspector=inspector,
+            service=self._service(resource, inspector, gate),
+            reloads=self._reloads,
+            service_watch=self.service_watch,
+            gate=gate,
+            locks=self._locks,
+            clock=self._clock,
+            on_swap=partial(self._on_swap, resource.name),
+            tidy=partial(self._tidy, resource),
+        )
+        return Installer(work)
+
+    def _service(self, resource: Resource, inspector: Inspector, gate: Gate | None) -> Service:
+        """Make the resource's service for one pass."""
+        if not self.has_services:
+            return NoService(self.state(resource))
+        return ManagedService(
+            resource,
+            self.state(resource),
+            inspector=inspector,
+            memory=self.memory(resource),
+            plugins=self._plugins,
             reloads=self._reloads,
             gate=gate,
             sleep=self._sleep,
             step=self.files.step,
         )
-        return Installer(
-            resource=resource,
-            state=state,
-            checker=self.checker,
-            swap=Swap(resource, self.files, state),
-            service=service,
-            probations=Probations(state, self._clock),
-            retries=Retries(resource, state, service, memory, self._retry, self._clock),
-            reloads=self._reloads,
-            memory=memory,
-            service_watch=self.service_watch,
-            gate=gate,
-            locks=self._locks,
-            sync_only=self._sync_only,
-            clock=self._clock,
-            on_swap=self._on_swap,
-            tidy=partial(self._tidy, resource),
-        )
 
     def end(self, resource: Resource) -> None:
         """End a pass, so that other resources no longer wait for the result of its reload."""
-        self._reloads.note_settled(resource)
+        self._reloads.note_result(resource)
 
     def _tidy(self, resource: Resource) -> None:
         state = self.state(resource)

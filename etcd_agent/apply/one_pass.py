@@ -7,11 +7,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.files.plan import Plan, awaits_trigger
-from etcd_agent.apply.follow_up import follow_up
 from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.planner import Planner
 from etcd_agent.disk.manifest import Manifest, Phase
+from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import AgentError, CheckError, ConfigError, HealthError, ReloadError
 from etcd_agent.model.results import (
     APPLIED,
@@ -30,7 +30,7 @@ from etcd_agent.model.settings import Resource
 
 @dataclass(frozen=True, slots=True)
 class Pass:
-    """One run over a resource, which decides what is to be done. Call one of its methods, once.
+    """One pass over a resource. It plans, and runs the installer for each part. Call one method, once.
 
     Without a snapshot, the store is unreachable.
     ``on_rendered`` gets the hash of the planned files.
@@ -44,21 +44,25 @@ class Pass:
     override: Override = Override.NONE
     on_rendered: Callable[[str], None] = lambda files_hash: None
 
+    @property
+    def _state(self) -> StateFolder:
+        return self.installer.work.state
+
     def apply(self, before: Manifest) -> PassOutcome:
         """Bring files and service from the manifest ``before`` to the keys. An AgentError means FAILED."""
         snapshot = self.snapshot
         if snapshot is None:
-            return self._observed(self._finish_pending())
+            return self._followed_up(self._finish_pending())
         if self._awaits_trigger(snapshot, before):
             outcome = self._still_written(snapshot, before) or self._between_triggers(
                 snapshot, self._finish_pending()
             )
         else:
-            self.installer.state.note_leased(snapshot)
+            self._state.note_leased(snapshot)
             is_written = before.phase is Phase.WRITTEN
-            outcome = self._apply_over_written(snapshot) if is_written else self._settle_and_apply(snapshot)
+            outcome = self._apply_over_written(snapshot) if is_written else self._finish_and_apply(snapshot)
         self.planner.use_acceptance(self.resource, snapshot, before.current)
-        return self._observed(outcome)
+        return self._followed_up(outcome)
 
     def dry_run(self, before: Manifest) -> PassOutcome:
         """Report what ``apply`` would do."""
@@ -81,8 +85,8 @@ class Pass:
         Also returns the manifest from before, with the restored content as its target.
         """
         with contextlib.suppress(ReloadError, HealthError):  # the restored files may be the cure
-            self.installer.settle()
-        state = self.installer.state
+            self.installer.finish_pending()
+        state = self._state
         numbers = state.generations.numbers()
         if not numbers or (number is not None and number not in numbers):
             known = ", ".join(map(str, numbers)) or "none"
@@ -97,18 +101,19 @@ class Pass:
         if outcome.kind is APPLIED:
             removed = f" and removed {len(plan.removed)} of the files" if plan.removed else ""
             detail = f"restored generation {generation.number}{removed}; {outcome.detail}"
-            outcome = self._observed(replace(outcome, detail=detail))
+            outcome = self._followed_up(replace(outcome, detail=detail))
         return outcome, replace(before, target=plan.target)
 
-    def _settle_and_apply(self, snapshot: Snapshot) -> PassOutcome:
-        settled, failure, timing = None, None, self.timing
+    def _finish_and_apply(self, snapshot: Snapshot) -> PassOutcome:
+        """Finish an earlier apply, then apply the keys. If they change nothing, the first result stands."""
+        finished, failure, timing = None, None, self.timing
         try:
-            settled = self.installer.settle()
+            finished = self.installer.finish_pending()
         except (ReloadError, HealthError, CheckError) as error:
             failure = error  # the old files may be the cause, so continue with the keys
-        if settled is not None and settled.kind is WAITING:
-            return settled
-        if self.installer.state.manifest().reload_pending and not self.installer.sync_only:
+        if finished is not None and finished.kind is WAITING:
+            return finished
+        if self._state.record().is_reload_pending:
             timing = Timing.NOW  # no running service is to be spared, and none must start with untested files
         try:
             plan = self._plan(snapshot)
@@ -116,13 +121,13 @@ class Pass:
                 raise failure
             outcome = self.installer.apply(plan, snapshot, timing, self.override)
         except AgentError:
-            manifest = self.installer.state.manifest()
-            if manifest.reload_pending or self.installer.probations.of(manifest.current):
+            manifest, record = self._state.manifest(), self._state.record()
+            if record.is_reload_pending or manifest.current.hash in record.probations:
                 with contextlib.suppress(AgentError):  # refused keys must not keep the service down
-                    follow_up(self.installer, unchanged(manifest))
+                    self.installer.follow_up(unchanged(manifest))
             raise
-        if settled is not None and outcome.kind in (UNCHANGED, HELD):
-            outcome = settled.with_findings(held=outcome.error)
+        if finished is not None and outcome.kind in (UNCHANGED, HELD):
+            outcome = finished.with_findings(held=outcome.error)
         return _with_findings_of(plan, outcome)
 
     def _apply_over_written(self, snapshot: Snapshot) -> PassOutcome:
@@ -132,40 +137,45 @@ class Pass:
             outcome = self.installer.apply(plan, snapshot, self.timing, self.override)
             if outcome.kind is not HELD:
                 return _with_findings_of(plan, outcome)
-            if settled := self.installer.settle(self.timing):
-                return settled.with_findings(held=outcome.error)
+            if finished := self.installer.finish_pending(self.timing):
+                return finished.with_findings(held=outcome.error)
             return replace(outcome, kind=WRITTEN, error="", detail=outcome.error)
         except AgentError:
-            if self.timing is Timing.NOW and self.installer.state.manifest().phase is Phase.WRITTEN:
-                self.installer.settle()
+            if self.timing is Timing.NOW and self._state.manifest().phase is Phase.WRITTEN:
+                self.installer.finish_pending()
             raise
 
     def _plan(self, snapshot: Snapshot) -> Plan:
+        """Render the keys, and tell the rollout group which files they give."""
         plan = self.planner.plan(self.resource, snapshot, self.override)
         self.on_rendered(plan.target.hash)
         return plan
 
     def _finish_pending(self) -> PassOutcome:
-        return self.installer.settle(self.timing) or unchanged(self.installer.state.manifest())
+        """Finish an earlier apply without looking at the keys."""
+        return self.installer.finish_pending(self.timing) or unchanged(self._state.manifest())
 
     def _awaits_trigger(self, snapshot: Snapshot, manifest: Manifest) -> bool:
+        """Whether the keys must wait for a put of the resource's trigger key."""
         return not self.override.is_forced and awaits_trigger(self.resource, snapshot, manifest)
 
     def _still_written(self, snapshot: Snapshot, manifest: Manifest) -> PassOutcome | None:
+        """Return the outcome for written files whose reload must still wait; None if there are none."""
         is_too_early = self.timing is Timing.LATER and manifest.phase is Phase.WRITTEN
         return PassOutcome(WRITTEN, snapshot.revision) if is_too_early else None
 
     def _between_triggers(self, snapshot: Snapshot, outcome: PassOutcome) -> PassOutcome:
         """Nothing is rendered until the next trigger, but the outcome says if keys or files have changed."""
-        differs = snapshot.revisions() != self.installer.state.manifest().current.keys
+        differs = snapshot.revisions() != self._state.manifest().current.keys
         return outcome.with_findings(
             awaits=f"trigger {self.resource.trigger}" if differs else "",
             drift=self.planner.drifted(self.resource) if self.resource.drift != "ignore" else (),
         )
 
-    def _observed(self, outcome: PassOutcome) -> PassOutcome:
+    def _followed_up(self, outcome: PassOutcome) -> PassOutcome:
+        """Give the services what they are still owed, and return the outcome with their state."""
         try:
-            return follow_up(self.installer, outcome)
+            return self.installer.follow_up(outcome)
         except AgentError:
             if outcome.kind in (ROLLED_BACK, HELD):
                 return outcome  # the cause of the rollback says more
@@ -173,6 +183,7 @@ class Pass:
 
 
 def unchanged(manifest: Manifest) -> PassOutcome:
+    """Return the outcome of a pass that had nothing to do."""
     return PassOutcome(UNCHANGED, manifest.current.revision, hash=manifest.current.hash)
 
 

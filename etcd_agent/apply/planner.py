@@ -114,7 +114,8 @@ class Planner:
         if override is not Override.ALL:
             plan = guard_no_keys(resource, snapshot, plan, manifest)
         of_backend = apis.warnings(self._config.backend, snapshot)
-        return replace(plan, warnings=(*of_backend, *plan.warnings, *warnings))
+        warnings = (*of_backend, *plan.warnings, *warnings)
+        return replace(plan, warnings=warnings, reload_pending=state.record().is_reload_pending)
 
     def survey(self, resource: Resource, destinations: Iterable[str]) -> dict[str, FileState | None]:
         """Claim the destinations as all files of the resource. Returns them, and those of the manifest, as

@@ -101,8 +101,9 @@ def preview_of(
         preview = replace(
             preview, denials=[each.masked(hidden.masked) for each in found] if hidden else found
         )
-        if made.actions and manifest.bad is not None and manifest.refuses(made.target):
-            preview = replace(preview, held=manifest.bad.error)
+        hold = applier.record(resource).hold
+        if made.actions and hold is not None and hold.is_of(made.target):
+            preview = replace(preview, held=hold.error)
         if check and made.actions:
             with tempfile.TemporaryDirectory(prefix="etcd-py-agent-plan-") as directory:
                 applier.check(resource, made, snapshot, f"{directory}/stage")

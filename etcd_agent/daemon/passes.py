@@ -132,13 +132,13 @@ def run(
             result = applier.run(
                 resource, snapshot, noop=config.noop, defer=defer and order is None, force=force
             )
-        pending = _is_pending(config, applier, resource)
+        pending = applier.is_reload_pending(resource)
         if result.kind is APPLIED and not goes_back and len(result.changed) > stage.MANY_FILES:
             applier.prepare_next_pass(resource)
     except AgentError as error:
         result = error
         with contextlib.suppress(AgentError):
-            pending = _is_pending(config, applier, resource)
+            pending = applier.is_reload_pending(resource)
     except Exception as error:  # a bug must not end all further passes of the resource
         logger.exception("%s: unexpected", resource.name)
         result = AgentError(f"{type(error).__name__}: {error} (a bug of the agent; see its log)")
@@ -147,11 +147,6 @@ def run(
     report(Finished(resource, result, pending, snapshot is not None, took_s, goes_back, key_mark))
     if order is not None:
         order.answer.put(answer_of(result))
-
-
-def _is_pending(config: AgentConfig, applier: ResourceApplier, resource: Resource) -> bool:
-    """Whether a reload is still due that this agent has to do."""
-    return applier.manifest(resource).reload_pending and not config.sync_only
 
 
 def answer_of(result: PassOutcome | AgentError) -> Mapping[str, Any]:

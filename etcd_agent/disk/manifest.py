@@ -1,17 +1,7 @@
-"""The state of a resource on disk. After a restart it says which work is unfinished.
+"""What is on disk of a resource's files, and how far their replacement has come. Pure.
 
-One JSON file for each resource, replaced atomically (temporary file, fsync, rename, fsync of the
-directory). Only its ``phase`` defines how far an apply has come:
-
-    IDLE ──► SWAPPING ──► RELOADING ──► IDLE            applied
-               │  ▲ │          ▲ │
-               │  │ └► WRITTEN ┘ │                      the reload waits for its time
-               │  └─────┘        │                      and newer files may come before it
-               └─────────────────┴──► RESTORING ──► IDLE   rolled back
-
-A crash in SWAPPING is completed forward if the staged files are intact, otherwise restored; in WRITTEN and
-RELOADING the reload runs (again); in RESTORING the old files are restored (again). ``reload_pending`` is true
-from before the first swap until a reload has succeeded, so no reload is lost: at worst one is repeated.
+After a kill, the ``phase`` says which work is unfinished. etcd_agent/apply/DESIGN.md has its diagram, and
+``record_file.py`` stores the manifest.
 """
 
 from __future__ import annotations
@@ -24,18 +14,20 @@ from functools import cached_property
 from json.encoder import encode_basestring_ascii as quoted
 from typing import Any
 
-FORMAT = 2
-READABLE = (1, FORMAT)
-# Up to 0.3.0 only the beginning of its error said that a hold was an operator's.
-_BY_HAND_IN_OLD_RECORDS = "rolled back to generation "
-
 
 class Phase(enum.StrEnum):
+    """How far an apply has come. The values are stored."""
+
     IDLE = "idle"
+    """No apply is unfinished: ``current`` is on disk."""
     SWAPPING = "swapping"
+    """Some files may be old and some new."""
     WRITTEN = "written"
+    """``target`` is on disk. Its reload waits for its time, and newer files may come before it."""
     RELOADING = "reloading"
+    """``target`` is on disk, and its reload has no result yet."""
     RESTORING = "restoring"
+    """A rollback has begun, so some files may be new and some old."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,36 +39,6 @@ class FileRecord:
     uid: int
     gid: int
     template: int = 0
-
-
-class HoldCause(enum.StrEnum):
-    """Why content is held. The values are stored."""
-
-    FAILURE = "failure"
-    OPERATOR = "operator"
-
-
-@dataclass(frozen=True, slots=True)
-class HeldContent:
-    """Content that failed, or was rolled back by an operator, for the keys at ``data_revision``.
-
-    It is not applied again until the content or the keys change.
-    """
-
-    data_revision: int
-    hash: str
-    error: str
-    cause: HoldCause = HoldCause.FAILURE
-
-    @classmethod
-    def by_hand(cls, content: HeldContent | Content, generation: int) -> HeldContent:
-        """The hold of ``content`` after an operator has gone back from it to ``generation``."""
-        error = f"rolled back to generation {generation} by hand"
-        return cls(content.data_revision, content.hash, error, HoldCause.OPERATOR)
-
-    @property
-    def is_by_hand(self) -> bool:
-        return self.cause is HoldCause.OPERATOR
 
 
 @dataclass(frozen=True)
@@ -120,26 +82,21 @@ def changed_keys(before: Content, after: Content) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The stored state of one resource.
+    """The files of one resource.
 
-    ``current`` is the acknowledged content: it changes only when an apply has succeeded.
-
-    ``target`` is the content that SWAPPING, WRITTEN and RELOADING apply, None when idle. ``removed`` and
-    ``changed`` are the destinations that the present apply removes and changes. ``generation`` is the number
-    of the newest saved generation, which a rollback restores; 0 means none. IDLE with ``reload_pending``
-    means that ``current`` is on disk but the service may not have read it. IDLE with ``changed`` alone
-    means the same after a rollback that was not allowed to reload.
+    ``current`` changes only when an apply has succeeded. ``target`` is what an unfinished apply brings, and
+    ``removed`` what it removes. ``changed`` are the destinations that have changed since the service last
+    loaded its files. ``generation`` is the number of the newest saved generation, which a rollback restores;
+    they begin with 1.
     """
 
     resource: str
     current: Content = Content()
     target: Content | None = None
     phase: Phase = Phase.IDLE
-    reload_pending: bool = False
     generation: int = 0
     removed: tuple[str, ...] = ()
     changed: tuple[str, ...] = ()
-    bad: HeldContent | None = None
     applied_at: float = 0.0
 
     @property
@@ -148,39 +105,42 @@ class Manifest:
         return {**self.current.files, **(self.target.files if self.target else {})}
 
     @property
-    def is_held_by_hand(self) -> bool:
-        return self.bad is not None and self.bad.is_by_hand
+    def on_disk(self) -> Content:
+        """The newest files: those of the unfinished apply, or else the current ones."""
+        return self.target or self.current
 
-    def idle(self) -> Manifest:
-        """The manifest after the end of an apply, with ``current`` on disk."""
-        return replace(self, phase=Phase.IDLE, target=None, removed=())
-
-    def refuses(self, content: Content) -> bool:
-        """Whether exactly this content, from exactly these keys, has failed before."""
-        return self.bad is not None and (self.bad.data_revision, self.bad.hash) == (
-            content.data_revision,
-            content.hash,
+    def swapping(
+        self, target: Content, generation: int, changed: tuple[str, ...], removed: tuple[str, ...]
+    ) -> Manifest:
+        """Return the manifest of an apply that has saved the old files, and is about to replace them."""
+        changed = tuple(dict.fromkeys((*self.changed, *changed)))
+        return replace(
+            self, phase=Phase.SWAPPING, target=target, generation=generation, changed=changed, removed=removed
         )
 
+    def in_phase(self, phase: Phase) -> Manifest:
+        """Return the manifest of the same unfinished apply in another phase."""
+        return replace(self, phase=phase)
 
-def to_json(manifest: Manifest) -> bytes:
-    """The text of the manifest's file. It lacks the cause of a hold, which 0.3.0 would refuse to read."""
-    held = manifest.bad and {
-        name: value for name, value in fields_of(manifest.bad).items() if name != "cause"
-    }
-    return json_line({"format": FORMAT, **fields_of(manifest), "bad": held})
+    def idle(self) -> Manifest:
+        """Return the manifest after the end of an apply, with ``current`` on disk."""
+        return replace(self, phase=Phase.IDLE, target=None, removed=())
 
+    def accepted(self, now: float) -> Manifest:
+        """Return the manifest after a successful apply, whose target has become the current content."""
+        return replace(self.idle(), current=self.on_disk, applied_at=now)
 
-def cause_line(held: HeldContent) -> bytes:
-    """The text that is stored beside the manifest for the cause of its hold."""
-    return f"{held.cause} {held.data_revision} {held.hash}".encode()
+    def reopened(
+        self, generation: int, before: Content, applied_at: float, changed: tuple[str, ...]
+    ) -> Manifest:
+        """Return the manifest as it was while the current files were reloaded, from the generation before."""
+        return Manifest(
+            self.resource, before, self.current, Phase.RELOADING, generation, (), changed, applied_at
+        )
 
-
-def _with_cause(held: HeldContent, stored_cause: bytes) -> HeldContent:
-    for cause in HoldCause:
-        if cause_line(candidate := replace(held, cause=cause)) == stored_cause:
-            return candidate
-    return replace(held, cause=HoldCause.OPERATOR) if held.error.startswith(_BY_HAND_IN_OLD_RECORDS) else held
+    def with_unloaded(self, changed: tuple[str, ...]) -> Manifest:
+        """Return the manifest with these as the files that the service has yet to load."""
+        return replace(self, changed=changed)
 
 
 def json_line(document: Mapping[str, Any]) -> bytes:
@@ -198,28 +158,6 @@ def fields_of(value: Any) -> dict[str, Any]:
     ``dataclasses.asdict`` copies everything below them, which takes much longer.
     """
     return {name: getattr(value, name) for name in value.__dataclass_fields__}
-
-
-def from_json(data: bytes, stored_cause: bytes = b"") -> Manifest:
-    """The manifest in ``data``. Raises ValueError for invalid JSON, another format or a field of
-    the wrong type.
-    """
-    document = json.loads(data)
-    if not isinstance(document, dict) or document.pop("format", None) not in READABLE:
-        raise ValueError(f"not a manifest of format {FORMAT}")
-    try:
-        bad, target = document.pop("bad"), document.pop("target")
-        return Manifest(
-            phase=Phase(document.pop("phase")),
-            current=content_from(document.pop("current")),
-            target=content_from(target) if target else None,
-            removed=tuple(document.pop("removed")),
-            changed=tuple(document.pop("changed")),
-            bad=_with_cause(HeldContent(**bad), stored_cause) if bad else None,
-            **document,
-        )
-    except (KeyError, TypeError, AttributeError) as error:
-        raise ValueError(f"not a manifest: {error}") from error
 
 
 def content_from(document: dict[str, Any]) -> Content:

@@ -9,51 +9,53 @@ import contextlib
 import json
 import logging
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, replace
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
+from etcd_agent.disk import record_file, side_files
 from etcd_agent.disk.file_cache import FileCache
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.generations import Generations
-from etcd_agent.disk.manifest import Manifest, cause_line, from_json, to_json
+from etcd_agent.disk.manifest import Manifest
 from etcd_agent.disk.ownership import Owners
+from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.disk.saved_acls import SavedAcls
 from etcd_agent.disk.stage import Stage
-from etcd_agent.model.blame import Baseline, FailedAttempts, Probation
 from etcd_agent.model.results import Snapshot
-from etcd_agent.model.service import Due
+from etcd_agent.model.service import Owed
 
 logger = logging.getLogger(__name__)
 
 _T = TypeVar("_T")
 _MANIFEST = "manifest.json"
+_SERVICE = "service.json"
+_NO_RECORD = b"{}\n"
+
+
+@dataclass(frozen=True, slots=True)
+class _Stored:
+    """Manifest and record with the texts that they were read from, so that those are parsed only once."""
+
+    manifest_text: bytes | None
+    service_text: bytes
+    side_texts: Mapping[str, bytes]
+    manifest: Manifest
+    record: ServiceRecord
 
 
 class StateFolder:
-    """The folder of the resource ``name``.
-
-    ``checks`` names the checks that have accepted the files on disk. ``reloaded`` is not empty while the
-    service has loaded them and the apply only waits for its health. ``destinations`` remembers those files
-    between passes, in memory.
-    """
+    """The folder of the resource ``name``. ``destinations`` remembers its files between passes, in memory."""
 
     def __init__(self, files: FileSystem, state_dir: str, name: str, owners: Owners) -> None:
         self._files = files
         self._name = name
         self._owners = owners
         self._path = path = f"{state_dir}/resources/{name}"
-        # The last manifest with its text, so that an unchanged file is not parsed again.
-        self._parsed: tuple[bytes, Manifest] | None = None
+        self._stored: _Stored | None = None
         self.stage = Stage(files, f"{path}/stage")
         self.destinations = FileCache(files)
         self.generations = Generations(files, f"{path}/generations")
         self.acls = SavedAcls(files, f"{path}/acls")
-        self._attempts = Note(files, f"{path}/attempts")
-        self._hold = Note(files, f"{path}/hold")
-        self._probations = Note(files, f"{path}/probations")
-        self._baseline = Note(files, f"{path}/baseline")
-        self.reloaded = Note(files, f"{path}/reloaded")
-        self.checks = Note(files, f"{path}/checks")
 
     def own(self, files: Mapping[str, _T]) -> Mapping[str, _T]:
         """``files``, by destination, without those that another resource now writes."""
@@ -72,29 +74,86 @@ class StateFolder:
         return manifest
 
     def stored_manifest(self) -> Manifest:
-        """Read the manifest. A damaged manifest is set aside, and its replacement requires a reload."""
-        path = f"{self._path}/{_MANIFEST}"
-        state = self._files.read(path)
-        if state is None:
-            return Manifest(self._name)
-        parsed = self._parsed
-        try:
-            if parsed is None or parsed[0] != state.content:
-                parsed = self._parsed = (state.content, from_json(state.content, self._hold.read()))
-            return parsed[1]
-        except ValueError as error:
-            logger.error("%s: %s is damaged (%s); starting from the files on disk", self._name, path, error)
-            self._files.write_private(f"{path}.damaged", state.content)
-            return Manifest(self._name, reload_pending=True)
+        """The manifest as it is stored."""
+        return self._load().manifest
 
-    def save(self, manifest: Manifest) -> Manifest:
-        """Write the manifest durably, and return it."""
-        if manifest.bad is not None:
-            self._hold.write(cause_line(manifest.bad))
-        text = to_json(manifest)
-        self._write(_MANIFEST, text)
-        self._parsed = (text, manifest)
-        return manifest
+    def record(self) -> ServiceRecord:
+        """The record of the resource's service."""
+        return self._load().record
+
+    def save(self, manifest: Manifest, record: ServiceRecord) -> None:
+        """Write manifest and record durably, as far as they have changed."""
+        before = self._load()
+        if before.side_texts:
+            before = self._migrate(before)
+        is_manifest_same = (
+            before.manifest_text is not None
+            and manifest == before.manifest
+            and (record.is_reload_pending, record.hold)
+            == (before.record.is_reload_pending, before.record.hold)
+        )
+        manifest_text = (
+            before.manifest_text if is_manifest_same else record_file.manifest_text(manifest, record)
+        )
+        service_text = record_file.service_text(manifest, record)
+        writes = [
+            (_SERVICE, service_text, before.service_text),
+            (_MANIFEST, manifest_text, before.manifest_text),
+        ]
+        # The file that takes over a debt is written first, so a kill between the two loses none.
+        for name, text, old_text in reversed(writes) if record.is_reload_pending else writes:
+            if text is not None and text != old_text:
+                self._write(name, text)
+        self._stored = _Stored(manifest_text, service_text, {}, manifest, record)
+
+    def save_record(self, record: ServiceRecord) -> ServiceRecord:
+        """Write the record durably if it has changed, and return it."""
+        stored = self._load()
+        if record != stored.record:
+            self.save(stored.manifest, record)
+        return record
+
+    def _load(self) -> _Stored:
+        """Read manifest and record. A damaged manifest is set aside, and its replacement is owed a reload."""
+        manifest_text, service_text = self._read(_MANIFEST), self._read(_SERVICE) or _NO_RECORD
+        known = self._stored
+        if known and (known.manifest_text, known.service_text) == (manifest_text, service_text):
+            return known
+        manifest, record = self._parse_manifest(manifest_text)
+        # These exist only if an earlier release has run last, so they are newer than service.json.
+        side_texts = {name: text for name in side_files.NAMES if (text := self._read(name)) is not None}
+        try:
+            document = json.loads(service_text) | side_files.as_service_fields(side_texts, manifest)
+            record = record_file.read_service(document, manifest, record)
+        except (ValueError, TypeError) as error:
+            logger.error(
+                "%s: %s/%s is damaged (%s); going on without it", self._name, self._path, _SERVICE, error
+            )
+        self._stored = _Stored(manifest_text, service_text, side_texts, manifest, record)
+        return self._stored
+
+    def _parse_manifest(self, text: bytes | None) -> tuple[Manifest, ServiceRecord]:
+        """Return the manifest with its part of the record; empty ones for a new resource."""
+        if text is None:
+            return Manifest(self._name), ServiceRecord()
+        try:
+            return record_file.read_manifest(text)
+        except ValueError as error:
+            path = f"{self._path}/{_MANIFEST}"
+            logger.error("%s: %s is damaged (%s); starting from the files on disk", self._name, path, error)
+            self._files.write_private(f"{path}.damaged", text)
+            return Manifest(self._name), ServiceRecord(owed=Owed.RELOAD)
+
+    def _migrate(self, stored: _Stored) -> _Stored:
+        """Move the side files of an earlier release into service.json. A kill in between changes nothing."""
+        text = record_file.service_text(stored.manifest, stored.record)
+        self._write(_SERVICE, text)
+        for name in stored.side_texts:
+            self._files.discard(f"{self._path}/{name}")
+            self._files.remove(f"{self._path}/{name}")
+        self._files.sync_above([f"{self._path}/{_SERVICE}"])
+        self._stored = replace(stored, service_text=text, side_texts={})
+        return self._stored
 
     def leased(self) -> frozenset[str]:
         """The keys whose absence is no loss: they had a lease, or were gone before a rollback by hand."""
@@ -115,70 +174,12 @@ class StateFolder:
     def save_leased(self, keys: Iterable[str]) -> None:
         self._write("leased", json.dumps(sorted(keys)).encode())
 
-    def baseline(self) -> Baseline:
-        """The services before the last change."""
-        with contextlib.suppress(ValueError, TypeError, AttributeError):  # none, or damaged
-            return Baseline(
-                **{name: tuple(names) for name, names in json.loads(self._baseline.read()).items()}
-            )
-        return Baseline()
-
-    def save_baseline(self, baseline: Baseline) -> None:
-        if baseline != self.baseline():
-            self._write("baseline", json.dumps(asdict(baseline)).encode())
-
-    def failed_attempts(self) -> dict[str, FailedAttempts]:
-        """The failures since the last successful apply, oldest first."""
-        with contextlib.suppress(ValueError, TypeError, AttributeError):  # none, or damaged
-            return {
-                name: FailedAttempts(**fields) for name, fields in json.loads(self._attempts.read()).items()
-            }
-        return {}
-
-    def save_failed_attempts(self, entries: Mapping[str, FailedAttempts]) -> None:
-        self._attempts.write(json.dumps(entries, default=asdict).encode() if entries else b"")
-
-    def probations(self) -> dict[str, Probation]:
-        """The contents that can still be rolled back, by their hashes."""
-        with contextlib.suppress(ValueError, TypeError, AttributeError):  # none, or damaged
-            return {name: Probation(**fields) for name, fields in json.loads(self._probations.read()).items()}
-        return {}
-
-    def save_probations(self, records: Mapping[str, Probation]) -> None:
-        self._probations.write(json.dumps(records, default=asdict).encode() if records else b"")
-
-    def due(self) -> Due:
-        """What must still be done once the services run."""
-        state = self._files.read(f"{self._path}/due")
-        if state is None:
-            return Due.NOTHING
-        return Due.HEALTH_TEST if state.content == Due.HEALTH_TEST.encode() else Due.RELOAD
-
-    def note_due(self, due: Due) -> None:
-        if due is self.due():
-            return
-        if due is Due.NOTHING:
-            self._files.remove(f"{self._path}/due")
-        else:
-            self._files.write_private(f"{self._path}/due", due.encode())
-
     def tidy(self, *, generations: int, keeps_stage: bool) -> None:
         """Remove what an idle resource does not need, including incomplete files left by a kill."""
         if not keeps_stage:
             self.stage.remove()
         self._files.remove_directory(f"{self._path}/overlay")
-        for name in (
-            _MANIFEST,
-            "checks",
-            "leased",
-            "attempts",
-            "baseline",
-            "hold",
-            "probations",
-            "reloaded",
-            "due",
-            "acls",
-        ):
+        for name in (_MANIFEST, _SERVICE, "leased", "acls"):
             self._files.discard(f"{self._path}/{name}")
         self.generations.keep(generations)
 
@@ -186,18 +187,6 @@ class StateFolder:
         self._files.make_directory(self._path)
         self._files.write_private(f"{self._path}/{name}", content)
 
-
-class Note:
-    """A short text in a file of its own. It is empty while there is no file."""
-
-    def __init__(self, files: FileSystem, path: str) -> None:
-        self._files = files
-        self._path = path
-
-    def read(self) -> bytes:
-        state = self._files.read(self._path)
-        return state.content if state else b""
-
-    def write(self, text: bytes) -> None:
-        if text != self.read():
-            self._files.write_private(self._path, text)
+    def _read(self, name: str) -> bytes | None:
+        state = self._files.read(f"{self._path}/{name}")
+        return state.content if state else None

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 from etcd_agent.errors import ReloadError
 from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Applied, Event, Problem
-from etcd_agent.model.service import Activity, Due, ServiceState, are_left_alone, due_after
+from etcd_agent.model.service import Activity, Owed, ServiceState, are_left_alone, owed_after
 from etcd_agent.model.settings import Command, Resource
 from etcd_agent.process import commands, workers
 from etcd_agent.systemd import units
@@ -78,7 +78,7 @@ class BuiltinPlugin:
             return unit.reload(applied, *_systemctl_arguments(action), environment=variables)
         assert reload.cmd is not None
         states = self.agent_observe(resource) if reload.observe else []
-        if due_after(states) is Due.RELOAD and are_left_alone(states, applied.was_running):
+        if owed_after(states) is Owed.RELOAD_AFTER_START and are_left_alone(states, applied.was_running):
             return f"{states[0].name} is starting, so the command is run later"
         if units.Unit.is_command_needless(resource, states, applied.was_running):
             return units.Unit.run_longer_command(

@@ -7,7 +7,10 @@ second attempt waits until the service is healthy. Waiting restarts nothing.
 from __future__ import annotations
 
 import enum
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+
+from etcd_agent.model.service import Activity, ServiceState
 
 MOST_ATTEMPTS = 2
 
@@ -30,27 +33,28 @@ class Baseline:
     failing_checks: tuple[str, ...] = ()
     """The plugins whose health check failed already. It says nothing about the change."""
 
+    def with_started(self, states: Sequence[ServiceState]) -> Baseline:
+        """Return the baseline with the services that have started since it was recorded."""
+        running = dict.fromkeys((*self.running, *(state.name for state in states if state.is_running)))
+        stopped = tuple(name for name in self.stopped if name not in running)
+        return Baseline(tuple(running), stopped, self.failing_checks)
 
-@dataclass(frozen=True, slots=True)
-class FailedAttempts:
-    """How often a content has failed, with the error and the time (seconds since the epoch) of the last."""
+    def new_failures(self, failing: Mapping[str, str]) -> dict[str, str]:
+        """Return the failing health checks that say something about the change."""
+        return {name: message for name, message in failing.items() if name not in self.failing_checks}
 
-    count: int
-    hash: str
-    error: str
-    at: float
-    was_down: bool = False
-    """The service had no process afterwards, so any later start has read the files on disk."""
+    def crashing(self, states: Sequence[ServiceState]) -> list[ServiceState]:
+        """Return the services that ran before the change, and have failed or are in a loop of restarts."""
+        return [state for state in states if state.is_crashing and state.name in self.running]
 
+    def has_one_failed(self, states: Sequence[ServiceState]) -> bool:
+        """Whether a service that ran before the change has failed, and has no process."""
+        return any(state.activity is Activity.FAILED and state.name in self.running for state in states)
 
-@dataclass(frozen=True, slots=True)
-class Probation:
-    """A failure of the service still counts against an applied content."""
-
-    generation: int
-    """The one that a rollback restores; 0 if there is none."""
-    until: float | None
-    """In seconds since the epoch. None: the time begins when the service runs."""
+    def are_back(self, states: Sequence[ServiceState]) -> bool:
+        """Whether services are observed, and all run that were not stopped before the change."""
+        expected = [state for state in states if state.name not in self.stopped]
+        return bool(expected) and all(state.is_running for state in expected)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

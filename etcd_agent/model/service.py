@@ -67,6 +67,11 @@ class ServiceState:
         return self.age_s is not None and self.age_s < self.start_timeout_s
 
     @property
+    def has_started(self) -> bool:
+        """Whether it runs, and has had its time to start."""
+        return self.is_running and not self.is_young
+
+    @property
     def is_crashing(self) -> bool:
         """Whether it has failed, or systemd has restarted it a moment ago."""
         return self.activity is Activity.FAILED or (self.restarts > 0 and self.is_young)
@@ -87,12 +92,20 @@ class ServiceState:
         return f"{self.name} {self.activity.value}" + (f" ({self.detail})" if self.detail else "")
 
 
-class Due(enum.StrEnum):
-    """What must still be done once the services run. The values are stored."""
+class Owed(enum.StrEnum):
+    """What the agent must still do for a service, because of the files on disk. The values are stored."""
 
-    NOTHING = ""
-    HEALTH_TEST = "health test"
+    NOTHING = "nothing"
     RELOAD = "reload"
+    """The files are new or restored, and the service may not have read them."""
+    RESULT = "result"
+    """It has been reloaded. The apply only waits for the health check, or for the end of the bake time."""
+    WITHHELD_RELOAD = "withheld reload"
+    """The old files are back, and ``rollback.reload = false`` forbids their reload."""
+    RELOAD_AFTER_START = "reload after start"
+    """It was starting when the files were replaced, and may have read the old ones."""
+    HEALTH_CHECK = "health check"
+    """The files have not passed the health check: the service was stopped, or failed it before them."""
 
 
 def is_left_alone(state: ServiceState, was_running: Collection[str]) -> bool:
@@ -106,15 +119,16 @@ def are_left_alone(states: Sequence[ServiceState], was_running: Collection[str])
     return bool(states) and all(is_left_alone(state, was_running) for state in states)
 
 
-def due_after(states: Sequence[ServiceState]) -> Due:
-    """What is due for services that were in these states when their files had just been replaced."""
+def owed_after(states: Sequence[ServiceState]) -> Owed:
+    """What is owed for services that were in these states when their files had just been replaced."""
     if any(each.activity is Activity.STARTING for each in states):
-        return Due.RELOAD
-    return Due.NOTHING if all(each.is_running for each in states) else Due.HEALTH_TEST
+        return Owed.RELOAD_AFTER_START
+    return Owed.NOTHING if all(each.is_running for each in states) else Owed.HEALTH_CHECK
 
 
-def needs_reload(states: Sequence[ServiceState], due: Due) -> bool:
-    is_time = due is Due.RELOAD and due_after(states) is not Due.RELOAD
+def needs_reload(states: Sequence[ServiceState], owed: Owed) -> bool:
+    """Whether a running service is known to lack the files, or has started while they were written."""
+    is_time = owed is Owed.RELOAD_AFTER_START and owed_after(states) is not Owed.RELOAD_AFTER_START
     return any(each.is_running and (is_time or each.outdated) for each in states)
 
 

@@ -112,6 +112,10 @@ class Host:
         return self.applier.manifest(self.config.resources[0])
 
     @property
+    def record(self):
+        return self.applier.record(self.config.resources[0])
+
+    @property
     def reloads(self) -> int:
         path = self.folder / "reloads"
         return path.stat().st_size if path.exists() else 0
@@ -151,17 +155,17 @@ def expected(values: dict[str, str]) -> dict[str, str]:
 
 def check_resume(host: Host, allowed: list[dict[str, str]], step: str) -> None:
     """Restart without the store: the interrupted apply is completed or undone, and the service reloaded."""
-    reloads, owed = host.reloads, host.manifest.reload_pending
+    reloads, owed = host.reloads, host.record.is_reload_pending
     host.do(settle)
     after = disk(host.folder)
     assert after in allowed, f"half old, half new after a kill before {step!r}: {after}"
-    assert host.manifest.phase is Phase.IDLE and not host.manifest.reload_pending, step
+    assert host.manifest.phase is Phase.IDLE and not host.record.is_reload_pending, step
     running = host.folder / "running"
     assert not after or running.read_text() == "".join(after[name] for name in sorted(after)), step
     assert host.reloads > reloads or not owed, f"the pending reload is missing: {step}"
 
 
-LASTING = {"manifest.json", "generations", "checks", "leased", "attempts", "hold"}
+LASTING = {"manifest.json", "service.json", "generations", "leased"}
 
 
 def each_kill(

@@ -3,7 +3,6 @@ error of one type, plans are complete, and no change is lost."""
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import re
@@ -19,7 +18,7 @@ from etcd_agent.config.resource_file import load_resource
 from etcd_agent.config.toml_table import locate
 from etcd_agent.daemon.scheduler import NEVER, Pacer, Scheduler
 from etcd_agent.daemon.systemd import Notifier
-from etcd_agent.disk.manifest import Content, FileRecord, HeldContent, Manifest, Phase, from_json, to_json
+from etcd_agent.disk.manifest import Content, FileRecord, Manifest
 from etcd_agent.errors import AgentError, CheckError, ConfigError, GuardError
 from etcd_agent.model.results import (
     APPLIED,
@@ -152,36 +151,6 @@ def test_a_plan_carried_out_leaves_nothing_to_plan(
     again = make_plan(resource, snapshot, files, everything, Manifest("r", plan.target), safety=safety)
     assert not again.actions and again.empty
     assert again.target == plan.target
-
-
-RECORDS = st.builds(FileRecord, st.text(max_size=4), *[st.integers(0, 9)] * 4)
-CONTENTS = st.builds(
-    Content, *[st.integers(0, 2**64)] * 3, st.text(max_size=4), st.dictionaries(KEYS, RECORDS, max_size=3)
-)
-MANIFESTS = st.builds(
-    Manifest,
-    resource=st.text(max_size=5),
-    current=CONTENTS,
-    target=st.none() | CONTENTS,
-    phase=st.sampled_from(Phase),
-    reload_pending=st.booleans(),
-    generation=st.integers(0, 9),
-    removed=st.lists(KEYS, max_size=2).map(tuple),
-    changed=st.lists(KEYS, max_size=2).map(tuple),
-    bad=st.none() | st.builds(HeldContent, st.integers(), st.text(), st.text()),
-)
-
-
-@given(MANIFESTS)
-def test_a_manifest_is_read_back(manifest: Manifest) -> None:
-    assert from_json(to_json(manifest)) == manifest
-
-
-@given(manifest=MANIFESTS, cut=st.integers(0, 400), junk=st.binary(max_size=5))
-def test_a_damaged_manifest_is_a_value_error_or_a_manifest(manifest: Manifest, cut: int, junk: bytes) -> None:
-    data = to_json(manifest)
-    with contextlib.suppress(ValueError):
-        from_json(data[:cut] + junk)
 
 
 @given(

@@ -17,19 +17,19 @@ from typing import Any
 
 import pytest
 
-from etcd_agent.apply import installer
 from etcd_agent.apply.files import plan
 from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.service import observer
 from etcd_agent.apply.service.observer import Reloading
 from etcd_agent.apply.service.service_watch import ServiceWatch
+from etcd_agent.apply.steps import roll_back
 from etcd_agent.cli.main import _status_of
 from etcd_agent.daemon.metrics import Metrics
 from etcd_agent.daemon.scheduler import Pacer, Scheduler
 from etcd_agent.fleet.report import document_of
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.results import PassOutcome, ResourceStatus, State
-from etcd_agent.model.service import Due
+from etcd_agent.model.service import Owed
 from etcd_agent.model.settings import Resource
 from etcd_agent.render import render_cache
 from etcd_agent.render.renderer import Renderer
@@ -86,7 +86,7 @@ def simulate(seed: int, renderer: Renderer) -> World:
     check_converged(world)
     check_views(world)
     for resource in world.config.resources:
-        owed = world.agent.applier.manifest(resource).reload_pending
+        owed = world.agent.applier.is_reload_pending(resource)
         # A file that was written while its service was stopped was never tried; the service may refuse it.
         is_refused = any(mark in world.text(resource) for mark in MARKS)
         assert is_refused or not owed, f"{resource.name}: a reload is still pending"
@@ -170,7 +170,7 @@ def check_end(world: World) -> None:
         assert (status.state, status.error) == (State.APPLIED, ""), f"{resource.name}: {status}"
         assert world.text(resource) == wanted == world.host.running[resource.name], resource.name
         manifest = world.agent.applier.manifest(resource)
-        assert not manifest.reload_pending and manifest.target is None
+        assert not world.agent.applier.is_reload_pending(resource) and manifest.target is None
     left = [path for path in world.files.files if path.endswith(".new") or "/stage/" in path]
     assert not left, left
 
@@ -256,9 +256,9 @@ PLANTED: dict[str, tuple[tuple[object, str, Callable[..., Any]], ...]] = {
     ),
     "another cluster is taken": ((plan, "guard_cluster", lambda snapshot, manifest: None),),
     "a dependant does not wait": ((Scheduler, "_obstacles", lambda self, pacer: []),),
-    "what a kill left is not taken up": ((Installer, "settle", lambda self, timing=None: None),),
+    "what a kill left is not taken up": ((Installer, "finish_pending", lambda self, timing=None: None),),
     "a reload is taken for granted": ((observer, "reload_lacks", lambda before, now: ""),),
-    "a start has read the new files": ((Reloading, "due", lambda self, look: Due.HEALTH_TEST),),
+    "a start has read the new files": ((Reloading, "owed", lambda self, look: Owed.HEALTH_CHECK),),
     "the end of a service is not noticed": ((ServiceWatch, "changed", lambda self: []),),
     "a file is not rendered again": ((render_cache, "subtrees_with", lambda key: [key]),),
     "an edited file looks unchanged": ((MemoryFiles, "signatures", _blind_below("/out/")),),
@@ -285,7 +285,7 @@ def test_a_planted_bug_is_found(bug: str, renderer: Renderer, monkeypatch: pytes
 
 
 def blame_always(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(installer, "judge", lambda facts: Verdict.CONTENT)
+    monkeypatch.setattr(roll_back, "judge", lambda facts: Verdict.CONTENT)
 
 
 def forget_what_is_held(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,8 +10,9 @@ from random import Random
 
 import pytest
 
-from etcd_agent.apply.service import control as service
-from etcd_agent.apply.service import health, observer, retries
+from etcd_agent.apply.rules import decide, probation, retries
+from etcd_agent.apply.service import health, observer
+from etcd_agent.model.blame import Baseline
 from etcd_agent.model.results import State
 from etcd_agent.model.settings import Health, Reload
 from etcd_agent.systemd import unit_state, units
@@ -185,18 +186,18 @@ def test_no_story_harms_the_service(monkeypatch):
         simulate(seed, monkeypatch)
 
 
+def _at_once_unless_held(record, target, *others):
+    return retries.next_try(replace(record, attempts={}), target, *others)
+
+
 PLANTED = {
     "no time to start": (health.HealthChecks, "time_to_start_after", lambda self, reloading: 0.0),
     "the start limit is used up": (units.Unit, "_act", lambda self, state, verb: None),
     "a stopped service is tested": (observer, "are_left_alone", lambda states, was_running: False),
     "a failed unit stays down": (units, "_is_broken_by_change", lambda state, applied: False),
-    "an old failure counts": (service, "new_failures", lambda failing, failed_before: failing),
-    "a crash without an agent is missed": (
-        service.ServiceControl,
-        "has_crashed_early",
-        lambda self, content, overdue_s: False,
-    ),
-    "retries do not wait": (retries.Retries, "refusal", lambda self, target, current: None),
+    "an old failure counts": (Baseline, "new_failures", lambda self, failing: failing),
+    "a crash without an agent is missed": (probation, "has_crashed_in_time", lambda *arguments: False),
+    "retries do not wait": (decide, "next_try", _at_once_unless_held),
 }
 
 

@@ -15,7 +15,7 @@ from typing import Any
 import apsw
 import pytest
 
-from etcd_agent.disk import manifest
+from etcd_agent.disk import record_file
 from etcd_fleet.setup.invitation import Kind, decode
 from etcd_server.storage import raftlog
 from etcd_server.storage.directory.datadir import FORMAT
@@ -257,9 +257,9 @@ def test_saved_logins_work_and_open_invitations_can_be_used(tmp_path: Path, name
 def test_a_manifest_of_the_first_format() -> None:
     """That commit's `to_json` wrote it, for an apply in progress. The format did not record the keys."""
     stored = (FIXTURES / "manifest-1-91412f0.json").read_bytes()
-    expected = json.loads(stored) | {"format": manifest.FORMAT}
+    expected = json.loads(stored) | {"format": record_file.FORMAT}
     expected["current"]["keys"] = expected["target"]["keys"] = {}
-    assert json.loads(manifest.to_json(manifest.from_json(stored))) == expected
+    assert json.loads(record_file.manifest_text(*record_file.read_manifest(stored))) == expected
 
 
 def test_the_manual_has_the_formats_of_this_version() -> None:

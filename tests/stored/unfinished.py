@@ -1,4 +1,4 @@
-"""A fixture's agent with unfinished work, which it keeps in the files beside its manifests.
+"""A fixture's agent with unfinished work.
 
 Each resource restarts a unit of its name. A script stands in for systemctl, and files decide what it answers.
 """
@@ -89,12 +89,13 @@ def write(agent: Agent, api: Api) -> None:
     for name in RESOURCES[:-1]:
         agent.call("once", name)
     configure("killed", retries=1000)
-    mark = agent.folder / "state/resources/killed/reloaded"
+    calls = agent.folder / "killed.calls"
+    calls.write_text("")
     with subprocess.Popen(
         [*agent.command, "once", "killed"], cwd=agent.folder, env=agent.environment
     ) as once:
         try:
-            wait_until(lambda: mark.exists() and mark.read_text(), "the wait for the service's health")
+            wait_until(lambda: "restart\nhealth\nhealth" in calls.read_text(), "the second health check")
         finally:
             once.kill()
     configure("killed")

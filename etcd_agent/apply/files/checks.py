@@ -31,21 +31,22 @@ from etcd_agent.process import commands
 
 
 class Checker:
-    """Stages plans and runs all checks; with ``sync_only`` neither plugins nor the check command."""
+    """Stages plans and checks their format. With ``plugins``, it also runs vetoes and the check command."""
 
-    def __init__(self, files: FileSystem, plugins: PluginSet, *, sync_only: bool = False) -> None:
+    def __init__(self, files: FileSystem, plugins: PluginSet | None) -> None:
         self._files = files
         self._plugins = plugins
-        self._sync_only = sync_only
 
     @cached_property
     def _vetoes(self) -> str:
-        return repr(self._plugins.implementing("agent_validate"))
+        return repr(self._plugins.implementing("agent_validate")) if self._plugins else ""
 
-    def asked(self, resource: Resource) -> bytes:
-        """Identifies the checks: the text differs if another check, or another version of one, would run."""
+    def identity(self, resource: Resource) -> str:
+        """Return a text that differs if another check, or another version of one, would run; "" for none."""
+        if self._plugins is None:
+            return ""
         settings = json.dumps(resource.plugins, sort_keys=True, default=str)
-        return hashlib.sha256(f"{resource.check} {settings} {self._vetoes}".encode()).hexdigest().encode()
+        return hashlib.sha256(f"{resource.check} {settings} {self._vetoes}".encode()).hexdigest()
 
     def check_plan(self, resource: Resource, plan: Plan, snapshot: Snapshot, stage: Stage) -> None:
         """Stage the plan and run all checks. Raises CheckError; touches no destination."""
@@ -65,7 +66,7 @@ class Checker:
             if reason:
                 reason = f"not {resource.check.format}" if resource.sensitive else reason
                 raise CheckError(f"check: {file.dest}: {reason}")
-        if self._sync_only:
+        if self._plugins is None:
             return
         refusals = self._plugins.veto("agent_validate", resource=resource, staged=staged, snapshot=snapshot)
         if refusals:

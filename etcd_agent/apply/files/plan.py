@@ -40,7 +40,7 @@ class Plan:
     target: Content
     files: tuple[RenderedFile, ...]
     actions: tuple[Action, ...]
-    reload_pending: bool
+    reload_pending: bool = False
     drift: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
 
@@ -120,7 +120,6 @@ def make_plan(
         ),
         files=tuple(files),
         actions=tuple(actions),
-        reload_pending=manifest.reload_pending,
         drift=() if resource.drift == "ignore" else tuple(drift),
     )
 
@@ -186,7 +185,7 @@ def go_back(
             actions.append(Action(ActionKind.REMOVE, dest, disk[dest], None, sensitive.get(dest, False)))
     if records != content.files:
         content = replace(content, files=records, hash=content_hash(records))
-    return Plan(resource.name, content, tuple(files), tuple(actions), manifest.reload_pending)
+    return Plan(resource.name, content, tuple(files), tuple(actions))
 
 
 def _leaves_access_alone(resource: Resource, number: int) -> bool:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
 
 from etcd_agent.apply.files.plan import Plan, sha256
 from etcd_agent.disk import paths
@@ -17,7 +16,6 @@ from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import FileRecord, Manifest, Phase
 from etcd_agent.disk.stage import stage_path
 from etcd_agent.disk.state_folder import StateFolder
-from etcd_agent.errors import FilesError
 from etcd_agent.model.results import FileState
 from etcd_agent.model.settings import Resource, Template
 
@@ -31,34 +29,13 @@ class Swap:
         self._files = files
         self._state = state
 
-    def run(self, plan: Plan, before: Manifest, *, needs_reload: bool) -> Manifest:
-        """Replace the old files by the new ones. All new files are written before the first rename.
+    def run(self, plan: Plan, manifest: Manifest) -> None:
+        """Replace the old files by the new ones, which are all written before the first rename.
 
-        Returns the manifest in the phase SWAPPING. After a FilesError the old files are back.
+        ``manifest`` is stored, and in the phase SWAPPING. Raises FilesError.
         """
-        generation = self._save_generation(before, plan)
-        manifest = replace(
-            before,
-            phase=Phase.SWAPPING,
-            target=plan.target,
-            generation=generation,
-            removed=plan.removed,
-            changed=tuple(dict.fromkeys((*before.changed, *plan.changed))),
-            reload_pending=before.reload_pending or needs_reload,
-        )
-        self._state.save(manifest)
-        if before.phase is Phase.WRITTEN:
-            self._state.generations.remove(before.generation)
-        try:
-            states = self._state.acls.states_after(plan.actions)
-            self._files.sync_above(self._replace(manifest, states))
-        except FilesError:
-            self._state.save(replace(manifest, phase=Phase.RESTORING))
-            self.restore(manifest)
-            # No new file was loaded by a reload, so the reload is pending exactly if it was before.
-            self._state.save(replace(before.idle(), generation=generation))
-            raise
-        return manifest
+        states = self._state.acls.states_after(plan.actions)
+        self._files.sync_above(self._replace(manifest, states))
 
     def resume(self, manifest: Manifest) -> bool:
         """Finish an interrupted swap if every (checked) staged file is intact. Returns whether it could."""
@@ -81,7 +58,7 @@ class Swap:
         states = self._state.generations.read(manifest.generation).states
         self._complete(manifest, self._state.own(states))
 
-    def _save_generation(self, before: Manifest, plan: Plan) -> int:
+    def save_generation(self, before: Manifest, plan: Plan) -> int:
         """Save the state to return to, under a new number.
 
         After a delayed reload this is the content that the service last loaded, not the files on disk. Files

@@ -6,7 +6,7 @@ import itertools
 import logging
 import re
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Reloading, States
@@ -113,11 +113,6 @@ class HealthChecks:
 def _may_restart(command: Command) -> bool:
     text = command if isinstance(command, str) else " ".join(command)
     return "start" in text or not _RELOAD_ARGUMENT.search(text)
-
-
-def new_failures(failing: Failing, failed_before: Collection[str]) -> Failing:
-    """The failures that say something about a change."""
-    return {name: message for name, message in failing.items() if name not in failed_before}
 
 
 def unhealthy(failing: Failing) -> HealthError:

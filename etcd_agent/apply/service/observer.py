@@ -19,12 +19,12 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Applied
 from etcd_agent.model.service import (
     Activity,
-    Due,
+    Owed,
     ServiceState,
     are_left_alone,
-    due_after,
     is_left_alone,
     is_loading,
+    owed_after,
     reload_lacks,
     was_stopped_or_restarted,
 )
@@ -129,7 +129,7 @@ class Reloading:
         units = {full_name(unit.name) for unit in Unit.within(self.resource.reload.cmd, self.resource)}
         return self.is_skipped and any(state.name not in units for state in self.before)
 
-    def due(self, now: States) -> Due:
+    def owed(self, now: States) -> Owed:
         """What is left after the health check, which says nothing if a service did not run all the time."""
         # A unit that hung in its start was restarted, so it has not read older files.
         missed = [
@@ -137,8 +137,8 @@ class Reloading:
             for state in self.before
             if is_left_alone(state, self.applied.was_running) or not state.is_unit
         ]
-        due = due_after(missed)
-        return Due.HEALTH_TEST if due is Due.NOTHING and self._has_stopped_or_restarted(now) else due
+        owed = owed_after(missed)
+        return Owed.HEALTH_CHECK if owed is Owed.NOTHING and self._has_stopped_or_restarted(now) else owed
 
     def crash(self, now: States) -> str:
         """How a service has failed since the reload, with its own message; "" if none has."""

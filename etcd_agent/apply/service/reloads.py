@@ -64,23 +64,26 @@ class Reloads:
         self._services: dict[str, threading.Lock] = {}
         self._coming: dict[tuple[str, str | None, bool], _Round] = {}
         self._failures: defaultdict[str, Counter[str]] = defaultdict(Counter)  # by target and resource
-        self._unsettled: dict[str, tuple[str, ...]] = {}  # names of resources, and their targets
+        self._without_result: dict[str, tuple[str, ...]] = {}  # names of resources, and their targets
 
     def note_reload(self, resource: Resource) -> None:
-        """Record that the resource reloads its service, which may be unhealthy until ``note_settled``."""
+        """Record that the resource reloads its service, which may be unhealthy until ``note_result``."""
         with self._lock:
-            self._unsettled[resource.name] = targets(resource)
+            self._without_result[resource.name] = targets(resource)
 
-    def note_settled(self, resource: Resource) -> None:
+    def note_result(self, resource: Resource) -> None:
+        """Record that the resource no longer waits for the result of a reload."""
         with self._lock:
-            self._unsettled.pop(resource.name, None)
+            self._without_result.pop(resource.name, None)
 
-    def is_unsettled_by_others(self, resource: Resource) -> bool:
+    def do_others_await_result(self, resource: Resource) -> bool:
         """Whether another resource has reloaded the same service, and still waits for the result."""
         own = set(targets(resource))
         with self._lock:
             return any(
-                own.intersection(names) for name, names in self._unsettled.items() if name != resource.name
+                own.intersection(names)
+                for name, names in self._without_result.items()
+                if name != resource.name
             )
 
     def note_failure(self, resource: Resource) -> None:

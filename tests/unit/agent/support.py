@@ -170,5 +170,9 @@ class Host:
         return self.applier.run(self.resource, snapshot({KEY: value}, self.revision)).kind
 
     @property
+    def record(self):
+        return self.applier.record(self.resource)
+
+    @property
     def text(self) -> str:
         return (self.folder / "a.conf").read_text()

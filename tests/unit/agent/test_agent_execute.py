@@ -39,7 +39,11 @@ def test_apply_writes_reloads_and_acknowledges(host: Host) -> None:
     assert host.text == "one\n"
     assert (host.folder / "a.conf").stat().st_mode & 0o7777 == 0o644
     manifest = host.executor.manifest(host.resource)
-    assert (manifest.phase, manifest.current.revision, manifest.reload_pending) == (Phase.IDLE, 11, False)
+    assert (manifest.phase, manifest.current.revision, host.record.is_reload_pending) == (
+        Phase.IDLE,
+        11,
+        False,
+    )
     assert host.service.reloads == 1
 
 
@@ -163,7 +167,7 @@ def test_failed_reload_or_health_restores_reloads_and_remembers(host: Host, valu
     assert host.text == "one\n"
     assert host.service.running == {f"{host.folder}/a.conf": b"one\n"}
     manifest = host.executor.manifest(host.resource)
-    assert (manifest.current.revision, manifest.reload_pending) == (11, False)
+    assert (manifest.current.revision, host.record.is_reload_pending) == (11, False)
     reloads = host.service.reloads
     assert host.again(value) == HELD, "the same content with the same keys is not tried again"
     assert host.service.reloads == reloads
@@ -181,7 +185,7 @@ def test_a_return_to_the_old_value_clears_the_failure(host: Host) -> None:
     host.apply("one")
     host.apply("BAD")
     assert host.apply("one") == UNCHANGED
-    assert host.executor.manifest(host.resource).bad is None
+    assert host.record.hold is None
 
 
 def test_a_failing_reload_with_the_old_files_stays_pending_until_it_succeeds(host: Host) -> None:
@@ -189,12 +193,12 @@ def test_a_failing_reload_with_the_old_files_stays_pending_until_it_succeeds(hos
     host.service.always_fail = True
     assert host.apply("two") == ROLLED_BACK
     assert host.text == "one\n"
-    assert host.executor.manifest(host.resource).reload_pending
+    assert host.record.is_reload_pending
     with pytest.raises(ReloadError):
         host.applier.run(host.resource, None)
     host.service.always_fail = False
     assert host.applier.run(host.resource, None).kind == RESUMED
-    assert not host.executor.manifest(host.resource).reload_pending
+    assert not host.record.is_reload_pending
 
 
 def test_without_rollback_the_reload_stays_pending_until_a_newer_key(tmp_path: Path) -> None:

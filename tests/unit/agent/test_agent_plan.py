@@ -7,8 +7,9 @@ from collections.abc import Mapping
 
 import pytest
 
-from etcd_agent.apply.files.plan import Plan, content_hash, diff, make_plan, record_of, sha256, wanted_state
-from etcd_agent.disk.manifest import Content, FileRecord, HeldContent, Manifest, Phase, from_json, to_json
+from etcd_agent.apply.files.plan import Plan, content_hash, diff, make_plan, record_of, wanted_state
+from etcd_agent.disk.manifest import Content, FileRecord, Manifest
+from etcd_agent.disk.record_file import read_manifest
 from etcd_agent.errors import GuardError
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
@@ -159,12 +160,6 @@ def test_plan(name: str) -> None:
     assert text(plan(files, disk, manifest)) == wanted
 
 
-def test_a_plan_with_a_pending_reload_is_not_empty() -> None:
-    manifest = Manifest("web", reload_pending=True)
-    made = plan([RenderedFile(MAIN, b"a\n")], {MAIN: file("a\n")}, manifest)
-    assert not made.actions and not made.empty
-
-
 def test_the_hash_covers_everything_that_is_written_to_disk() -> None:
     def hashed(content: str, mode: int = 0o644, dest: str = MAIN) -> str:
         return content_hash({dest: record_of(file(content, mode), 0)})
@@ -173,30 +168,12 @@ def test_the_hash_covers_everything_that_is_written_to_disk() -> None:
     assert len({hashed("a"), hashed("b"), hashed("a", 0o600), hashed("a", dest="/x")}) == 4
 
 
-def test_a_manifest_is_read_back_from_its_file() -> None:
-    content = Content(7, 42, 41, "hash", {MAIN: FileRecord(sha256(b"a"), 0o640, 1, 2, 0)})
-    manifest = Manifest(
-        "web",
-        content,
-        content,
-        Phase.RELOADING,
-        True,
-        3,
-        ("/x",),
-        (MAIN,),
-        HeldContent(41, "hash", "why"),
-        1.5,
-    )
-    assert from_json(to_json(manifest)) == manifest
-    assert from_json(to_json(Manifest("web"))) == Manifest("web")
-
-
 @pytest.mark.parametrize(
     "data", [b"", b"{}", b"[]", b'{"format": 2}', b'{"format": 1}', b'{"format": 1, "x": 1}']
 )
 def test_a_wrong_manifest_is_a_value_error(data: bytes) -> None:
     with pytest.raises(ValueError):
-        from_json(data)
+        read_manifest(data)
 
 
 @pytest.mark.parametrize(

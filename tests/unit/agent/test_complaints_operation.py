@@ -385,7 +385,7 @@ def test_30_a_rate_limit_is_no_failure(tmp_path: Path, systemctl: Path) -> None:
     with pytest.raises(ReloadError, match="attempted too often"):
         host.apply("two")
     manifest = host.executor.manifest(host.resource)
-    assert host.text == "two\n" and manifest.reload_pending and manifest.phase is Phase.RELOADING
+    assert host.text == "two\n" and host.record.is_reload_pending and manifest.phase is Phase.RELOADING
     (tmp_path / "says").unlink()
     assert host.again("two") == RESUMED
     (tmp_path / "says").write_text("Job for web.service failed.\n")
@@ -425,7 +425,7 @@ def test_30_a_unit_that_bad_files_have_broken_runs_again_with_the_old_ones(
     state.write_text("failed")
     assert host.apply("two") == APPLIED
     assert not systemctl.read_text(), "new files do not start a stopped unit"
-    assert not host.executor.manifest(host.resource).reload_pending
+    assert not host.record.is_reload_pending
 
 
 def test_31_commands_get_names_and_context(tmp_path: Path) -> None:

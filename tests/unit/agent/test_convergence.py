@@ -305,7 +305,7 @@ def test_keys_may_expire_while_their_files_wait_for_the_reload(tmp_path: Path) -
     host.applier.run(host.resource, with_backends(1, ""))
     host.applier.run(host.resource, with_backends(2, "abcde"), defer=True)
     host.executor.state(host.resource).note_leased(with_backends(3, ""))  # a pass whose new files are refused
-    host.executor.begin(host.resource).settle()
+    host.executor.begin(host.resource).finish_pending()
     assert host.applier.run(host.resource, with_backends(4, "")).kind == APPLIED
 
 

@@ -117,7 +117,7 @@ def test_a_torn_file_is_repaired_after_a_crash_at_any_step(tmp_path, change):
             with pytest.raises(Crash):
                 run(folder, CrashingFileSystem(at))
             restarted = host_of(folder, IN_PLACE)
-            restarted.executor.begin(restarted.resource).settle()
+            restarted.executor.begin(restarted.resource).finish_pending()
             assert mounted.read() in ("the first\n", new), whole.steps[at]
             assert os.path.samestat(os.fstat(mounted.fileno()), (folder / "a.conf").stat())
 

@@ -58,7 +58,7 @@ def test_files_are_written_and_no_command_runs(tmp_path: Path) -> None:
     assert synced.text == "REFUSED SICK\n" and ran(tmp_path) == set()
     assert synced.service.events[-1].detail == "neither checked nor reloaded (sync_only)"
     manifest = synced.applier.manifest(synced.resource)
-    assert (manifest.phase, manifest.reload_pending) == (Phase.IDLE, False)
+    assert (manifest.phase, synced.record.is_reload_pending) == (Phase.IDLE, False)
     with pytest.raises(GuardError, match="empty"):
         synced.applier.run(synced.resource, snapshot({KEY: ""}, 20))
 
@@ -84,7 +84,7 @@ def test_a_pending_reload_stays_pending(tmp_path: Path) -> None:
     assert synced.apply("three") == APPLIED and synced.again("three") == UNCHANGED
     assert synced.text == "three\n" and ran(tmp_path) == set()
     manifest = synced.applier.manifest(synced.resource)
-    assert manifest.phase is Phase.IDLE and manifest.reload_pending and manifest.changed
+    assert manifest.phase is Phase.IDLE and synced.record.is_reload_pending and manifest.changed
 
     usual.revision = 21
     assert usual.again("three") == RESUMED and "reloaded" in ran(tmp_path)
@@ -113,7 +113,7 @@ def test_a_kill_at_any_step_leaves_complete_files_and_no_pending_reload(tmp_path
         host.again("two")
         assert host.text == "two\n" and ran(folder) == set()
         manifest = executor.manifest(host.resource)
-        assert (manifest.phase, manifest.reload_pending) == (Phase.IDLE, False), at
+        assert (manifest.phase, host.record.is_reload_pending) == (Phase.IDLE, False), at
         at += 1
     assert at > 10
 

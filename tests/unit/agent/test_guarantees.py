@@ -8,6 +8,7 @@ import pytest
 
 from etcd_agent import Activity, AgentError, Applied, ReloadError, ServiceState, hookimpl, units
 from etcd_agent.apply.applier import exit_status
+from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.service.startup import Startup
 from etcd_agent.errors import GuardError, StoreError
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING
@@ -109,7 +110,7 @@ def test_a_service_that_speaks_of_a_rollback_is_no_operator(tmp_path):
     host = Host(tmp_path, configure(tmp_path))
     host.applier, _ = make_applier(host.config, Refusing())
     assert host.apply("new") == ROLLED_BACK
-    assert not Host(tmp_path, host.config).applier.manifest(host.resource).bad.is_by_hand
+    assert not Host(tmp_path, host.config).record.hold.is_by_hand
 
 
 def test_keys_that_the_agent_may_not_read_do_not_hold_up_the_boot(tmp_path, monkeypatch):
@@ -181,11 +182,11 @@ def test_an_interrupted_change_is_rolled_back_without_a_slot(tmp_path):
     host.applier, context = make_applier(host.config, unit)
     host.apply("old")
     host.applier.run(host.resource, snapshot({KEY: "new"}, 50), defer=True)
-    installer = replace(context.begin(host.resource), gate=FullGroup())
-    assert (installer.settle().kind, host.text) == (WAITING, "new\n")
+    installer = Installer(replace(context.begin(host.resource).work, gate=FullGroup()))
+    assert (installer.finish_pending().kind, host.text) == (WAITING, "new\n")
     unit.state = replace(unit.state, activity=Activity.FAILED)
     assert host.resource in [resource for _ in range(2) for resource in host.applier.changed_services()]
-    assert (installer.settle().kind, host.text) == (ROLLED_BACK, "old\n")
+    assert (installer.finish_pending().kind, host.text) == (ROLLED_BACK, "old\n")
 
 
 class Systemd:
@@ -365,4 +366,4 @@ def test_the_status_tells_that_a_rollback_by_hand_has_failed(tmp_path):
     assert (host.apply("old"), host.apply("new"), host.apply("newer")) == (APPLIED,) * 3
     (tmp_path / "refused").write_text("new\n")
     assert (host.applier.roll_back(host.resource, None).kind, host.text) == (ROLLED_BACK, "newer\n")
-    assert "has failed" in host.applier.manifest(host.resource).bad.error
+    assert "has failed" in host.record.hold.error

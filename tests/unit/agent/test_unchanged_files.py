@@ -15,7 +15,9 @@ from etcd_agent import Staged, hookimpl
 from etcd_agent.daemon import passes
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.generations import Generation, Generations
-from etcd_agent.disk.manifest import Content, FileRecord, Manifest, from_json, to_json
+from etcd_agent.disk.manifest import Content, FileRecord, Manifest
+from etcd_agent.disk.record import ServiceRecord
+from etcd_agent.disk.record_file import manifest_text, read_manifest
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, Entry, FileState, Snapshot
 from tests.unit.agent.support import Service, load_config, make_applier
@@ -296,7 +298,8 @@ def test_any_file_name_survives_in_manifests_and_generations(tmp_path):
         1, 2, 3, "h", dict.fromkeys(names, FileRecord("00", 0o644, 1, 2, 3)), dict.fromkeys(names, 4)
     )
     manifest = Manifest("app", content, Content())
-    assert from_json(to_json(manifest)) == manifest and json.loads(to_json(manifest))["format"] == 2
+    text = manifest_text(manifest, ServiceRecord())
+    assert read_manifest(text)[0] == manifest and json.loads(text)["format"] == 2
     state = FileState(b"\n\xff", 0o600, 1, 2, (('user."', b"\0"),))
     generation = Generation(1, content, 5.0, {**dict.fromkeys(names, state), "/gone": None})
     generations = Generations(FileSystem(), str(tmp_path))

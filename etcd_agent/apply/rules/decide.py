@@ -1,0 +1,297 @@
+"""The one function that decides what happens next to a resource, and its parts. DESIGN.md has it as a table.
+
+Each part is read from the top: the first line that applies gives the step. A rule that needs an observation
+which ``Seen`` lacks returns the step that makes it, and is asked again afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from etcd_agent.apply.files.plan import Plan
+from etcd_agent.apply.modes import Timing
+from etcd_agent.apply.rules import probation, steps
+from etcd_agent.apply.rules.retries import (
+    Later,
+    Never,
+    Now,
+    WhenHealthy,
+    earlier_attempts,
+    next_reload,
+    next_try,
+)
+from etcd_agent.apply.rules.seen import AtRest, Failure, Policy, Seen
+from etcd_agent.apply.rules.steps import Step
+from etcd_agent.disk.manifest import Manifest, Phase
+from etcd_agent.disk.record import ReloadFailure, ServiceRecord
+from etcd_agent.errors import BusyError, HealthError, ReloadError
+from etcd_agent.model.blame import Verdict
+from etcd_agent.model.results import APPLIED, HELD, RESUMED, PassOutcome
+from etcd_agent.model.service import Activity, Owed, needs_reload, owed_after
+
+# A second one is needed if the service restarts just before the first.
+_MOST_MISSED_RELOADS = 2
+
+
+@dataclass(frozen=True, slots=True)
+class Situation:
+    """All that a decision rests on. ``now`` is in seconds since the epoch."""
+
+    manifest: Manifest
+    record: ServiceRecord
+    seen: Seen
+    policy: Policy
+    now: float
+
+
+def next_step(situation: Situation) -> Step:
+    """Return what to do next."""
+    seen, phase = situation.seen, situation.manifest.phase
+    if seen.failure is not None:
+        return _after_failure(situation, seen.failure)
+    if seen.is_follow_up:
+        return _follow_up(situation)
+    if phase is Phase.SWAPPING:
+        return steps.CompleteSwap()
+    if phase is Phase.RESTORING:
+        return steps.CompleteRollback()
+    if seen.plan is not None:
+        return _end_probation(situation) or _for_plan(situation, seen.plan)
+    if _awaits_reload_now(situation):
+        return _for_new_files(situation)
+    return steps.End()
+
+
+# The keys.
+
+
+def _for_plan(situation: Situation, plan: Plan) -> Step:
+    """Decide whether the planned files replace those on disk."""
+    record, seen, now = situation.record, situation.seen, situation.now
+    is_retry = bool(earlier_attempts(record, plan.target, now, is_retry_requested=seen.is_retry_requested))
+    replace = steps.Replace(plan, is_retry)
+    if seen.override.is_forced:
+        return replace
+    if not plan.actions:
+        return _for_same_files(situation, plan)
+    match next_try(record, plan.target, seen, situation.policy, now):
+        case Now():
+            return replace
+        case WhenHealthy(reason):
+            return _if_healthy(seen, replace, otherwise=_held(situation, plan, reason, Verdict.SUSPECT))
+        case Later(reason):
+            return _held(situation, plan, reason, Verdict.SUSPECT)
+        case Never(reason):
+            return _held(situation, plan, reason, None)
+
+
+def _for_same_files(situation: Situation, plan: Plan) -> Step:
+    """Decide about keys whose files are on disk already."""
+    manifest, record = situation.manifest, situation.record
+    if record.owed is Owed.WITHHELD_RELOAD:
+        return steps.Save(record.owing(Owed.RELOAD))  # the keys have returned to the restored files
+    if plan.target.keys != manifest.on_disk.keys and record != record.without_failures():
+        return steps.Save(record.without_failures())
+    if _awaits_reload_now(situation):
+        return _for_new_files(situation)
+    return steps.Keep(plan)
+
+
+def _held(situation: Situation, plan: Plan, reason: str, verdict: Verdict | None) -> Step:
+    """Leave the files as they are. With a verdict, the scheduler asks again later."""
+    on_disk = situation.manifest.current.hash
+    return steps.End(PassOutcome(HELD, plan.target.revision, error=reason, hash=on_disk, verdict=verdict))
+
+
+# New files that are on disk, and have no result yet.
+
+
+def _awaits_reload_now(situation: Situation) -> bool:
+    """Whether an apply has replaced the files, and it is not too early for their reload."""
+    phase = situation.manifest.phase
+    return phase is Phase.RELOADING or (phase is Phase.WRITTEN and situation.seen.timing is Timing.NOW)
+
+
+def _for_new_files(situation: Situation) -> Step:
+    """Decide whether the service gets the files of the unfinished apply now."""
+    seen = situation.seen
+    is_first_try = seen.has_replaced or situation.manifest.phase is Phase.WRITTEN
+    load = partial(steps.LoadNewFiles, APPLIED if is_first_try else RESUMED)
+    step = load(Now()) if is_first_try else _if_reload_is_allowed(situation, load)
+    if seen.has_slot or not isinstance(step, steps.LoadNewFiles):
+        return step
+    if seen.waiting is None:
+        return steps.AskForSlot()
+    return _without_slot(situation, seen.waiting)
+
+
+def _without_slot(situation: Situation, waiting: PassOutcome) -> Step:
+    """Wait for the rollout group, unless the service fails with the new files. A rollback needs no slot."""
+    record, seen = situation.record, situation.seen
+    if not situation.policy.resource.rollback.enabled:
+        return steps.End(waiting)
+    if seen.services is None:
+        return steps.Observe()
+    error = ReloadError("the service has failed with the files of an interrupted apply")
+    roll_back = steps.RollBack(Failure(error, is_late=True))
+    if record.baseline.crashing(seen.services):
+        return roll_back
+    have_started = bool(seen.services) and all(each.has_started for each in seen.services)
+    if have_started and record.owed is Owed.RESULT:
+        if seen.failing is None:
+            return steps.TryHealth()
+        if record.baseline.new_failures(seen.failing):
+            return roll_back
+    return steps.AwaitSlot(waiting)
+
+
+def _after_failure(situation: Situation, failure: Failure) -> Step:
+    """Decide what becomes of the newest files, with which the service has failed."""
+    error, at_rest = failure.error, situation.seen.at_rest
+    if situation.manifest.phase is Phase.IDLE:
+        return steps.RollBack(failure) if at_rest is not None and at_rest.has_way_back else steps.Fail(error)
+    if isinstance(error, BusyError):
+        return steps.Fail(error)  # it has not tried the files, so their reload stays pending
+    if situation.policy.resource.rollback.enabled:
+        return steps.RollBack(failure)
+    return steps.AcceptUnhealthy(error) if isinstance(error, HealthError) else steps.FailReload(error)
+
+
+# The follow-up: the last part of each pass compares the services with the files on disk.
+
+
+def _follow_up(situation: Situation) -> Step:
+    """Decide what the services still need for files that are applied or restored."""
+    record, seen = situation.record, situation.seen
+    if not situation.policy.has_service or situation.manifest.phase is not Phase.IDLE:
+        return steps.End()
+    if record.owed is Owed.WITHHELD_RELOAD:
+        return steps.End()
+    if record.is_reload_pending:
+        return (
+            steps.End() if seen.has_rolled_back else _if_reload_is_allowed(situation, steps.DoPendingReload)
+        )
+    if seen.at_rest is None:
+        return _end_probation(situation) or steps.ObserveAtRest()
+    return (
+        _after_crash(situation, seen.at_rest)
+        or _for_missed_reload(situation, seen.at_rest)
+        or _bring_record_up_to_date(situation, seen.at_rest)
+        or _for_health(situation, seen.at_rest)
+    )
+
+
+def _end_probation(situation: Situation) -> Step | None:
+    """End a probation whose time is over, unless the service has crashed in it while no agent watched."""
+    record, seen, current = situation.record, situation.seen, situation.manifest.current
+    if record.probations and current.hash not in record.probations:
+        return steps.Save(record.without_probations())
+    overdue_s = probation.overdue_s(record, current, situation.now)
+    if overdue_s is None:
+        return None
+    if seen.was_unwatched:
+        if seen.services is None:
+            return steps.Observe()
+        if probation.has_crashed_in_time(record, seen.services, overdue_s):
+            return None
+    return steps.Save(record.without_probations())
+
+
+def _after_crash(situation: Situation, at_rest: AtRest) -> Step | None:
+    """Roll back if a unit has crashed with files on probation. Without a way back, start it again later."""
+    record = situation.record
+    if situation.manifest.current.hash not in record.probations:
+        return None
+    for unit in at_rest.services:
+        if not unit.is_unit or unit.name not in record.baseline.running:
+            continue
+        is_down = unit.activity is Activity.FAILED
+        error = ReloadError(f"{unit.name} has failed soon after its restart")
+        if at_rest.has_way_back and (is_down or unit.restarts):
+            return steps.RollBack(Failure(error, is_late=True))
+        if is_down:
+            return steps.FailReload(error, ReloadFailure.CRASH)
+    return None
+
+
+def _for_missed_reload(situation: Situation, at_rest: AtRest) -> Step | None:
+    """Reload a service that runs with other files than those on disk."""
+    record, reloads = situation.record, situation.seen.missed_reloads
+    if not needs_reload(at_rest.services, record.owed) and not _is_other_unit(record, at_rest):
+        return None
+    if reloads == _MOST_MISSED_RELOADS:
+        error = ReloadError(f"{at_rest.services[0].name} has not loaded the files after {reloads} reloads")
+        return steps.FailReload(error, count=reloads)
+    return _if_reload_is_allowed(situation, steps.DoMissedReload)
+
+
+def _is_other_unit(record: ServiceRecord, at_rest: AtRest) -> bool:
+    """Whether the files were written for a stopped unit, in whose place the resource now names one that runs.
+
+    That follows the correction of a mistyped name.
+    """
+    if record.owed is not Owed.HEALTH_CHECK:
+        return False
+    baseline, states = record.baseline, at_rest.services
+    gone = set(baseline.stopped) - {service.name for service in states}
+    new = [service for service in states if service.name not in (*baseline.running, *baseline.stopped)]
+    return bool(gone) and any(service.is_unit and service.is_running for service in new)
+
+
+def _bring_record_up_to_date(situation: Situation, at_rest: AtRest) -> Step | None:
+    """Record that no service needs a reload, and let the probation begin if they have started."""
+    record = situation.record.without_failed_reload()
+    record = probation.timed(record, situation.manifest.current, at_rest, situation.now)
+    return None if record == situation.record else steps.Save(record)
+
+
+def _for_health(situation: Situation, at_rest: AtRest) -> Step:
+    """Run the health check if the files have not passed it yet, and the services are ready for it."""
+    record, seen, services, now = situation.record, situation.seen, at_rest.services, situation.now
+    if looping := [unit for unit in services if unit.is_running and unit.is_crashing and unit.restarts > 1]:
+        return steps.Watch(f"{looping[0].name} keeps crashing", until=now + looping[0].start_timeout_s)
+    if record.owed is Owed.NOTHING or owed_after(services) is Owed.RELOAD_AFTER_START:
+        return steps.Watch()
+    if record.owed is Owed.RELOAD_AFTER_START:
+        return steps.Save(
+            record.owing(Owed.HEALTH_CHECK)
+        )  # it has stopped, so its next start reads the files
+    if owed_after(services) is Owed.HEALTH_CHECK:
+        return steps.Watch()
+    if at_rest.rest_of_start_s:
+        if seen.failing is None:
+            return steps.TryHealth()
+        if seen.failing:
+            problem = f"{services[0].name} is still starting"
+            return steps.Watch(problem, until=now + at_rest.rest_of_start_s, until_healthy=True)
+    return steps.CheckHealth()
+
+
+# Retries.
+
+
+def _if_reload_is_allowed(situation: Situation, reload: Callable[[Now], Step]) -> Step:
+    """Return the reload, unless one has failed with the files on disk and must not be repeated now."""
+    record, seen = situation.record, situation.seen
+    if record.failed_reload is not None and seen.services is None:
+        return steps.Observe()
+    match next_reload(record, seen.services or (), seen, situation.policy, situation.now):
+        case Now() as permit:
+            return reload(permit)
+        case WhenHealthy(reason, permit):
+            return _if_healthy(seen, reload(permit), otherwise=steps.Fail(ReloadError(reason)))
+        case Later(reason) | Never(reason):
+            return steps.Fail(ReloadError(reason))
+
+
+def _if_healthy(seen: Seen, step: Step, *, otherwise: Step) -> Step:
+    """Return the step if a service runs, or none is observed, and all health checks pass."""
+    if seen.services is None:
+        return steps.Observe()
+    if seen.services and not any(each.is_running for each in seen.services):
+        return otherwise
+    if seen.failing is None:
+        return steps.TryHealth()
+    return otherwise if seen.failing else step

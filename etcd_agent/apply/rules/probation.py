@@ -1,0 +1,71 @@
+"""When the probation of files begins and ends. Until it ends, a failure of the service rolls them back.
+
+Files are on probation after the restart of a unit, and if the service was starting during the apply, or was
+stopped before its end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from etcd_agent.apply.rules.seen import AtRest, Policy
+from etcd_agent.disk.manifest import Content, Manifest
+from etcd_agent.disk.record import ServiceRecord
+from etcd_agent.model.service import Owed, ServiceState, are_left_alone
+
+
+def after_new_files(
+    record: ServiceRecord, manifest: Manifest, until: float | None, policy: Policy
+) -> ServiceRecord:
+    """Return the record with the new files on probation, unless they are proved or have no way back.
+
+    ``record`` says what is still owed after the reload. ``until``: if that has restarted a unit, the end of
+    its time to start.
+    """
+    target = manifest.on_disk
+    was_stopped_meanwhile = record.owed is Owed.HEALTH_CHECK and bool(record.baseline.running)
+    is_unproven = until is not None or was_stopped_meanwhile or record.owed is Owed.RELOAD_AFTER_START
+    if not is_unproven or record.is_held_by_hand or not policy.resource.rollback.enabled:
+        return record.without_probations()
+    if target.hash == manifest.current.hash:
+        return record.with_probation_until(target, until)
+    return record.on_probation(target, manifest.generation, until)
+
+
+def after_same_files(record: ServiceRecord, content: Content, until: float | None) -> ServiceRecord:
+    """Return the record after another reload of applied files. See ``after_new_files`` for ``until``."""
+    if until is not None:
+        return record.with_probation_until(content, until)
+    return record.without_probations() if record.owed is Owed.NOTHING else record
+
+
+def overdue_s(record: ServiceRecord, content: Content, now: float) -> float | None:
+    """Return how long ago the probation of these files has ended; None if it goes on, or there is none."""
+    probation = record.probations.get(content.hash)
+    if probation is None or probation.until is None or now < probation.until:
+        return None
+    return now - probation.until
+
+
+def has_crashed_in_time(record: ServiceRecord, services: Sequence[ServiceState], overdue_s: float) -> bool:
+    """Whether a service is crashing, and may have begun that in a probation that ended so long ago."""
+    return any(not each.has_worked_within(overdue_s) for each in record.baseline.crashing(services))
+
+
+def timed(record: ServiceRecord, content: Content, at_rest: AtRest, now: float) -> ServiceRecord:
+    """Let the time of a probation run only from the service's start, also after a reboot."""
+    probation = record.probations.get(content.hash)
+    if probation is None:
+        return record
+    if at_rest.is_booting and are_left_alone(at_rest.services, record.services_to_bring_back):
+        return record.with_probation_until(content, None)
+    if probation.until is None and _have_started(record, at_rest.services):
+        # The health check has its result only at the end of the time to start.
+        return record.with_probation_until(content, now + 2 * at_rest.start_timeout_s)
+    return record
+
+
+def _have_started(record: ServiceRecord, services: Sequence[ServiceState]) -> bool:
+    """Whether the services run. Beside one that runs, those that were stopped before the change need not."""
+    expected = [each for each in services if each.is_running or each.name not in record.baseline.stopped]
+    return all(each.is_running for each in expected or services)

@@ -1,0 +1,135 @@
+"""Questions about the services of a resource during one pass. They disturb no service and store nothing."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+
+from etcd_agent.apply.files.swap import templates_of
+from etcd_agent.apply.service.health import Failing, HealthChecks, unhealthy
+from etcd_agent.apply.service.memory import Memory
+from etcd_agent.apply.service.observer import Observer, States
+from etcd_agent.apply.service.startup import Startup
+from etcd_agent.disk.manifest import Content
+from etcd_agent.disk.state_folder import StateFolder
+from etcd_agent.errors import AgentError
+from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.results import Applied
+from etcd_agent.model.service import are_left_alone, was_stopped_or_restarted
+from etcd_agent.model.settings import Resource
+
+
+class Inspector:
+    """Asks the plugins about the services of one resource. Each method takes the files that are on disk.
+
+    ``last_failing`` has the health checks that failed after this pass's last reload, so that the end of the
+    pass need not wait for them again.
+    """
+
+    def __init__(
+        self,
+        resource: Resource,
+        state: StateFolder,
+        *,
+        memory: Memory,
+        plugins: PluginSet,
+        observer: Observer,
+        startup: Startup,
+        sleep: Callable[[float], None],
+    ) -> None:
+        self._resource = resource
+        self._state = state
+        self._memory = memory
+        self._plugins = plugins
+        self._startup = startup
+        self._sleep = sleep
+        self._last_look: tuple[Applied, States] | None = None
+        self.observer = observer
+        self.last_failing: Failing = {}
+
+    @property
+    def is_booting(self) -> bool:
+        """Whether the agent has not yet told systemd that it is ready."""
+        return not self._startup.is_over
+
+    def pause(self, seconds: float) -> None:
+        """Wait for a service, which may itself wait until the agent is ready."""
+        self._startup.wait(self._resource.name)
+        self._sleep(seconds)
+
+    def health_checks(self, pause: Callable[[float], None] | None = None) -> HealthChecks:
+        """Return the resource's health checks. ``pause`` waits between two tries."""
+        return HealthChecks(self._resource, self._plugins, self._memory, pause or self.pause)
+
+    def at_rest(self, content: Content) -> Applied:
+        """Return the hooks' argument when no reload is under way. It lacks files with ``action = "none"``."""
+        known = templates_of(self._resource, content.files, content.files)
+        files = tuple(dest for dest in content.files if dest not in known or known[dest].action != "none")
+        return Applied(content.revision, files, (), resources=(self._resource.name,))
+
+    def look(self, content: Content) -> States:
+        """Return the services, compared with these files. Raises ReloadError or CheckError.
+
+        The answer is kept until ``forget``, because a plugin may start a program to give it.
+        """
+        at_rest = self.at_rest(content)
+        if self._last_look is None or self._last_look[0] != at_rest:
+            self._last_look = (at_rest, self.observer.look(self._resource, at_rest) if at_rest.files else ())
+        return self._last_look[1]
+
+    def forget(self) -> None:
+        """Make the next ``look`` ask again."""
+        self._last_look = None
+
+    def states(self, content: Content) -> States:
+        """Return whether the services run now, without comparing their files; () if a plugin cannot tell."""
+        with contextlib.suppress(AgentError):  # the reload, or the end of the pass, reports it
+            states = self.observer.look(self._resource, self._as_reloaded(content))
+            timeouts_s = (state.start_timeout_s for state in states)
+            self._memory.start_timeout_s = max([self._memory.start_timeout_s, *timeouts_s])
+            return states
+        return ()
+
+    def failing(self, content: Content) -> Failing:
+        """Run each health check once, and return those that fail. Safe from any thread."""
+        return self.health_checks().failing(self._as_reloaded(content))
+
+    def awaits_boot(self, content: Content) -> bool:
+        """Whether the agent is not ready yet and the service is stopped, so that it may start any moment."""
+        return self.is_booting and are_left_alone(
+            self.states(content), self._state.record().services_to_bring_back
+        )
+
+    def rest_of_start_s(self, states: States) -> float:
+        """Return how long a unit that someone has just started may still take to become healthy."""
+        return self.health_checks().rest_of_start(states)
+
+    def await_health(self, content: Content, states: States) -> Failing:
+        """Check files that are in force, but have not passed the health check yet.
+
+        Returns the checks that failed before their apply too. Raises HealthError if another one fails.
+        """
+        baseline, checks, failing = self._state.record().baseline, self.health_checks(), self.last_failing
+        if not failing:
+            retries = 0 if baseline.failing_checks else self._resource.health.retries
+            failing = checks.repeat(partial(self.failing, content), retries=retries)
+            if not failing:
+                checks.note_started(states)
+        if baseline.new_failures(failing):
+            raise unhealthy(failing)
+        return failing
+
+    def interrupted_since(self, before: States, content: Content) -> str:
+        """Return the name of a service that someone has stopped or restarted since ``before``, or ""."""
+        running = {state.name: state for state in before if state.is_running}
+        for state in self.states(content) if running else ():
+            if state.name in running and was_stopped_or_restarted(running[state.name], state):
+                return state.name
+        return ""
+
+    def _as_reloaded(self, content: Content) -> Applied:
+        """Return the hooks' argument as if all files had just changed. Plugins then do not compare them."""
+        at_rest = self.at_rest(content)
+        return replace(at_rest, changed=at_rest.files)

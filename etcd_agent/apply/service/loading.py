@@ -1,0 +1,244 @@
+"""One reload of a resource's service, with the wait for its health and the bake time.
+
+A service that is not running gets only its files. One that was restarted gets its time to start. A health
+check that failed before the change cannot fail the change.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+from etcd_agent.apply.service.hardening import with_remedy
+from etcd_agent.apply.service.health import Failing, unhealthy
+from etcd_agent.apply.service.inspector import Inspector
+from etcd_agent.apply.service.observer import Reloading, States
+from etcd_agent.apply.service.reloads import Reloads
+from etcd_agent.disk.manifest import Content
+from etcd_agent.disk.state_folder import StateFolder
+from etcd_agent.errors import AgentError, ReloadError, StoppedError, described
+from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.gate import Gate
+from etcd_agent.model.results import Applied
+from etcd_agent.model.service import Owed, ServiceState, is_left_alone
+from etcd_agent.systemd.units import Unit
+
+_BAKE_STEP_S = 0.125
+# systemd calls most units active before they have read a file. Most that refuse one have exited by then.
+_EARLY_EXIT_S = 2.0
+
+
+class BakeInterruptedError(Exception):
+    """Urgent keys or an undo cannot wait for the end of the bake time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Loaded:
+    """What a reload has left, whether or not the health checks have passed."""
+
+    owed: Owed
+    probation_s: float = 0.0
+    """How long a crash counts against the files, because a unit was restarted with them."""
+    is_tested: bool = True
+    """All services ran with the files."""
+
+
+class Load:
+    """Makes the service load ``content``, once. ``step`` is as ``FileSystem.step``."""
+
+    def __init__(
+        self,
+        reloading: Reloading,
+        content: Content,
+        *,
+        state: StateFolder,
+        inspector: Inspector,
+        plugins: PluginSet,
+        reloads: Reloads,
+        step: Callable[[str, str], None],
+    ) -> None:
+        self.reloading = reloading
+        self._resource = reloading.resource
+        self._content = content
+        self._state = state
+        self._inspector = inspector
+        self._plugins = plugins
+        self._reloads = reloads
+        self._step = step
+        self._checks = inspector.health_checks(self._pause)
+        self._was_reloaded = state.record().owed is Owed.RESULT
+        self._owed = Owed.NOTHING
+
+    def run(self, gate: Gate | None) -> str:
+        """Reload and check health; with a ``gate``, also for the bake time of its group.
+
+        Returns a line for the log. Raises ReloadError, HealthError or BakeInterruptedError.
+        """
+        reloading = self.reloading
+        self._inspector.forget()
+        self._inspector.last_failing = {}
+        if self._was_reloaded:
+            detail = "the service has loaded the files before"
+            reloading.look_before()
+            reloading.after = reloading.before
+        else:
+            detail = self._reload_in_turn()
+        if reloading.is_skipped:
+            self._owed = reloading.owed(())
+            return detail
+        if self._probation_s() and not self._resource.health.configured:
+            self._pause(_EARLY_EXIT_S)
+        self._await_health(self._checks.time_to_start_after(reloading))
+        self._reloads.note_result(self._resource)
+        if gate is not None:
+            self._bake(gate)
+        return detail
+
+    def result(self) -> Loaded:
+        """Return what the reload has left. It is valid after ``run`` has returned, or raised HealthError."""
+        reloading = self.reloading
+        is_tested = not reloading.is_skipped and all(state.is_running for state in reloading.after or ())
+        return Loaded(self._owed, self._probation_s(), is_tested)
+
+    def _probation_s(self) -> float:
+        """Return the longest time to start of the units that were restarted with the files."""
+        reloading = self.reloading
+        if reloading.is_skipped:
+            return 0.0
+        if self._was_reloaded:
+            return max((state.start_timeout_s for state in reloading.before if state.is_young), default=0.0)
+        old_pids = {state.pid for state in reloading.before}
+        restarted = [
+            state for state in reloading.after or () if state.pid not in old_pids and not state.restarts
+        ]
+        return max((state.start_timeout_s for state in restarted), default=0.0)
+
+    # The reload.
+
+    def _reload_in_turn(self) -> str:
+        """Reload when the agent is ready, and no other reload of the service is running."""
+        reloading = self.reloading
+        if self._inspector.is_booting and self._may_wait_for_a_unit():
+            self._inspector.pause(0.0)
+        self._step("before reload", self._resource.name)
+        try:
+            detail = self._reloads.run(
+                self._resource, reloading.applied, self._reload, before_sharing=self._begin_reload
+            )
+        except AgentError:
+            raise
+        except Exception as error:  # a bug in a provider fails this step only
+            raise ReloadError(f"reload: a plugin failed: {described(error)}") from error
+        if reloading.after is None:  # the reload of another resource has covered this one
+            reloading.confirm()
+        self._step("after reload", self._resource.name)
+        return str(detail or "no reload configured")
+
+    def _may_wait_for_a_unit(self) -> bool:
+        """Whether the reload may start a unit, which systemd may hold back until the agent is ready."""
+        reloading, settings = self.reloading, self._resource.reload
+        reloading.look_before()
+        if settings.cmd is not None and Unit.of_command(settings.cmd, self._resource) is None:
+            return not Unit.is_command_needless(
+                self._resource, reloading.before, reloading.applied.was_running
+            )
+        if reloading.before:
+            return not reloading.is_skipped
+        is_unobserved = settings.cmd is not None or not settings.observe
+        return is_unobserved or self._plugins.has_foreign("agent_reload", self._resource)
+
+    def _begin_reload(self) -> None:
+        """Observe the services. One that has started since the swap joins the baseline as running."""
+        self._reloads.note_reload(self._resource)
+        self.reloading.look_before()
+        record = self._state.record()
+        self._state.save_record(record.with_baseline(record.baseline.with_started(self.reloading.before)))
+
+    def _reload(self, applied: Applied) -> str | None:
+        """Call the plugin that reloads, and wait for the effect. ``applied`` may cover several resources."""
+        reloading = self.reloading
+        self._begin_reload()
+        left_alone = (state.name for state in reloading.before if is_left_alone(state, applied.was_running))
+        applied = replace(applied, was_stopped=tuple(dict.fromkeys((*applied.was_stopped, *left_alone))))
+        try:
+            done: str | None = self._plugins.provide("agent_reload", resource=self._resource, applied=applied)
+        except StoppedError:
+            old_pids = {state.pid for state in reloading.before} - {0}
+            if (states := reloading.look_now()) and all(_has_new_start(state, old_pids) for state in states):
+                self._note_reloaded()  # systemd completes the restart
+            raise
+        except ReloadError as error:
+            if not reloading.may_fail:
+                raise reloading.explained(with_remedy(error)) from error
+            done = f"not reloaded: {error}"
+        reloading.confirm()
+        return done
+
+    # After the reload.
+
+    def _await_health(self, start_s: float, *, is_baking: bool = False) -> None:
+        """Wait until the checks pass. Raises ReloadError as soon as a service crashes, or HealthError."""
+        reloading, inspector, baseline = self.reloading, self._inspector, self._state.record().baseline
+        states: States = ()
+
+        def check() -> Failing:
+            nonlocal states
+            failing = self._checks.failing(reloading.applied)
+            states = self._look_again()
+            if crash := reloading.crash(states):
+                raise ReloadError(crash)
+            failing = inspector.last_failing = {} if reloading.was_stopped_by_others(states) else failing
+            # Right after the reload, all checks get their time: the change may be the cure.
+            return baseline.new_failures(failing) if is_baking else failing
+
+        self._checks.repeat(check, retries=self._resource.health.retries, start_s=start_s)
+        self._checks.note_started(states)
+        failing = inspector.last_failing
+        self._owed = reloading.owed(states)
+        if failing and self._owed is Owed.NOTHING:
+            self._owed = Owed.HEALTH_CHECK
+        if baseline.new_failures(failing):
+            raise unhealthy(failing)
+        baseline = replace(baseline, failing_checks=tuple(sorted(failing)))
+        self._state.save_record(self._state.record().with_baseline(baseline))
+
+    def _look_again(self) -> States:
+        """Return the services as they are now. The end of the pass can use the same answer."""
+        self._inspector.forget()
+        if not self.reloading.before:
+            return ()
+        with contextlib.suppress(AgentError):  # the end of the pass asks again, and reports it
+            if states := self._inspector.look(self._content):
+                return states
+        return self.reloading.look_now()
+
+    def _bake(self, gate: Gate) -> None:
+        """Check health for the bake time before other hosts may follow."""
+        pause_s = unchecked_s = 0.0
+        while (rest_s := gate.bake(self._resource, pause_s)) != 0:
+            self._inspector.forget()
+            if rest_s is None:
+                raise BakeInterruptedError
+            pause_s = min(rest_s, _BAKE_STEP_S)
+            self._pause(pause_s)
+            unchecked_s += pause_s
+            if unchecked_s >= self._resource.health.interval_s or pause_s == rest_s:
+                unchecked_s = 0.0
+                # Another resource, or a person, may have restarted the service.
+                start_s = self._checks.rest_of_start(self.reloading.look_now())
+                self._await_health(start_s, is_baking=True)
+
+    def _pause(self, seconds: float) -> None:
+        """Wait for a service that has been reloaded."""
+        self._note_reloaded()
+        self._inspector.pause(seconds)
+
+    def _note_reloaded(self) -> None:
+        """Store that only the result is missing, so that a restarted agent does not reload again."""
+        self._state.save_record(self._state.record().owing(Owed.RESULT))
+
+
+def _has_new_start(state: ServiceState, old_pids: set[int]) -> bool:
+    """Whether the unit's old process is gone, and a new one runs or is queued."""
+    return state.pid not in old_pids and (state.pid != 0 or state.is_in_transition)

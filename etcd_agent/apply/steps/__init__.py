@@ -1,0 +1,1 @@
+"""Carries out the steps that ``rules/`` chooses. Each returns the outcome that ends the run, or None."""

@@ -1,0 +1,131 @@
+"""The steps at the end of a pass, for applied or restored files: late reloads, health, and the watch."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from dataclasses import replace
+
+from etcd_agent.apply.rules.retries import Now
+from etcd_agent.apply.rules.seen import AtRest, Failure, Seen
+from etcd_agent.apply.rules.steps import Watch
+from etcd_agent.apply.service.health import unhealthy
+from etcd_agent.apply.steps.load import load_current_files, load_new_files, use_permit
+from etcd_agent.apply.steps.roll_back import reopen, way_back
+from etcd_agent.apply.steps.work import Work
+from etcd_agent.disk.manifest import Content
+from etcd_agent.errors import CheckError, HealthError, ReloadError
+from etcd_agent.model.results import RESUMED, UNCHANGED, PassOutcome
+from etcd_agent.model.service import Owed
+
+
+def observe_at_rest(work: Work, seen: Seen) -> None:
+    """Compare the services with the files on disk. Raises ReloadError or CheckError."""
+    state, inspector = work.state, work.inspector
+    work.memory.has_watched = True
+    try:
+        services = inspector.look(state.manifest().current)
+    except CheckError:
+        # It may load a configuration without these files.
+        state.save_record(state.record().owing(Owed.RELOAD_AFTER_START))
+        raise
+    seen.at_rest = AtRest(
+        services,
+        has_way_back=way_back(work) is not None,
+        is_booting=inspector.is_booting,
+        rest_of_start_s=inspector.rest_of_start_s(services),
+        start_timeout_s=work.memory.start_timeout_s,
+    )
+
+
+def do_pending_reload(work: Work, seen: Seen, permit: Now) -> None:
+    """Reload with the current files. Raises CheckError, ReloadError or HealthError."""
+    work.state.save_record(use_permit(work.state.record(), permit))
+    _note_reloaded(seen, load_current_files(work))
+
+
+def do_missed_reload(work: Work, seen: Seen, permit: Now) -> PassOutcome | None:
+    """Reload a service that has missed the files. Files that it has never had can still be rolled back."""
+    state = work.state
+    seen.missed_reloads += 1
+    work.service.record_baseline()
+    if not reopen(work):
+        manifest = state.manifest()
+        unloaded = work.inspector.at_rest(manifest.current).files
+        state.save(manifest.with_unloaded(unloaded), state.record().owing(Owed.RELOAD))
+        do_pending_reload(work, seen, permit)
+        return None
+    outcome = load_new_files(work, seen, RESUMED, permit)
+    if outcome is None or outcome.kind is not RESUMED:
+        return outcome
+    _note_reloaded(seen, outcome)
+    return None
+
+
+def _note_reloaded(seen: Seen, outcome: PassOutcome) -> None:
+    """Keep the result of the follow-up's first reload, and have the services observed again."""
+    seen.reloaded = seen.reloaded or outcome
+    seen.forget_services()
+
+
+def check_health(work: Work, seen: Seen) -> PassOutcome | None:
+    """Run the health check that the files are owed. A new failure is left in ``seen``."""
+    state, inspector = work.state, work.inspector
+    current = state.manifest().current
+    outcome = watch(work, seen, Watch())
+    assert seen.at_rest is not None
+    services = seen.at_rest.services
+    try:
+        failing = inspector.await_health(current, services)
+    except HealthError as error:
+        if name := inspector.interrupted_since(services, current):
+            return outcome.with_findings(service=f"{name} was stopped or restarted during its health check")
+        seen.failure = Failure(error, is_late=True)
+        return None
+    if failing:
+        step = Watch("the service fails its health check, as it did before the change", until_healthy=True)
+        return watch(work, seen, step).with_findings(unhealthy=str(unhealthy(failing)))
+    record = state.record().owing(Owed.NOTHING)
+    # Only a unit can still crash within a time to start.
+    state.save_record(record if any(each.is_unit for each in services) else record.without_probations())
+    return outcome
+
+
+def watch(work: Work, seen: Seen, step: Watch) -> PassOutcome:
+    """Have the services watched. Returns the outcome of the follow-up, with those that do not run."""
+    assert seen.at_rest is not None
+    current, services = work.state.manifest().current, seen.at_rest.services
+
+    def needs_pass() -> bool:
+        is_time = step.until is not None and work.clock() >= step.until
+        return is_time or (step.until_healthy and not work.inspector.failing(current))
+
+    is_awaited = step.until is not None or step.until_healthy
+    at_rest = work.inspector.at_rest(current)
+    work.service_watch.note(work.resource, at_rest, services, needs_pass if is_awaited else None)
+    absent = dict.fromkeys(str(each) for each in services if not each.is_running)
+    drift = tuple(f"{each.name}: {each.drift}" for each in services if each.drift)
+    outcome = seen.reloaded or PassOutcome(UNCHANGED, current.revision, hash=current.hash)
+    return outcome.with_findings(
+        service=step.problem or "; ".join(absent), drift=() if work.resource.drift == "ignore" else drift
+    )
+
+
+def watch_after_late_change(work: Work, outcome: PassOutcome) -> PassOutcome:
+    """Have the services watched with the files that a late rollback has restored. Returns its outcome."""
+    _watch(work, work.state.manifest().current, None)
+    return replace(outcome, is_late=True)
+
+
+def watch_unfinished_apply(work: Work, is_broken: Callable[[], bool]) -> None:
+    """Have another pass made when ``is_broken`` says that the service fails with the new files."""
+    target = work.state.manifest().on_disk
+    with contextlib.suppress(ReloadError, CheckError):  # the reload reports it
+        if work.inspector.look(target):
+            _watch(work, target, is_broken)
+
+
+def _watch(work: Work, content: Content, needs_pass: Callable[[], bool] | None) -> None:
+    """Have the services watched as they are now, with these files."""
+    inspector = work.inspector
+    work.service_watch.note(work.resource, inspector.at_rest(content), inspector.look(content), needs_pass)

@@ -1,0 +1,120 @@
+"""The steps that make the service load the files on disk, and record the result."""
+
+from __future__ import annotations
+
+from etcd_agent.apply.rules import probation
+from etcd_agent.apply.rules.retries import Now
+from etcd_agent.apply.rules.seen import Failure, Seen
+from etcd_agent.apply.service.loading import BakeInterruptedError, Loaded
+from etcd_agent.apply.steps.work import Work
+from etcd_agent.disk.manifest import Manifest, Phase
+from etcd_agent.disk.record import FailedReload, ReloadFailure, ServiceRecord
+from etcd_agent.errors import AgentError, HealthError, ReloadError
+from etcd_agent.masking.redact import masked
+from etcd_agent.model.results import RESUMED, WRITTEN, OutcomeKind, PassOutcome
+from etcd_agent.model.service import Owed
+
+
+def use_permit(record: ServiceRecord, permit: Now) -> ServiceRecord:
+    """Return the record of a pending reload that the retry rules have just allowed."""
+    if permit.is_loaded:
+        return record.owing(Owed.RESULT)
+    return record.with_attempts_used_up() if permit.is_last else record
+
+
+def load_new_files(work: Work, seen: Seen, kind: OutcomeKind, permit: Now) -> PassOutcome | None:
+    """Reload with the files of the unfinished apply, check health, and end the apply.
+
+    If the service fails, it returns None and leaves the failure in ``seen``.
+    """
+    state = work.state
+    manifest = state.manifest().in_phase(Phase.RELOADING)
+    state.save(manifest, use_permit(state.record(), permit))
+    target = manifest.on_disk
+    seen.forget_services()
+    try:
+        detail = work.service.load_new_files(manifest)
+    except BakeInterruptedError:
+        # Newer files may now replace these, and a rollback still returns to those before both.
+        state.save(manifest.in_phase(Phase.WRITTEN), state.record())
+        detail = "the bake time goes on with newer keys"
+        return PassOutcome(WRITTEN, target.revision, detail=detail, reloaded=True, hash=target.hash)
+    except (ReloadError, HealthError) as error:
+        state.save_record(state.record().owing(Owed.RELOAD))
+        seen.failure = Failure(error)
+        return None
+    hold = accept(work, manifest).hold
+    return PassOutcome(
+        kind, target.revision, manifest.changed, detail, reloaded=work.policy.has_service, hash=target.hash
+    ).with_findings(held=hold.error if hold else "")
+
+
+def accept(work: Work, manifest: Manifest) -> ServiceRecord:
+    """End an apply whose files the service has loaded: they become the current ones. Returns the record."""
+    loaded, now = work.service.loaded, work.clock()
+    record = work.state.record().owing(loaded.owed).without_failures()
+    # Only an operator's rollback leaves the keys held, and only if it has gone to other files.
+    if record.hold is not None and (not record.hold.is_by_hand or record.hold.is_of(manifest.on_disk)):
+        record = record.holding(None)
+    record = probation.after_new_files(record, manifest, _end_of_probation(loaded, now), work.policy)
+    return _end_reload(work, manifest.accepted(now), record)
+
+
+def load_current_files(work: Work, attempt: int = 1) -> PassOutcome:
+    """Do the pending reload of an idle manifest, as a part of this attempt with a change.
+
+    Raises CheckError, ReloadError or HealthError.
+    """
+    state = work.state
+    manifest = state.manifest()
+    current = manifest.current
+    work.checker.check_destinations(work.resource, current, state.stage.directory)
+    try:
+        detail = work.service.load_current_files(manifest)
+    except HealthError:
+        # They are loaded, so only the health check is repeated.
+        _end_reload(work, manifest, state.record().owing(work.service.loaded.owed))
+        raise
+    except ReloadError as error:
+        note_failed_reload(work, error, ReloadFailure.RESTART, attempt, owed=Owed.RELOAD)
+        raise
+    loaded = work.service.loaded
+    until = _end_of_probation(loaded, work.clock())
+    _end_reload(work, manifest, probation.after_same_files(state.record().owing(loaded.owed), current, until))
+    return PassOutcome(RESUMED, current.revision, manifest.changed, detail, reloaded=True, hash=current.hash)
+
+
+def fail_reload(work: Work, error: AgentError, kind: ReloadFailure, count: int) -> None:
+    """Record that the service lacks the files on disk. A unit that has crashed is owed a start with them."""
+    state = work.state
+    note_failed_reload(work, error, kind, count, owed=state.record().owed)
+    if kind is ReloadFailure.CRASH:
+        manifest = state.manifest()
+        state.save(manifest.with_unloaded(tuple(manifest.current.files)), state.record().owing(Owed.RELOAD))
+
+
+def note_failed_reload(work: Work, error: AgentError, kind: ReloadFailure, count: int, *, owed: Owed) -> None:
+    """Store a failed reload. If it is seen to have restarted nothing, that becomes its kind."""
+    record = work.state.record()
+    was_down = record.baseline.has_one_failed(work.inspector.states(work.state.manifest().current))
+    if work.service.was_merely_reloaded():
+        kind = ReloadFailure.RELOAD
+    failure = FailedReload(kind, count, masked(str(error)), work.clock(), was_down)
+    work.memory.is_retry_requested = False
+    work.state.save_record(record.owing(owed).after_failed_reload(failure))
+
+
+def _end_of_probation(loaded: Loaded, now: float) -> float | None:
+    """Return until when a crash counts against the files; None if their reload has restarted no unit."""
+    return now + loaded.probation_s if loaded.probation_s else None
+
+
+def _end_reload(work: Work, manifest: Manifest, record: ServiceRecord) -> ServiceRecord:
+    """Store the state after a reload, and remove what only the apply has needed. Returns the record."""
+    if not record.is_reload_pending:
+        manifest = manifest.with_unloaded(())
+    record = record.after_check(work.checker.identity(work.resource))
+    work.state.save(manifest, record)
+    work.state.acls.note(manifest.current.files)
+    work.tidy()
+    return record

@@ -1,0 +1,132 @@
+"""The steps that bring the files of a plan onto the disk. After a kill, all files are old or all are new."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from dataclasses import replace
+
+from etcd_agent.apply.files.plan import Plan
+from etcd_agent.apply.modes import Override, Timing
+from etcd_agent.apply.rules.seen import Seen
+from etcd_agent.apply.rules.steps import Replace
+from etcd_agent.apply.steps.work import Work
+from etcd_agent.disk.manifest import Manifest, Phase
+from etcd_agent.disk.record import Hold, ServiceRecord
+from etcd_agent.errors import FilesError
+from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, PassOutcome, Snapshot
+from etcd_agent.model.service import Owed
+from etcd_agent.process import workers
+
+logger = logging.getLogger(__name__)
+
+INTERRUPTED = "interrupted while files were swapped"
+
+
+def replace_files(
+    work: Work, seen: Seen, step: Replace, snapshot: Snapshot, until_the_result: contextlib.ExitStack
+) -> PassOutcome | None:
+    """Check the plan's files, get a slot, and swap them in. After an AgentError, no file has changed."""
+    plan, revision = step.plan, step.plan.target.revision
+    check_and_lock(work, plan, snapshot)
+    if work.gate is not None and seen.timing is Timing.LATER:
+        return PassOutcome(WAITING, revision, detail="min_interval")
+    if waiting := ask_for_slot(work, revision):
+        return waiting
+    if step.is_retry:
+        # A second attempt must not share the service with another resource's, or it proves nothing.
+        until_the_result.enter_context(work.reloads.in_turn(work.resource))
+    if work.state.manifest().phase is not Phase.WRITTEN:  # otherwise the service still has its older files
+        work.service.record_baseline()
+    hold = work.state.record().hold
+    if hold is not None and (hold.is_by_hand or hold.is_of(plan.target)):
+        hold = None
+    if seen.timing is Timing.LATER:
+        swap(work, plan, hold, then=Phase.WRITTEN)
+        return PassOutcome(WRITTEN, revision, plan.changed, hash=plan.target.hash)
+    swap(work, plan, hold, then=Phase.RELOADING)
+    if seen.override is Override.BAKE and not plan.actions:
+        work.state.save_record(work.state.record().owing(Owed.RESULT))
+    seen.plan, seen.has_slot, seen.has_replaced = None, True, True
+    return None
+
+
+def check_and_lock(work: Work, plan: Plan, snapshot: Snapshot) -> None:
+    """Run all checks on the staged files, and lock the destinations. Raises CheckError or LockedError."""
+    work.checker.check_plan(work.resource, plan, snapshot, work.state.stage)
+    if work.locks is not None:
+        work.locks.take(plan.changed)
+
+
+def ask_for_slot(work: Work, revision: int) -> PassOutcome | None:
+    """Ask the rollout group. Returns None if this host may change now, otherwise the outcome of the pass."""
+    if work.gate is None:
+        return None
+    with workers.idle():
+        notice = work.gate.acquire(work.resource, revision)
+    if notice is None:
+        return None
+    return PassOutcome(WAITING, revision, detail=notice.text, wait_reason=notice.reason)
+
+
+def swap(work: Work, plan: Plan, hold: Hold | None, *, then: Phase) -> None:
+    """Save the old files, replace them, and enter the phase ``then``.
+
+    ``hold`` is the one that goes on during this apply. After a FilesError the old files are back.
+    """
+    state = work.state
+    work.on_swap()
+    before, record = state.manifest(), state.record().holding(hold)
+    generation = work.swap.save_generation(before, plan)
+    swapping = before.swapping(plan.target, generation, plan.changed, plan.removed)
+    owing = _with_new_files(work, record)
+    state.save(swapping, owing)
+    if before.phase is Phase.WRITTEN:
+        state.generations.remove(before.generation)  # the new one has taken over its files
+    try:
+        work.swap.run(plan, swapping)
+    except FilesError:
+        state.save(swapping.in_phase(Phase.RESTORING), owing)
+        work.swap.restore(swapping)
+        # No new file was loaded, so a reload is pending exactly if it was before.
+        owed = Owed.RELOAD if record.is_reload_pending else record.owed
+        state.save(replace(before.idle(), generation=generation), owing.owing(owed))
+        raise
+    state.save(swapping.in_phase(then), owing)
+
+
+def complete_swap(work: Work, manifest: Manifest) -> None:
+    """Complete an interrupted swap from the staged files. If those are not intact, begin its rollback."""
+    record = work.state.record()
+    if work.swap.resume(manifest):
+        logger.info("%s: %s; completing", work.resource.name, INTERRUPTED)
+        work.state.save(manifest.in_phase(Phase.RELOADING), _with_new_files(work, record))
+    else:
+        logger.warning("%s: %s; restoring the old ones", work.resource.name, INTERRUPTED)
+        work.state.save(manifest.in_phase(Phase.RESTORING), record.owing(Owed.RELOAD))
+
+
+def _with_new_files(work: Work, record: ServiceRecord) -> ServiceRecord:
+    """Return the record for files that are being replaced: they have not failed, and are owed a reload."""
+    return record.without_failed_reload().owing(work.service.owed_after_swap(record))
+
+
+def keep_files(work: Work, plan: Plan, snapshot: Snapshot) -> PassOutcome:
+    """Record that the files on disk are those of the plan. Raises CheckError if new checks refuse them."""
+    state, target = work.state, plan.target
+    manifest, record = state.manifest(), state.record()
+    checked = record.after_check(work.checker.identity(work.resource))
+    if record.checked_by and checked != record:
+        work.checker.check_plan(work.resource, plan, snapshot, state.stage)
+        record = state.save_record(checked)
+        work.tidy()
+    if manifest.phase is Phase.WRITTEN:
+        if manifest.on_disk.data_revision != target.data_revision:
+            state.save(replace(manifest, target=target), record)
+        return PassOutcome(WRITTEN, target.revision, hash=target.hash)
+    # The store's own revision also rises with keys of others, which is not worth a write.
+    is_known = replace(manifest.current, revision=target.revision, hash=target.hash) == target
+    if not is_known or record.hold is not None:
+        state.save(replace(manifest, current=target), record.holding(None))
+        state.acls.note(target.files)
+    return PassOutcome(UNCHANGED, target.revision, hash=target.hash)

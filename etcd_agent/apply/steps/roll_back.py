@@ -1,0 +1,156 @@
+"""The way back: restores the files from before an apply, and records what is to blame for its failure."""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import replace
+
+from etcd_agent.apply.rules.retries import earlier_attempts
+from etcd_agent.apply.rules.seen import Failure
+from etcd_agent.apply.steps.load import load_current_files
+from etcd_agent.apply.steps.replace import INTERRUPTED
+from etcd_agent.apply.steps.work import Work
+from etcd_agent.disk.generations import Generation
+from etcd_agent.disk.manifest import Content, Manifest, Phase
+from etcd_agent.disk.record import Hold
+from etcd_agent.errors import CheckError, FilesError, HealthError, NoEffectError, ReloadError
+from etcd_agent.masking.redact import masked
+from etcd_agent.model.blame import RollbackFacts, Verdict, judge
+from etcd_agent.model.results import ROLLED_BACK, PassOutcome
+from etcd_agent.model.service import Owed
+
+
+def way_back(work: Work) -> Generation | None:
+    """Return the generation that a rollback of the files on probation would restore; None if none can."""
+    state = work.state
+    probation = state.record().probations.get(state.manifest().current.hash)
+    if probation is None or probation.generation is None:
+        return None
+    with contextlib.suppress(FilesError):  # it was removed, or is damaged
+        previous = state.generations.read(probation.generation)
+        if any(previous.states.values()):  # the service may need its first files
+            return previous
+    return None
+
+
+def reopen(work: Work) -> bool:
+    """Turn files on probation into an unfinished apply again. Returns False if they have no way back."""
+    previous = way_back(work)
+    if previous is None:
+        return False
+    state = work.state
+    manifest = state.manifest()
+    for number in state.generations.numbers():
+        if number > previous.number:
+            state.generations.remove(number)
+    reopened = manifest.reopened(
+        previous.number, previous.content, previous.applied_at, tuple(previous.states)
+    )
+    state.save(reopened, state.record().after_reopening(manifest.current))
+    work.on_swap()
+    return True
+
+
+def roll_back(work: Work, failure: Failure) -> PassOutcome:
+    """Restore the files from before the failure and reload. Hold the new ones if they are to blame."""
+    if work.state.manifest().phase is Phase.IDLE and not reopen(work):
+        raise failure.error
+    state, error, reloading = work.state, failure.error, work.service.reloading
+    failed, record = state.manifest(), state.record()
+    earlier = earlier_attempts(
+        record, failed.on_disk, work.clock(), is_retry_requested=work.memory.is_retry_requested
+    )
+    attempt = earlier.count + 1 if earlier else 1
+    # The services are looked at now, because the reload of the old files changes them.
+    states = reloading.look_now() if reloading else ()
+    has_crashed = failure.is_late or (reloading is not None and bool(reloading.crash(states)))
+    work.reloads.note_failure(work.resource)
+    _note_attempt(work, failed.on_disk, attempt, str(error))  # also if the agent is killed now
+    state.save(failed.in_phase(Phase.RESTORING), state.record().owing(Owed.RELOAD))
+    old_files_work, message = _restore(work, failed, str(error), attempt)
+    _note_attempt(work, failed.on_disk, attempt, message)
+
+    baseline = record.baseline
+    was_stopped = bool(baseline.stopped) and not baseline.running
+    is_unhealthy = isinstance(error, HealthError)
+    have_others_failed = work.reloads.failures_of_others(work.resource) != work.memory.failures_of_others
+    # After a late crash a retry would look like a success, and then crash again. Only a health check can
+    # show that the cause lies elsewhere.
+    is_retry_useful = work.resource.health.configured and (is_unhealthy or not old_files_work)
+    facts = RollbackFacts(
+        failed_before=was_stopped or bool(baseline.failing_checks),
+        broke=(has_crashed or is_unhealthy) and not was_stopped,
+        old_files_work=old_files_work,
+        was_interrupted=not have_others_failed
+        and reloading is not None
+        and reloading.was_interrupted(states),
+        ignored_reload=isinstance(error, NoEffectError),
+        may_have_other_cause=have_others_failed,
+        is_repeated=attempt > 1 or (failure.is_late and not is_retry_useful),
+    )
+    return _record_verdict(work, failed, judge(facts), failure, message)
+
+
+def complete_rollback(work: Work, failed: Manifest) -> PassOutcome:
+    """Complete a rollback that a kill has interrupted. Nothing is known against the new files."""
+    _, message = _restore(work, failed, INTERRUPTED, attempt=1)
+    return _record_verdict(work, failed, Verdict.SERVICE, Failure(FilesError(INTERRUPTED)), message)
+
+
+def _note_attempt(work: Work, content: Content, attempt: int, error: str) -> None:
+    """Store that this attempt with the new files has failed. That uses up a request for a retry."""
+    work.memory.is_retry_requested = False
+    record = work.state.record().after_failed_attempt(content, attempt, masked(error), work.clock())
+    work.state.save_record(record)
+
+
+def _restore(work: Work, failed: Manifest, error: str, attempt: int) -> tuple[bool | None, str]:
+    """Put the old files back and reload. If that reload fails, it stays pending.
+
+    Returns whether they work (None: they were not tried), and ``error`` together with their own.
+    """
+    state = work.state
+    work.swap.restore(failed)
+    if not work.resource.rollback.reload:
+        state.save(
+            failed.idle(), state.record().owing(Owed.WITHHELD_RELOAD if failed.changed else Owed.NOTHING)
+        )
+        work.tidy()
+        return None, error
+    state.save(failed.idle(), state.record().owing(Owed.RELOAD))
+    try:
+        load_current_files(work, attempt)
+    except (ReloadError, HealthError, CheckError, FilesError) as again:
+        return False, f"{error}; with the old files: {'the same' if str(again) == error else again}"
+    return (True if work.service.loaded.is_tested else None), error
+
+
+def _record_verdict(
+    work: Work, failed: Manifest, verdict: Verdict, failure: Failure, message: str
+) -> PassOutcome:
+    """Hold the files of the failed apply, or prepare their retry. Returns the outcome of the pass."""
+    state, target, cause = work.state, failed.on_disk, masked(str(failure.error))
+    manifest, record = state.manifest(), state.record()
+    if record.hold is not None and record.hold.is_by_hand:
+        verdict = Verdict.CONTENT  # an operator's rollback is not repeated, and what it holds stays held
+        error = f"the rollback by hand has failed, and was undone: {cause}"
+        state.save_record(record.holding(replace(record.hold, error=error)))
+    elif verdict is Verdict.CONTENT:
+        # Newer files may have been rolled back to these, which then failed too.
+        is_newer_held = record.hold is not None and record.hold.data_revision > target.data_revision
+        if not (failure.is_late and is_newer_held):
+            state.save_record(record.holding(Hold(target.data_revision, target.hash, cause)))
+    else:
+        # Each attempt saves the same old files again, which would push out the earlier generations.
+        state.save(replace(manifest, generation=manifest.generation - 1), record)
+        state.generations.remove(manifest.generation)
+    return PassOutcome(
+        ROLLED_BACK,
+        target.revision,
+        failed.changed,
+        error=message,
+        reloaded=True,
+        hash=manifest.current.hash,
+        verdict=verdict,
+        is_late=failure.is_late,
+    )

@@ -1,0 +1,44 @@
+"""What the steps of one pass work with."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from etcd_agent.apply.files.checks import Checker
+from etcd_agent.apply.files.swap import Swap
+from etcd_agent.apply.rules.seen import Policy
+from etcd_agent.apply.service.control import Service
+from etcd_agent.apply.service.inspector import Inspector
+from etcd_agent.apply.service.memory import Memory
+from etcd_agent.apply.service.reloads import Reloads
+from etcd_agent.apply.service.service_watch import ServiceWatch
+from etcd_agent.disk.locks import DestinationLocks
+from etcd_agent.disk.state_folder import StateFolder
+from etcd_agent.model.gate import Gate
+from etcd_agent.model.settings import Resource
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Work:
+    """The parts of one pass over one resource.
+
+    ``gate``: that of the resource's rollout group, if the host needs its permission. ``on_swap`` is called
+    before files are replaced. ``tidy`` removes what an idle resource does not need.
+    """
+
+    resource: Resource
+    policy: Policy
+    state: StateFolder
+    memory: Memory
+    checker: Checker
+    swap: Swap
+    inspector: Inspector
+    service: Service
+    reloads: Reloads
+    service_watch: ServiceWatch
+    gate: Gate | None
+    locks: DestinationLocks | None
+    clock: Callable[[], float]
+    on_swap: Callable[[], None]
+    tidy: Callable[[], None]

@@ -1,0 +1,207 @@
+"""The record of a resource's service: what it has loaded, what it is owed, and what has failed. Pure.
+
+Each method that returns a record is a transition. etcd_agent/apply/DESIGN.md lists the states, and
+``record_file.py`` stores them.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+
+from etcd_agent.disk.manifest import Content
+from etcd_agent.model.blame import MOST_ATTEMPTS, Baseline
+from etcd_agent.model.service import Owed
+
+# A host of a rollout group alternates between a few versions.
+_MOST_FAILED_CONTENTS = 8
+# After quick changes, a rollback returns to files that are on probation too.
+_MOST_PROBATIONS = 20
+
+
+class HoldCause(enum.StrEnum):
+    """Why keys are held. The values are stored."""
+
+    FAILURE = "failure"
+    OPERATOR = "operator"
+
+
+@dataclass(frozen=True, slots=True)
+class Hold:
+    """Keys that were rolled back, and are not applied again. ``hash`` is that of their files."""
+
+    data_revision: int
+    hash: str
+    error: str
+    cause: HoldCause = HoldCause.FAILURE
+
+    @classmethod
+    def by_hand(cls, content: Hold | Content, generation: int) -> Hold:
+        """Return the hold of ``content`` after an operator has gone back from it to ``generation``."""
+        error = f"rolled back to generation {generation} by hand"
+        return cls(content.data_revision, content.hash, error, HoldCause.OPERATOR)
+
+    @property
+    def is_by_hand(self) -> bool:
+        """Whether an operator has asked for the rollback."""
+        return self.cause is HoldCause.OPERATOR
+
+    def is_of(self, content: Content) -> bool:
+        """Whether exactly these files, from these keys, were rolled back."""
+        return (self.data_revision, self.hash) == (content.data_revision, content.hash)
+
+
+@dataclass(frozen=True, slots=True)
+class FailedAttempts:
+    """How often new files have failed, with the error and the time (seconds since the epoch) of the last."""
+
+    count: int
+    hash: str
+    error: str
+    at: float
+
+
+class ReloadFailure(enum.StrEnum):
+    """What has gone wrong with the files on disk. The values are stored."""
+
+    RELOAD = "reload"
+    """A reload that restarts nothing. It disturbs nobody, so it is repeated until it works."""
+    RESTART = "restart"
+    """A reload that may have restarted the service. It counts towards the limit of restarts."""
+    CRASH = "crash"
+    """The unit has failed soon after the agent's restart, and there were no files to go back to."""
+
+
+@dataclass(frozen=True, slots=True)
+class FailedReload:
+    """The service could not load the files on disk. ``count`` is the number of failures of this kind."""
+
+    kind: ReloadFailure
+    count: int
+    error: str
+    at: float
+    was_down: bool = False
+    """The service had no process afterwards, so any later start has read the files on disk."""
+
+
+@dataclass(frozen=True, slots=True)
+class Probation:
+    """A failure of the service still counts against files that are applied."""
+
+    generation: int | None
+    """The one that a rollback restores; None if there is no way back."""
+    until: float | None
+    """In seconds since the epoch. None: the time begins when the service runs."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceRecord:
+    """What the agent remembers about a resource's service, also after a kill or between two ``once``."""
+
+    owed: Owed = Owed.NOTHING
+    baseline: Baseline = field(default_factory=Baseline)
+    checked_by: str = ""
+    """Identifies the checks that have accepted the files on disk; "" if that is not known."""
+    probations: Mapping[str, Probation] = field(default_factory=dict)
+    """By the hash of the files."""
+    hold: Hold | None = None
+    attempts: Mapping[str, FailedAttempts] = field(default_factory=dict)
+    """The failures since the last successful apply, by the keys that were tried, oldest first."""
+    failed_reload: FailedReload | None = None
+
+    @property
+    def is_reload_pending(self) -> bool:
+        """Whether files were replaced, and their reload has no result yet."""
+        return self.owed in (Owed.RELOAD, Owed.RESULT)
+
+    @property
+    def is_held_by_hand(self) -> bool:
+        """Whether an operator has rolled the resource back."""
+        return self.hold is not None and self.hold.is_by_hand
+
+    @property
+    def services_to_bring_back(self) -> tuple[str, ...]:
+        """The services that ran before a change from which they have not recovered."""
+        is_open = self.is_reload_pending or self.owed is Owed.WITHHELD_RELOAD or self.probations
+        return self.baseline.running if is_open else ()
+
+    def attempts_with_keys_of(self, content: Content) -> FailedAttempts | None:
+        """Return the failures of files that were rendered from the same keys."""
+        return self.attempts.get(_name_of(content))
+
+    # What is owed.
+
+    def owing(self, owed: Owed) -> ServiceRecord:
+        """Return the record of a service that is owed this, and nothing else."""
+        return replace(self, owed=owed)
+
+    def with_baseline(self, baseline: Baseline) -> ServiceRecord:
+        """Return the record with the state of the services before a change."""
+        return replace(self, baseline=baseline)
+
+    def after_check(self, checked_by: str) -> ServiceRecord:
+        """Return the record after these checks have accepted the files on disk; "" stands for no check."""
+        return replace(self, checked_by=checked_by or self.checked_by)
+
+    # Probation.
+
+    def on_probation(self, content: Content, generation: int | None, until: float | None) -> ServiceRecord:
+        """Return the record with these files on probation."""
+        probations = {**self.probations, content.hash: Probation(generation, until)}
+        return replace(self, probations=dict(list(probations.items())[-_MOST_PROBATIONS:]))
+
+    def with_probation_until(self, content: Content, until: float | None) -> ServiceRecord:
+        """Return the record with a new time for these files. They keep their way back, if they have one."""
+        probation = self.probations.get(content.hash)
+        return self.on_probation(content, probation.generation if probation else None, until)
+
+    def without_probations(self) -> ServiceRecord:
+        """Return the record after the service has proved its files. Earlier ones no longer matter."""
+        return replace(self, probations={})
+
+    def after_reopening(self, content: Content) -> ServiceRecord:
+        """Return the record after files on probation have become an unfinished apply again."""
+        others = {name: each for name, each in self.probations.items() if name != content.hash}
+        return replace(self, owed=Owed.RELOAD, probations=others)
+
+    # Failures.
+
+    def holding(self, hold: Hold | None) -> ServiceRecord:
+        """Return the record with this hold; None ends it."""
+        return replace(self, hold=hold)
+
+    def after_failed_attempt(self, content: Content, count: int, error: str, now: float) -> ServiceRecord:
+        """Return the record after attempt number ``count`` with new files has failed."""
+        name = _name_of(content)
+        others = [entry for entry in self.attempts.items() if entry[0] != name]
+        latest = (name, FailedAttempts(count, content.hash, error, now))
+        return replace(self, attempts=dict([*others, latest][-_MOST_FAILED_CONTENTS:]))
+
+    def after_failed_reload(self, failure: FailedReload) -> ServiceRecord:
+        """Return the record after the files on disk could not be loaded. Restarts in a row add up."""
+        earlier = self.failed_reload
+        if earlier is None or ReloadFailure.RELOAD in (earlier.kind, failure.kind):
+            return replace(self, failed_reload=failure)
+        kind = ReloadFailure.CRASH if earlier.kind is ReloadFailure.CRASH else failure.kind
+        count = max(failure.count, earlier.count + 1)
+        return replace(self, failed_reload=replace(failure, kind=kind, count=count))
+
+    def with_attempts_used_up(self) -> ServiceRecord:
+        """Return the record before the last restart that a change may cost. No retry follows it."""
+        attempts = {name: replace(each, count=MOST_ATTEMPTS) for name, each in self.attempts.items()}
+        failed_reload = self.failed_reload and replace(self.failed_reload, count=MOST_ATTEMPTS)
+        return replace(self, attempts=attempts, failed_reload=failed_reload)
+
+    def without_failed_reload(self) -> ServiceRecord:
+        """Return the record after the service has loaded the files on disk, or these were replaced."""
+        return replace(self, failed_reload=None)
+
+    def without_failures(self) -> ServiceRecord:
+        """Return the record after new keys were accepted. A hold stays."""
+        return replace(self, attempts={}, failed_reload=None)
+
+
+def _name_of(content: Content) -> str:
+    """Return a name for the content's keys: a put raises their revision, a deletion lowers their number."""
+    return f"{len(content.keys)} keys at revision {content.data_revision}"
