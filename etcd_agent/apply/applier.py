@@ -24,7 +24,7 @@ from etcd_agent.apply.planner import Planner
 from etcd_agent.apply.service.hardening import with_remedy
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest, Phase
-from etcd_agent.disk.record import ServiceRecord
+from etcd_agent.disk.record import Hold, ServiceRecord
 from etcd_agent.disk.stage import Stage
 from etcd_agent.errors import AgentError, CheckError, FilesError, RenderError, unexpected
 from etcd_agent.hooks.loader import PluginSet
@@ -165,6 +165,11 @@ class ResourceApplier:
 
     def record(self, resource: Resource) -> ServiceRecord:
         return self._context.record(resource)
+
+    def hold_of(self, resource: Resource, plan: Plan) -> Hold | None:
+        """The hold that keeps the plan from being applied, if there is one."""
+        hold = self._planner.hold(resource, plan.target)
+        return hold if hold is not None and plan.actions and hold.is_of(plan.target) else None
 
     def is_reload_pending(self, resource: Resource) -> bool:
         """Whether a reload is pending that this agent has to do."""

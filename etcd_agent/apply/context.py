@@ -117,6 +117,7 @@ class ApplyContext:
         work = Work(
             resource=resource,
             policy=Policy(resource, self._retry, self.has_services),
+            files=self.files,
             state=state,
             memory=memory,
             checker=self.checker,

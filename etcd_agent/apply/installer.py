@@ -17,7 +17,16 @@ from etcd_agent.apply.steps import replace as replacing
 from etcd_agent.apply.steps.work import Work
 from etcd_agent.disk.manifest import Content, Phase
 from etcd_agent.disk.record import Hold
-from etcd_agent.model.results import HELD, RESUMED, ROLLED_BACK, UNCHANGED, Findings, PassOutcome, Snapshot
+from etcd_agent.model.results import (
+    HELD,
+    RESUMED,
+    ROLLED_BACK,
+    UNCHANGED,
+    WAITING,
+    Findings,
+    PassOutcome,
+    Snapshot,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +77,8 @@ class Installer:
         found = self._run(Seen(is_follow_up=True, has_rolled_back=outcome.kind is ROLLED_BACK))
         if found is None:
             return outcome
+        if found.kind is WAITING:
+            return outcome if outcome.kind is HELD else found
         if found.kind in (UNCHANGED, RESUMED):
             return _with_follow_up(outcome, found)
         return follow_up.watch_after_late_change(self.work, found)

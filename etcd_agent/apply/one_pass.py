@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from etcd_agent.apply.files.plan import Plan, awaits_trigger
 from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.planner import Planner
-from etcd_agent.disk.manifest import Manifest, Phase
+from etcd_agent.disk.manifest import Content, Manifest, Phase
 from etcd_agent.disk.state_folder import StateFolder
-from etcd_agent.errors import AgentError, CheckError, ConfigError, HealthError, ReloadError
+from etcd_agent.errors import AgentError, CheckError, ConfigError, HealthError, ReloadError, RenderError
 from etcd_agent.model.results import (
     APPLIED,
     DRIFTED,
@@ -28,7 +28,7 @@ from etcd_agent.model.results import (
 from etcd_agent.model.settings import Resource
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Pass:
     """One pass over a resource. It plans, and runs the installer for each part. Call one method, once.
 
@@ -43,6 +43,7 @@ class Pass:
     timing: Timing = Timing.NOW
     override: Override = Override.NONE
     on_rendered: Callable[[str], None] = lambda files_hash: None
+    _planned: Content | None = field(default=None, init=False)
 
     @property
     def _state(self) -> StateFolder:
@@ -62,7 +63,9 @@ class Pass:
             is_written = before.phase is Phase.WRITTEN
             outcome = self._apply_over_written(snapshot) if is_written else self._finish_and_apply(snapshot)
         self.planner.use_acceptance(self.resource, snapshot, before.current)
-        return self._followed_up(outcome)
+        outcome = self._followed_up(outcome)
+        self._update_hold()  # the pass may have begun one
+        return outcome
 
     def dry_run(self, before: Manifest) -> PassOutcome:
         """Report what ``apply`` would do."""
@@ -93,11 +96,11 @@ class Pass:
             raise ConfigError(f"{self.resource.name}: there is no generation {number or ''}; kept: {known}")
         generation = state.generations.read(numbers[-1] if number is None else number)
         before, plan = state.manifest(), self.planner.plan_return(self.resource, generation)
-        present = None
         if self.snapshot is not None:
             with contextlib.suppress(AgentError):  # keys that cannot be rendered need not be held
-                present = self.planner.plan(self.resource, self.snapshot, Override.GUARDS).target
-        outcome = self.installer.roll_back(generation.number, plan, present)
+                self._planned = self.planner.plan(self.resource, self.snapshot, Override.GUARDS).target
+        outcome = self.installer.roll_back(generation.number, plan, self._planned)
+        self._update_hold()
         if outcome.kind is APPLIED:
             removed = f" and removed {len(plan.removed)} of the files" if plan.removed else ""
             detail = f"restored generation {generation.number}{removed}; {outcome.detail}"
@@ -149,7 +152,16 @@ class Pass:
         """Render the keys, and tell the rollout group which files they give."""
         plan = self.planner.plan(self.resource, snapshot, self.override)
         self.on_rendered(plan.target.hash)
+        self._planned = plan.target
+        self._update_hold()
         return plan
+
+    def _update_hold(self) -> None:
+        """If the planned keys are held, store which files and templates they have now."""
+        if self._planned is not None:
+            with contextlib.suppress(RenderError):  # a template was edited meanwhile; the next pass sees that
+                hold = self.planner.hold(self.resource, self._planned)
+                self._state.save_record(self._state.record().holding(hold))
 
     def _finish_pending(self) -> PassOutcome:
         """Finish an earlier apply without looking at the keys."""

@@ -12,9 +12,11 @@ from functools import lru_cache, partial
 
 from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.files.plan import Plan, go_back, guard_no_keys, make_plan, record_of
+from etcd_agent.apply.holds import Holds
 from etcd_agent.apply.modes import Override
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content
+from etcd_agent.disk.record import Hold
 from etcd_agent.errors import printable
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
@@ -51,6 +53,7 @@ class Planner:
         self.renderer = self._renderers(())
         self._isolated: Isolated | None = None
         self._cache = RenderCache()
+        self._holds = Holds(config, context.files)
         self._versions: dict[str, tuple[int, int]] = {}  # of each resource's keys in its last plan
 
     def isolate(self, limits: RenderLimits) -> None:
@@ -116,6 +119,17 @@ class Planner:
         of_backend = apis.warnings(self._config.backend, snapshot)
         warnings = (*of_backend, *plan.warnings, *warnings)
         return replace(plan, warnings=warnings, reload_pending=state.record().is_reload_pending)
+
+    def hold(self, resource: Resource, target: Content) -> Hold | None:
+        """Return the resource's hold, if any. It is of ``target`` if that has the held keys and templates."""
+        state = self._context.state(resource)
+        hold = state.record().hold
+        if hold is None or hold.data_revision != target.data_revision:
+            return hold
+        of_plugins = tuple(f"{name}:" for name in self._plugins.templates())
+        sources = self._renderers(resource.sources).sources(resource)
+        own = {name: text for name, text in sources.items() if not name.startswith(of_plugins)}
+        return self._holds.followed(hold, target, resource, own, state)
 
     def survey(self, resource: Resource, destinations: Iterable[str]) -> dict[str, FileState | None]:
         """Claim the destinations as all files of the resource. Returns them, and those of the manifest, as

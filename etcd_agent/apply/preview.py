@@ -101,8 +101,7 @@ def preview_of(
         preview = replace(
             preview, denials=[each.masked(hidden.masked) for each in found] if hidden else found
         )
-        hold = applier.record(resource).hold
-        if made.actions and hold is not None and hold.is_of(made.target):
+        if hold := applier.hold_of(resource, made):
             preview = replace(preview, held=hold.error)
         if check and made.actions:
             with tempfile.TemporaryDirectory(prefix="etcd-py-agent-plan-") as directory:

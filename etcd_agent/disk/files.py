@@ -105,6 +105,14 @@ class FileSystem:
                 found.update(_signatures(place, above, inside))
         return found
 
+    def modified_at(self, files: Iterable[str]) -> float:
+        """When the newest of these files was written, in seconds since the epoch; 0 if none exists."""
+        times = [0.0]
+        for path in files:
+            with contextlib.suppress(OSError):
+                times.append(os.stat(path).st_mtime)
+        return max(times)
+
     def is_private_directory(self, path: str) -> bool:
         """Whether it is a directory, and no link to one, that only the agent's user can enter."""
         status = _own_status(path)

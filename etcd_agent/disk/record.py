@@ -35,12 +35,15 @@ class Hold:
     hash: str
     error: str
     cause: HoldCause = HoldCause.FAILURE
+    inputs: str | None = ""
+    """A hash of the keys and templates; "" until a pass has rendered them, None from an earlier release."""
 
     @classmethod
     def by_hand(cls, content: Hold | Content, generation: int) -> Hold:
         """Return the hold of ``content`` after an operator has gone back from it to ``generation``."""
         error = f"rolled back to generation {generation} by hand"
-        return cls(content.data_revision, content.hash, error, HoldCause.OPERATOR)
+        inputs = content.inputs if isinstance(content, Hold) else ""
+        return cls(content.data_revision, content.hash, error, HoldCause.OPERATOR, inputs)
 
     @property
     def is_by_hand(self) -> bool:
@@ -103,6 +106,8 @@ class ServiceRecord:
     baseline: Baseline = field(default_factory=Baseline)
     checked_by: str = ""
     """Identifies the checks that have accepted the files on disk; "" if that is not known."""
+    loaded_by: frozenset[str] | None = None
+    """The reloads and services that have had the files (``apply/rules/loaded.py``); None: not known."""
     probations: Mapping[str, Probation] = field(default_factory=dict)
     """By the hash of the files."""
     hold: Hold | None = None
@@ -143,6 +148,14 @@ class ServiceRecord:
     def after_check(self, checked_by: str) -> ServiceRecord:
         """Return the record after these checks have accepted the files on disk; "" stands for no check."""
         return replace(self, checked_by=checked_by or self.checked_by)
+
+    def after_load(self, owed: Owed, loaded_by: frozenset[str] | None) -> ServiceRecord:
+        """Return the record after a reload has covered ``loaded_by``. None: no file called for one."""
+        return replace(self, owed=owed, loaded_by=self.loaded_by if loaded_by is None else loaded_by)
+
+    def also_loaded_by(self, loaded_by: frozenset[str]) -> ServiceRecord:
+        """Return the record after these were found to have the files, or to get them at their start."""
+        return replace(self, loaded_by=loaded_by.union(self.loaded_by or ()))
 
     # Probation.
 

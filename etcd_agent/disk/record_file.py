@@ -63,7 +63,7 @@ def read_manifest(text: bytes) -> tuple[Manifest, ServiceRecord]:
             changed=tuple(document.pop("changed")),
             **document,
         )
-        hold = Hold(held["data_revision"], held["hash"], held["error"]) if held else None
+        hold = Hold(held["data_revision"], held["hash"], held["error"], inputs=None) if held else None
         if hold is not None and hold.error.startswith(_BY_HAND_IN_OLD_RECORDS):
             hold = replace(hold, cause=HoldCause.OPERATOR)
     except (KeyError, TypeError, AttributeError) as error:
@@ -82,6 +82,7 @@ def service_text(manifest: Manifest, record: ServiceRecord) -> bytes:
         "reloaded": manifest.on_disk.hash if record.owed is Owed.RESULT else None,
         "baseline": record.baseline if record.baseline != Baseline() else None,
         "checked_by": record.checked_by or None,
+        "loaded_by": None if record.loaded_by is None else sorted(record.loaded_by),
         "probations": record.probations or None,
         "hold": hold,
         "attempts": record.attempts or None,
@@ -98,11 +99,12 @@ def read_service(document: Document, manifest: Manifest, known: ServiceRecord) -
     """
     try:
         baseline = document.get("baseline", {})
-        failed_reload = document.get("failed_reload")
+        failed_reload, loaded_by = document.get("failed_reload"), document.get("loaded_by")
         return ServiceRecord(
             owed=_owed(document, manifest, known.owed),
             baseline=Baseline(*(tuple(baseline.get(name, ())) for name in fields_of(Baseline()))),
             checked_by=str(document.get("checked_by", "")),
+            loaded_by=None if loaded_by is None else frozenset(map(str, loaded_by)),
             probations={name: _probation(each) for name, each in document.get("probations", {}).items()},
             hold=known.hold and _hold(document.get("hold", {}), known.hold),
             attempts={name: _attempts(each) for name, each in document.get("attempts", {}).items()},
@@ -125,7 +127,7 @@ def _hold(stored: Document, hold: Hold) -> Hold:
     """Return the manifest's hold with its further fields, if those are about the same hold."""
     if (stored.get("data_revision"), stored.get("hash")) != (hold.data_revision, hold.hash):
         return hold
-    return replace(hold, cause=HoldCause(stored["cause"]))
+    return replace(hold, cause=HoldCause(stored["cause"]), inputs=stored.get("inputs"))
 
 
 def _probation(stored: Document) -> Probation:

@@ -18,7 +18,8 @@ _PENDING_RELOAD = "pending reload"
 
 def as_service_fields(texts: Mapping[str, bytes], manifest: Manifest) -> dict[str, Any]:
     """Return the fields of ``service.json`` that these files stand for. A damaged one is left out."""
-    fields: dict[str, Any] = {}
+    # Such a release does not say how it has reloaded.
+    fields: dict[str, Any] = {"loaded_by": None} if texts else {}
     for name, text in texts.items():
         with contextlib.suppress(ValueError, TypeError, KeyError, AttributeError):
             fields |= _fields_of(name, text.decode(), manifest)

@@ -81,6 +81,10 @@ class StateFolder:
         """The record of the resource's service."""
         return self._load().record
 
+    def saved_at(self) -> float:
+        """When the manifest was last written, in seconds since the epoch."""
+        return self._files.modified_at([f"{self._path}/{_MANIFEST}"])
+
     def save(self, manifest: Manifest, record: ServiceRecord) -> None:
         """Write manifest and record durably, as far as they have changed."""
         before = self._load()

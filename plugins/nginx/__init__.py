@@ -220,9 +220,7 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
         return None
     # At the end of a pass, so that the other files of the resource have been applied.
     if settings.check and not applied.changed:
-        for each in inclusion.unread(settings.conf, inclusion.on_disk(applied.files)):
-            if each.is_fault:
-                raise CheckError(each.message)
+        inclusion.require_loadable(settings.conf, inclusion.on_disk(applied.files))
     # Only a file that the agent would have repaired is known to have the agent's content.
     files = applied.files if resource.drift == "repair" and not applied.changed else ()
     try:

@@ -90,6 +90,13 @@ class Configuration:
         """All directives, in nginx's order. Those of a file that is included twice come twice."""
         return self._walk(self.main, ())
 
+    def missing_includes(self) -> Iterator[tuple[str, str]]:
+        """The place and the path of each ``include`` that names a missing file. nginx refuses those."""
+        for file in self.files.values():
+            for statement in file.statements:
+                if _is_include(statement) and statement not in file.includes:
+                    yield f"{file.path}:{statement.line}", self.path(statement.arguments[0])
+
     def path(self, word: str) -> str:
         """The path that a word of a directive names.
 
@@ -116,7 +123,7 @@ class Configuration:
         text = self._read(path, real).decode(errors="surrogateescape")
         file = self.files[real] = File(path, real, text, list(grammar.statements(text)))
         for statement in file.statements:
-            if statement.name == "include" and len(statement.words) == 2 and not statement.is_block:
+            if _is_include(statement):
                 matches = self._matches(self.path(statement.arguments[0]))
                 if matches is not None:
                     file.includes[statement] = [self._load(each, (*including, real)) for each in matches]
@@ -152,6 +159,10 @@ class Configuration:
             elif _is_match(self._dests[real], pattern):
                 found.add(self._dests[real])
         return sorted(found, key=os.fsencode)
+
+
+def _is_include(statement: Statement) -> bool:
+    return statement.name == "include" and len(statement.words) == 2 and not statement.is_block
 
 
 def _is_match(path: str, pattern: str) -> bool:

@@ -38,18 +38,38 @@ def servers_key(content: bytes) -> str | None:
     return os.fsdecode(found[1]) if found else None
 
 
-def unread(conf: str, files: Mapping[str, bytes]) -> Iterator[Unread]:
-    """Find the written files that nginx does not include.
+def require_loadable(conf: str, files: Mapping[str, bytes]) -> None:
+    """Raise CheckError if nginx could not load its configuration, or does not follow ``files``."""
+    if (configuration := _read(conf, files)) is None:
+        return
+    for where, path in configuration.missing_includes():
+        raise CheckError(f"nginx could neither reload nor start: {where} includes {path}, which is missing")
+    for each in _unread(configuration, _ours(files)):
+        if each.is_fault:
+            raise CheckError(each.message)
 
-    ``files`` are those of a resource. A configuration that cannot be read is for the check to report.
-    """
-    ours = {dest: content for dest, content in files.items() if content.startswith(resolver.HEADER)}
-    if not ours:
-        return
+
+def unread(conf: str, files: Mapping[str, bytes]) -> Iterator[Unread]:
+    """Find the written files that nginx does not include. ``files`` are those of a resource."""
+    if (ours := _ours(files)) and (configuration := _read(conf, files)):
+        yield from _unread(configuration, ours)
+
+
+def _read(conf: str, files: Mapping[str, bytes]) -> Configuration | None:
+    """The configuration with these files; None if it cannot be read, which is for the check to report."""
     try:
-        configuration = Configuration(conf, files)
+        return Configuration(conf, files)
     except CheckError:
-        return
+        return None
+
+
+def _ours(files: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Those of the files that a template of this plugin has written."""
+    return {dest: content for dest, content in files.items() if content.startswith(resolver.HEADER)}
+
+
+def _unread(configuration: Configuration, ours: Mapping[str, bytes]) -> Iterator[Unread]:
+    conf = configuration.main.path
     missing = [dest for dest in ours if os.path.realpath(dest) not in configuration.files]
     blocks = {
         f"{fields.FOLDERS.get(each.context)}/{each.arguments[0]}": each

@@ -12,7 +12,7 @@ from functools import partial
 
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Timing
-from etcd_agent.apply.rules import probation, steps
+from etcd_agent.apply.rules import loaded, probation, steps
 from etcd_agent.apply.rules.retries import (
     Later,
     Never,
@@ -218,31 +218,25 @@ def _after_crash(situation: Situation, at_rest: AtRest) -> Step | None:
 
 def _for_missed_reload(situation: Situation, at_rest: AtRest) -> Step | None:
     """Reload a service that runs with other files than those on disk."""
-    record, reloads = situation.record, situation.seen.missed_reloads
-    if not needs_reload(at_rest.services, record.owed) and not _is_other_unit(record, at_rest):
+    record, seen = situation.record, situation.seen
+    is_other_reload = loaded.lacks_files(record, situation.policy.resource, at_rest, situation.now)
+    if not is_other_reload and not needs_reload(at_rest.services, record.owed):
         return None
-    if reloads == _MOST_MISSED_RELOADS:
-        error = ReloadError(f"{at_rest.services[0].name} has not loaded the files after {reloads} reloads")
-        return steps.FailReload(error, count=reloads)
-    return _if_reload_is_allowed(situation, steps.DoMissedReload)
-
-
-def _is_other_unit(record: ServiceRecord, at_rest: AtRest) -> bool:
-    """Whether the files were written for a stopped unit, in whose place the resource now names one that runs.
-
-    That follows the correction of a mistyped name.
-    """
-    if record.owed is not Owed.HEALTH_CHECK:
-        return False
-    baseline, states = record.baseline, at_rest.services
-    gone = set(baseline.stopped) - {service.name for service in states}
-    new = [service for service in states if service.name not in (*baseline.running, *baseline.stopped)]
-    return bool(gone) and any(service.is_unit and service.is_running for service in new)
+    if seen.missed_reloads == _MOST_MISSED_RELOADS:
+        name = at_rest.services[0].name if at_rest.services else "the service"
+        error = ReloadError(f"{name} has not loaded the files after {seen.missed_reloads} reloads")
+        return steps.FailReload(error, count=seen.missed_reloads)
+    step = _if_reload_is_allowed(situation, steps.DoMissedReload)
+    # An edited resource file reaches all hosts of a group at once, so they take turns.
+    if is_other_reload and not seen.has_slot and isinstance(step, steps.DoMissedReload):
+        return steps.AskForSlot() if seen.waiting is None else steps.End(seen.waiting)
+    return step
 
 
 def _bring_record_up_to_date(situation: Situation, at_rest: AtRest) -> Step | None:
     """Record that no service needs a reload, and let the probation begin if they have started."""
-    record = situation.record.without_failed_reload()
+    loaded_by = loaded.loaded_by(situation.policy.resource, at_rest.services)
+    record = situation.record.without_failed_reload().also_loaded_by(loaded_by)
     record = probation.timed(record, situation.manifest.current, at_rest, situation.now)
     return None if record == situation.record else steps.Save(record)
 

@@ -36,6 +36,10 @@ class AtRest:
     """The services at the end of a pass, compared with the files on disk."""
 
     services: Sequence[ServiceState]
+    has_files: bool
+    """The resource has files that a service must load."""
+    written_at: float | None
+    """When the newest of them was written. None if that is not known, or no rule needs it."""
     has_way_back: bool
     """The files are on probation, and the generation before them can be restored."""
     is_booting: bool

@@ -10,6 +10,7 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from etcd_agent.apply.rules.loaded import loaded_by
 from etcd_agent.apply.service.hardening import with_remedy
 from etcd_agent.apply.service.health import Failing, unhealthy
 from etcd_agent.apply.service.inspector import Inspector
@@ -38,6 +39,8 @@ class Loaded:
     """What a reload has left, whether or not the health checks have passed."""
 
     owed: Owed
+    by: frozenset[str] | None = None
+    """What it has covered, as ``ServiceRecord.loaded_by``; None if the changed files called for no reload."""
     probation_s: float = 0.0
     """How long a crash counts against the files, because a unit was restarted with them."""
     is_tested: bool = True
@@ -99,7 +102,13 @@ class Load:
         """Return what the reload has left. It is valid after ``run`` has returned, or raised HealthError."""
         reloading = self.reloading
         is_tested = not reloading.is_skipped and all(state.is_running for state in reloading.after or ())
-        return Loaded(self._owed, self._probation_s(), is_tested)
+        covered = loaded_by(self._resource, (*reloading.before, *(reloading.after or ())))
+        return Loaded(
+            self._owed,
+            None if reloading.applied.action == "none" else covered,
+            self._probation_s(),
+            is_tested,
+        )
 
     def _probation_s(self) -> float:
         """Return the longest time to start of the units that were restarted with the files."""

@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import replace
 
+from etcd_agent.apply.rules.loaded import loaded_by
 from etcd_agent.apply.rules.retries import Now
 from etcd_agent.apply.rules.seen import AtRest, Failure, Seen
 from etcd_agent.apply.rules.steps import Watch
@@ -23,14 +24,19 @@ def observe_at_rest(work: Work, seen: Seen) -> None:
     """Compare the services with the files on disk. Raises ReloadError or CheckError."""
     state, inspector = work.state, work.inspector
     work.memory.has_watched = True
+    current = state.manifest().current
     try:
-        services = inspector.look(state.manifest().current)
+        services = inspector.look(current)
     except CheckError:
         # It may load a configuration without these files.
         state.save_record(state.record().owing(Owed.RELOAD_AFTER_START))
         raise
+    files = inspector.at_rest(current).files
+    is_news = not loaded_by(work.resource, services).issubset(state.record().loaded_by or ())
     seen.at_rest = AtRest(
         services,
+        has_files=bool(files),
+        written_at=(work.files.modified_at(files) or None) if is_news else None,
         has_way_back=way_back(work) is not None,
         is_booting=inspector.is_booting,
         rest_of_start_s=inspector.rest_of_start_s(services),

@@ -52,7 +52,7 @@ def load_new_files(work: Work, seen: Seen, kind: OutcomeKind, permit: Now) -> Pa
 def accept(work: Work, manifest: Manifest) -> ServiceRecord:
     """End an apply whose files the service has loaded: they become the current ones. Returns the record."""
     loaded, now = work.service.loaded, work.clock()
-    record = work.state.record().owing(loaded.owed).without_failures()
+    record = _after_load(work).without_failures()
     # Only an operator's rollback leaves the keys held, and only if it has gone to other files.
     if record.hold is not None and (not record.hold.is_by_hand or record.hold.is_of(manifest.on_disk)):
         record = record.holding(None)
@@ -73,14 +73,13 @@ def load_current_files(work: Work, attempt: int = 1) -> PassOutcome:
         detail = work.service.load_current_files(manifest)
     except HealthError:
         # They are loaded, so only the health check is repeated.
-        _end_reload(work, manifest, state.record().owing(work.service.loaded.owed))
+        _end_reload(work, manifest, _after_load(work))
         raise
     except ReloadError as error:
         note_failed_reload(work, error, ReloadFailure.RESTART, attempt, owed=Owed.RELOAD)
         raise
-    loaded = work.service.loaded
-    until = _end_of_probation(loaded, work.clock())
-    _end_reload(work, manifest, probation.after_same_files(state.record().owing(loaded.owed), current, until))
+    until = _end_of_probation(work.service.loaded, work.clock())
+    _end_reload(work, manifest, probation.after_same_files(_after_load(work), current, until))
     return PassOutcome(RESUMED, current.revision, manifest.changed, detail, reloaded=True, hash=current.hash)
 
 
@@ -102,6 +101,12 @@ def note_failed_reload(work: Work, error: AgentError, kind: ReloadFailure, count
     failure = FailedReload(kind, count, masked(str(error)), work.clock(), was_down)
     work.memory.is_retry_requested = False
     work.state.save_record(record.owing(owed).after_failed_reload(failure))
+
+
+def _after_load(work: Work) -> ServiceRecord:
+    """Return the record with what the latest reload has covered, and what it has left owed."""
+    loaded = work.service.loaded
+    return work.state.record().after_load(loaded.owed, loaded.by)
 
 
 def _end_of_probation(loaded: Loaded, now: float) -> float | None:

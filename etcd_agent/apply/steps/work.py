@@ -13,6 +13,7 @@ from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.reloads import Reloads
 from etcd_agent.apply.service.service_watch import ServiceWatch
+from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.model.gate import Gate
@@ -29,6 +30,7 @@ class Work:
 
     resource: Resource
     policy: Policy
+    files: FileSystem
     state: StateFolder
     memory: Memory
     checker: Checker

@@ -151,6 +151,16 @@ def test_an_adopted_block_replaces_the_block_of_its_keys(tmp_path: Path) -> None
     assert host.upstreams_after("blog", "shop", "wiki") == ["blog", "wiki"]
 
 
+def test_an_include_of_a_missing_file_is_a_fault(tmp_path):
+    write_tree(
+        tmp_path,
+        {"nginx.conf": "http {\ninclude keys.conf; include none/*;\ninclude gone; }", "keys.conf": ""},
+    )
+    resource = resource_of("nginx", {"conf": f"{tmp_path}/nginx.conf"})
+    with pytest.raises(CheckError, match=r"nginx.conf:3 includes \S+/gone, which is missing"):
+        plugin_module("nginx").agent_observe(resource, Applied(1, (f"{tmp_path}/keys.conf",), ()))
+
+
 def test_a_file_of_whole_upstreams_that_is_no_longer_included_is_a_fault(tmp_path: Path) -> None:
     write_tree(tmp_path, {"nginx.conf": "http { }", "keys.conf": HEADER})
     resource = resource_of("nginx", {"conf": f"{tmp_path}/nginx.conf"})
