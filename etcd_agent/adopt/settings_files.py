@@ -95,13 +95,17 @@ def write(path: str, text: str, undo: ExitStack, *, force: bool) -> str:
     return f"{'created' if before is None else 'changed':11s}{path}"
 
 
-def make_folder(folder: Path, undo: ExitStack) -> bool:
-    """Create a folder and those above it. False if it exists."""
+def make_folder(folder: Path, undo: ExitStack, mode: int = 0o755) -> bool:
+    """Create a folder and those above it, whatever the umask is. False if it exists."""
     try:
         if folder.is_dir():
             return False
-        make_folder(folder.parent, undo)
-        folder.mkdir(0o755)
+        make_folder(folder.parent, undo, mode)
+        umask = os.umask(0)  # chmod would clear an inherited set-group-id bit
+        try:
+            folder.mkdir(mode)
+        finally:
+            os.umask(umask)
     except OSError as error:
         raise FilesError(_unwritable(str(folder), error)) from error
     undo.callback(folder.rmdir)

@@ -1,7 +1,7 @@
 """``etcd-py-agent init``: from a sample to a working configuration, and its first plan.
 
-It writes all files or none: if the result does not load, the previous files are restored. It writes no key
-and no destination, and restarts the agent only with ``--start``.
+It writes all files or none: if the result does not load, or a person declines it, the previous files are
+restored. It writes no key and no destination, and restarts the agent only with ``--start``.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from typing import Any
 
 import click
 
-from etcd_agent.adopt import sandbox_check
+from etcd_agent.adopt import existing_file, sandbox_check
 from etcd_agent.adopt.place import AgentPlace
 from etcd_agent.adopt.settings_files import LOCAL_STORE, agent_file, make_folder, write
 from etcd_agent.apply.applier import ResourceApplier, snapshot_with
-from etcd_agent.apply.preview import Change
+from etcd_agent.apply.preview import Change, Preview
 from etcd_agent.cli import preview, targets, terminal
 from etcd_agent.cli.agent_setup import (
     EXISTING_FILE,
@@ -38,18 +38,21 @@ from etcd_agent.cli.agent_setup import (
     start,
     warn_of_hidden,
 )
-from etcd_agent.cli.samples import OWN_TEMPLATE, Sample, samples, template_text
+from etcd_agent.cli.init_files import Destinations, exposed_secrets, warn
+from etcd_agent.cli.samples import OWN_TEMPLATE, Sample, is_same_request, samples, template_text
 from etcd_agent.cli.selinux import show_denials
 from etcd_agent.cli.support import CHANGES, read, selected, store_of
 from etcd_agent.cli.terminal import echo
 from etcd_agent.config import converters
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import load
+from etcd_agent.config.toml_edit import with_settings
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import AgentError, CheckError, ReloadError, StoreError
+from etcd_agent.hooks.builtin import http_problem
 from etcd_agent.model.results import Snapshot
-from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.model.settings import AgentConfig, Health, Resource
 from etcd_agent.systemd import drop_in, units
 from etcd_client import PermissionDenied, Unauthenticated
 from etcd_common.display import printable
@@ -94,6 +97,13 @@ def _plugins() -> dict[str, Sample]:
     multiple=True,
     help="a unit to reload after a change; may be repeated",
 )
+@click.option(
+    "--health-url",
+    type=checked(converters.url),
+    metavar="URL",
+    help="must answer 200 after each reload, or the change is rolled back",
+)
+@click.option("--yes", is_flag=True, help="do not ask if a part of an existing target would be lost")
 @click.option("--plan/--no-plan", default=True, help="connect to the store and show the plan (default)")
 @click.option("--force", is_flag=True, help="overwrite a resource file, template or drop-in that differs")
 @START
@@ -103,7 +113,8 @@ def init(context: click.Context, /, **options: Any) -> None:
 
     Writes a commented resource file, a template (with --plugin none) and a drop-in that lets the agent's unit
     write the target, and sets the store in agent.toml. Without --plugin it asks questions. Run it again to
-    add another resource. It writes no key, and does not touch the target.
+    add another resource. It writes no key, and does not touch the target. Of an existing target it keeps a
+    copy, and names what the agent would remove from it.
 
     Exit status 0: done; 3 or 4: the files are written, but a check failed or the store is unreachable.
 
@@ -128,6 +139,8 @@ def init(context: click.Context, /, **options: Any) -> None:
     target = _target_for(sample, options)
     preparation = [*targets.doubts(options["plugin"], target, sample.source), *sample.preparation(target)]
     sample = sample.adapted(options["prefix"] or sample.prefix, target)
+    destinations = Destinations.of(sample, _units(options))
+    sample = destinations.fitted(sample)
     with ExitStack() as undo:
         done = [write(place.path, agent_file(place, options, dns), undo, force=True)]
         for path, text in _files(load(place.path, place.instance), name, sample, options).items():
@@ -140,18 +153,28 @@ def init(context: click.Context, /, **options: Any) -> None:
         done.append(write(place.drop_in_path(config, name), text, undo, force=options["force"]))
         # The unit can only be allowed to write a folder that exists.
         done += [f"created    {folder}/" for folder in _folders(sample) if make_folder(Path(folder), undo)]
-        undo.pop_all()
+        foreign = destinations.foreign(applier, resource)
+        for dest, state in foreign.items():
+            done.append(f"copied     {dest} to {existing_file.keep_copy(config.confdir, dest, state, undo)}")
+        written = undo.pop_all()
     echo(*done)
-    if (options["unit"] or sample.unit) and "\n#[health]" in sample.text:
+    if resource.health.http:
+        _try_health(resource.health)
+    elif (options["unit"] or sample.unit) and "\n#[health]" in sample.text:
         echo(f"Set [health] in {resource.source}, or --wait can succeed before the application fails.")
     preparation += _environment_steps(sample, resource)
     warn_of_hidden(place, config, [sample.target])
     examples = {config.prefix + key: value for key, value in sample.examples.items()}
-    status = 0
+    status, found = 0, None
     if options["plan"]:
-        status, examples = _first_plan(place, config, applier, resource, examples)
+        status, examples, found = _first_plan(place, config, applier, resource, examples)
     if not options["plan"] or status == StoreError.exit_status:  # otherwise the plan has shown them
         show_denials(applier.denials(resource))
+    harm = list(destinations.harm(resource, foreign, found))
+    for warning in (*exposed_secrets(found), *destinations.unreadable(resource), *harm):
+        warn(warning)
+    if harm and not options["yes"] and terminal.is_interactive():
+        _confirm(written)
     steps = list(_next_steps(place, config, resource, examples, preparation, failed=status != 0))
     if options["start"] and not status and not preparation:
         start(place)
@@ -162,6 +185,27 @@ def init(context: click.Context, /, **options: Any) -> None:
     if steps:
         echo("", styled("Next:", bold=True), *(f"  {line}" for line in steps))
     sys.exit(status)
+
+
+def _units(options: Mapping[str, Any]) -> list[str]:
+    """The units of the options, or that of the answer."""
+    return list(options["units"] or filter(None, [options["unit"]]))
+
+
+def _try_health(health: Health) -> None:
+    """Warn if the URL fails now. That is no error: the application may need its file first."""
+    if health.http and (reason := http_problem(health.http, health.expect, health.timeout_s, health.host)):
+        warn(f"{health.http}: {reason}; until it passes, each change is reported as failed")
+
+
+def _confirm(written: ExitStack) -> None:
+    """Ask whether to go on. Otherwise restore the files, also after Ctrl-C, and end the command."""
+    with written:
+        if terminal.is_confirmed("Let the agent write the file nevertheless?"):
+            written.pop_all()
+            return
+    echo("Nothing was changed.", err=True)
+    sys.exit(1)
 
 
 def _ask(options: dict[str, Any], place: AgentPlace, *, store_known: bool) -> None:
@@ -222,6 +266,11 @@ def _files(config: AgentConfig, name: str, sample: Sample, options: Mapping[str,
         source = f"{name}{Path(sample.target).suffix}.j2"
         files[path] = Sample(files[path]).with_source(source).text
         files[f"{config.template_dir}/{source}"] = template_text()
+    if options["health_url"]:
+        files[path] = with_settings(files[path], {"health.http": options["health_url"]}, path)
+    if os.path.exists(path) and not options["force"]:
+        present = tables.read_text(path)
+        files[path] = present if is_same_request(present, files[path]) else files[path]
     return files
 
 
@@ -238,8 +287,8 @@ def _first_plan(
     applier: ResourceApplier,
     resource: Resource,
     examples: dict[str, str],
-) -> tuple[int, dict[str, str]]:
-    """Show the plan. Returns the exit status, and the examples unless the store has keys of the resource."""
+) -> tuple[int, dict[str, str], Preview | None]:
+    """Show the plan. Returns the exit status, the examples unless the store has keys, and the plan."""
     echo()
     with store_of(config) as store:
         try:
@@ -249,13 +298,13 @@ def _first_plan(
         except StoreError as error:
             echo(styled(f"There is no plan: {error}", fg="red"), err=True)
             if isinstance(error.__cause__, PermissionDenied):
-                return error.exit_status, {}
+                return error.exit_status, {}, None
             if isinstance(error.__cause__, PermissionDenied | Unauthenticated):
                 remedy = f"Run the commands that `{place.command} roles` prints, or correct the credentials"
             else:
                 remedy = "Start the store, or correct its address and credentials"
             echo(f"{remedy} in {place.path}.", err=True)
-            return error.exit_status, examples
+            return error.exit_status, examples, None
         if examples:
             echo(
                 f"The store has no keys below {resource.prefix} yet. This is the plan with example keys:", ""
@@ -264,13 +313,13 @@ def _first_plan(
         found = preview.previews(config, store, [resource], change)
     preview.show(found)
     if warning := _warning_of_mapping(applier, resource, stored):
-        echo(styled(f"warning: {warning}", fg="yellow"), err=True)
+        warn(warning)
     status = preview.exit_status(found)
     if status not in (0, CHANGES):
-        return status, examples
+        return status, examples, found[0]
     case = sandbox_check.Case(resource, snapshot_with(stored, change.values))
     check = partial(sandbox_check.check, place, tables.read_text(place.path), [case], {})
-    return (0 if passes_in_sandbox(place, check) else CheckError.exit_status), examples
+    return (0 if passes_in_sandbox(place, check) else CheckError.exit_status), examples, found[0]
 
 
 def _warning_of_mapping(applier: ResourceApplier, resource: Resource, stored: Snapshot) -> str:

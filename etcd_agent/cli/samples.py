@@ -21,7 +21,7 @@ from typing import Any
 import tomlkit
 
 from etcd_agent.cli import targets
-from etcd_agent.config.toml_edit import with_settings
+from etcd_agent.config.toml_edit import literal, with_settings
 from etcd_agent.errors import ConfigError
 from etcd_agent.systemd import units
 
@@ -32,6 +32,7 @@ _DIRECTIVE = re.compile(r"^# The agent's unit needs: (.*)$", re.MULTILINE)
 _PREPARATION = re.compile(r"^# Before the agent starts:\n((?:#   .*\n)+)", re.MULTILINE)
 _PLUGINS_WITH_UNIT = ("systemd", "zones", "rsyslog", "keepalived")
 """They know whether their service needs a restart, so ``[reload]`` must not replace them."""
+_SOURCES_OF_LINES = ("database:env.j2", "database:jdbc.properties.j2", "database:spring.properties.j2")
 OWN_TEMPLATE = "template"
 """The sample without a plugin."""
 
@@ -85,6 +86,11 @@ class Sample:
         unit: str | None = tomllib.loads(self.text).get("plugins", {}).get("systemd", {}).get("unit")
         return unit
 
+    @property
+    def plugin_has_unit(self) -> bool:
+        """Whether the plugin itself knows the unit of its service."""
+        return self.plugin in _PLUGINS_WITH_UNIT
+
     def preparation(self, target: str) -> list[str]:
         """Lines for a shell that make the service read ``target``; for another folder only their comments."""
         lines = [line.removeprefix("#   ") for line in "".join(_PREPARATION.findall(self.text)).splitlines()]
@@ -125,6 +131,24 @@ class Sample:
         document["template"][0]["src"] = source
         return Sample(document.as_string())
 
+    def with_template_settings(self, number: int, settings: Mapping[str, Any]) -> Sample:
+        """The sample with these settings in a template that has a mode. New ones follow that line."""
+        document: Any = tomlkit.parse(self.text)
+        template = document["template"][number]
+        if not settings:
+            return self
+        template["mode"] = settings["mode"]
+        lines = (f"{name} = {literal(value)}\n" for name, value in settings.items() if name != "mode")
+        template["mode"].trivia.trail += "".join(lines)
+        text = document.as_string()
+        return Sample(re.sub(r"(?m)^#group = .*\n", "", text) if "group" in settings else text)
+
+    def keeping_other_lines(self) -> Sample:
+        """The sample that shares its target with the lines of others, if the format allows that."""
+        if targets.source_for(self.plugin, self.target) not in _SOURCES_OF_LINES:
+            return self
+        return Sample(with_settings(self.text, {"plugins.database.keep_other_lines": True}, self.target))
+
     def adapted(self, prefix: str, target: str) -> Sample:
         """The sample with other keys and another destination. Further destinations move to its folder."""
         document: Any = tomlkit.parse(self.text.replace(f"\n#   {self.prefix}/", f"\n#   {prefix}/"))
@@ -159,6 +183,24 @@ def _replace_values(holder: dict[str, Any] | list[Any], replacements: Mapping[st
             _replace_values(value, replacements)
         elif value in replacements:
             holder[place] = replacements[value]
+
+
+def is_same_request(present: str, text: str) -> bool:
+    """Whether two resource files differ only in what ``init`` derives from the host, or adds since 0.4.0.
+
+    A script may run the same ``init`` again, after the agent has changed the target or was upgraded.
+    """
+
+    def requested(document: dict[str, Any]) -> dict[str, Any]:
+        document.pop("probe", None)
+        document.get("plugins", {}).get("database", {}).pop("keep_other_lines", None)
+        templates = document.get("template")
+        for template in templates if isinstance(templates, list) else ():
+            for name in ("owner", "group", "mode"):
+                template.pop(name, None)
+        return document
+
+    return requested(tomllib.loads(present)) == requested(tomllib.loads(text))
 
 
 def samples() -> dict[str, Sample]:

@@ -16,6 +16,7 @@ from typing import Any
 
 from etcd_agent import (
     Activity,
+    Adapted,
     Applied,
     Problem,
     ReloadError,
@@ -30,7 +31,7 @@ from etcd_agent import (
 )
 
 from ..common import envfile, extra_lines, processes
-from . import drivers, formats, model, option_file, pool, spring
+from . import drivers, formats, model, option_file, pool, shared_file, spring
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -58,6 +59,7 @@ class Settings:
     extra_from_keys: bool
     env_reader: str = envfile.UNSTATED
     my_cnf_reader: str = ""
+    keep_other_lines: bool = False
 
     @property
     def console(self) -> pool.Console:
@@ -84,6 +86,7 @@ def settings_of(resource: Resource) -> Settings | None:
         extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
         env_reader=table.take("env_reader", envfile.READER, envfile.UNSTATED),
         my_cnf_reader=table.take("my_cnf_reader", tables.choice(*option_file.READERS), ""),
+        keep_other_lines=table.take("keep_other_lines", tables.boolean, False),
     )
     table.finish()
     return settings
@@ -175,8 +178,10 @@ def one_or_default(one: Callable[[View, str], model.Database]) -> Callable[..., 
 @hookimpl
 def agent_check_settings(resource: Resource) -> Problem | None:
     """Check the settings, and that files with passwords are not readable by everyone or shown in a diff."""
-    if settings_of(resource) is None:
+    if (settings := settings_of(resource)) is None:
         return None
+    if settings.keep_other_lines and not any(each.src in shared_file.FORMATS for each in resource.templates):
+        return Problem(f"keep_other_lines: expected one of the templates {', '.join(shared_file.FORMATS)}")
     for template in resource.templates:
         if not template.sensitive:
             return Problem("it holds passwords: set sensitive = true", template.dest)
@@ -185,6 +190,22 @@ def agent_check_settings(resource: Resource) -> Problem | None:
         if template.src == f"{NAME}:pgpass.j2" and template.mode & _PRIVATE:
             return Problem('libpq ignores it with this mode: set mode = "0600"', template.dest)
     return None
+
+
+@hookimpl
+def agent_adapt(
+    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+) -> Adapted | None:
+    """With ``keep_other_lines``, put the rendered lines among the others of the files on disk."""
+    settings = settings_of(resource)
+    if settings is None or not settings.keep_other_lines:
+        return None
+    contents = {
+        dest: shared_file.merged(form, dest, files[dest], previous.get(dest, b""))
+        for template in resource.templates
+        if (form := shared_file.FORMATS.get(template.src)) and (dest := template.dest) in files
+    }
+    return Adapted(contents, own_parts={dest: files[dest] for dest in contents})
 
 
 @hookimpl

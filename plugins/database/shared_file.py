@@ -1,0 +1,95 @@
+"""Puts the agent's lines into an environment or properties file that has other settings too. Pure.
+
+Two comments mark the agent's lines, so that a variable goes away with its key. An assignment of the same name
+elsewhere is removed, because readers disagree about which of two counts. All other bytes stay as they are.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from etcd_agent import RenderError
+
+BEGIN = b"# BEGIN etcd-py-agent: the lines up to END come from keys"
+END = b"# END etcd-py-agent"
+
+
+@dataclass(frozen=True, slots=True)
+class Format:
+    """``statement`` matches a line with its continuations. Nothing is changed from a line ``end`` on."""
+
+    statement: re.Pattern[bytes]
+    end: re.Pattern[bytes] | None = None
+
+
+ENVIRONMENT = Format(
+    re.compile(
+        rb"""[ \t]* (?P<export> export [ \t]+ )? (?P<name> [\w.-]+ ) [ \t]* = [ \t]*
+            (?: (?: '[^']*' | "(?: [^"\\] | \\. )*" )+ [^\n]* | (?: \\\n | [^\n] )* ) \n?
+        | [^\n]+ \n? | \n""",
+        re.VERBOSE | re.DOTALL,
+    )
+)
+PROPERTIES = Format(
+    re.compile(
+        rb"""[ \t\f]* [\#!] [^\n]* \n?
+        | [ \t\f]* (?P<name> (?: [^\s=:\\] | \\[^\r\n] )+ ) (?: \\\r\n | \\. | [^\n] )* \n?
+        | (?: \\\r\n | \\. | [^\n] )+ \n? | \n""",
+        re.VERBOSE | re.DOTALL,
+    ),
+    # In Spring, the documents after this line are for other profiles.
+    end=re.compile(rb"[#!]---\s*"),
+)
+FORMATS = {
+    "database:env.j2": ENVIRONMENT,
+    "database:libpq.env.j2": ENVIRONMENT,
+    "database:jdbc.properties.j2": PROPERTIES,
+    "database:spring.properties.j2": PROPERTIES,
+}
+"""The templates whose lines can share a file."""
+
+
+def merged(form: Format, dest: str, own: bytes, present: bytes) -> bytes:
+    """Return the file ``present`` with ``own`` as the agent's lines. RenderError if a mark is missing.
+
+    They take the place of the first line that they replace, since later lines may refer to its variable.
+    """
+    statements = list(form.statement.finditer(present))
+    ends = (number for number, found in enumerate(statements) if form.end and form.end.fullmatch(found[0]))
+    last = next(ends, len(statements))
+    wanted = [found for found in form.statement.finditer(own) if found["name"]]
+    names = {found["name"] for found in wanted}
+    replaced = set(_marked(dest, statements))
+    replaced |= {number for number in range(last) if statements[number]["name"] in names}
+
+    # A program that a shell starts gets only the exported variables.
+    is_exported = any(statements[number].groupdict().get("export") for number in replaced)
+    lines = b"".join(b"export " * is_exported + found[0] for found in wanted)
+    place = min(replaced, default=last)
+    before = b"".join(found[0] for found in statements[:place])
+    after = b"".join(
+        found[0] for number, found in enumerate(statements[place:], place) if number not in replaced
+    )
+    return b"%s%s\n%s%s\n%s" % (_finished(before), BEGIN, lines, END, after)
+
+
+def _marked(dest: str, statements: list[re.Match[bytes]]) -> range:
+    """Return the numbers of the statements from the first mark to the second. Raises RenderError."""
+    places = [number for number, found in enumerate(statements) if found[0].strip() in (BEGIN, END)]
+    if not places:
+        return range(0)
+    if [statements[number][0].strip() for number in places] != [BEGIN, END]:
+        first = statements[places[0]]
+        line = first.string.count(b"\n", 0, first.start()) + 1
+        raise RenderError(
+            f"{dest}:{line}: expected one line {BEGIN.decode()!r}, and then one {END.decode()!r}"
+        )
+    return range(places[0], places[1] + 1)
+
+
+def _finished(text: bytes) -> bytes:
+    """Return the text so that a new statement can follow it, even if it ends with a backslash."""
+    if text and not text.endswith(b"\n"):
+        text += b"\n"
+    return text + b"\n" if text.endswith((b"\\\n", b"\\\r\n")) else text
