@@ -131,8 +131,8 @@ class Installer:
                 return roll_back.roll_back(work, failure)
             case steps.CompleteRollback():
                 return roll_back.complete_rollback(work, work.state.manifest())
-            case steps.AcceptUnhealthy(error):
-                load.accept(work, work.state.manifest())
+            case steps.KeepFailedFiles(error):
+                load.keep_failed_files(work, error)
                 raise error
             case steps.FailReload(error, failure_kind, count):
                 load.fail_reload(work, error, failure_kind, count)

@@ -63,6 +63,8 @@ class FailedAttempts:
     hash: str
     error: str
     at: float
+    old_files_fail: bool = False
+    """The service has failed after the rollback too, and has not been seen to work since."""
 
 
 class ReloadFailure(enum.StrEnum):
@@ -96,6 +98,8 @@ class Probation:
     """The one that a rollback restores; None if there is no way back."""
     until: float | None
     """In seconds since the epoch. None: the time begins when the service runs."""
+    crashes: int = 0
+    """How often the service has crashed with the files, and got another start."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -135,6 +139,11 @@ class ServiceRecord:
         """Return the failures of files that were rendered from the same keys."""
         return self.attempts.get(_name_of(content))
 
+    def do_old_files_fail(self, content: Content) -> bool:
+        """Whether these files were rolled back before, and the service has not worked with the old ones."""
+        attempts = self.attempts_with_keys_of(content)
+        return attempts is not None and attempts.old_files_fail
+
     # What is owed.
 
     def owing(self, owed: Owed) -> ServiceRecord:
@@ -166,8 +175,16 @@ class ServiceRecord:
 
     def with_probation_until(self, content: Content, until: float | None) -> ServiceRecord:
         """Return the record with a new time for these files. They keep their way back, if they have one."""
-        probation = self.probations.get(content.hash)
-        return self.on_probation(content, probation.generation if probation else None, until)
+        if content.hash not in self.probations:
+            return self.on_probation(content, None, until)
+        probation = replace(self.probations[content.hash], until=until)
+        return replace(self, probations={**self.probations, content.hash: probation})
+
+    def after_crash(self, content: Content, owed: Owed) -> ServiceRecord:
+        """Return the record after a crash with these files. Their probation begins anew at the next start."""
+        before = self.probations[content.hash]
+        probation = replace(before, until=None, crashes=before.crashes + 1)
+        return replace(self, owed=owed, probations={**self.probations, content.hash: probation})
 
     def without_probations(self) -> ServiceRecord:
         """Return the record after the service has proved its files. Earlier ones no longer matter."""
@@ -184,12 +201,20 @@ class ServiceRecord:
         """Return the record with this hold; None ends it."""
         return replace(self, hold=hold)
 
-    def after_failed_attempt(self, content: Content, count: int, error: str, now: float) -> ServiceRecord:
-        """Return the record after attempt number ``count`` with new files has failed."""
+    def with_attempts(self, content: Content, attempts: FailedAttempts) -> ServiceRecord:
+        """Return the record with these as the failures of the content's keys, and as the newest ones."""
         name = _name_of(content)
         others = [entry for entry in self.attempts.items() if entry[0] != name]
-        latest = (name, FailedAttempts(count, content.hash, error, now))
+        latest = (name, attempts)
         return replace(self, attempts=dict([*others, latest][-_MOST_FAILED_CONTENTS:]))
+
+    def after_old_files_failed(self) -> ServiceRecord:
+        """Return the record after the restored files have failed too, which clears the held ones of blame."""
+        for name, attempts in self.attempts.items():
+            if self.hold is not None and not self.hold.is_by_hand and attempts.hash == self.hold.hash:
+                cleared = replace(attempts, old_files_fail=True)
+                return replace(self, hold=None, attempts={**self.attempts, name: cleared})
+        return self
 
     def after_failed_reload(self, failure: FailedReload) -> ServiceRecord:
         """Return the record after the files on disk could not be loaded. Restarts in a row add up."""
@@ -209,6 +234,14 @@ class ServiceRecord:
     def without_failed_reload(self) -> ServiceRecord:
         """Return the record after the service has loaded the files on disk, or these were replaced."""
         return replace(self, failed_reload=None)
+
+    def after_acceptance(self, content: Content) -> ServiceRecord:
+        """Return the record after these files have become the current ones.
+
+        Only an operator's rollback leaves the keys held, and only if it has gone to other files.
+        """
+        is_held = self.hold is not None and self.hold.is_by_hand and not self.hold.is_of(content)
+        return self.without_failures().holding(self.hold if is_held else None)
 
     def without_failures(self) -> ServiceRecord:
         """Return the record after new keys were accepted. A hold stays."""

@@ -132,13 +132,16 @@ def _hold(stored: Document, hold: Hold) -> Hold:
 
 def _probation(stored: Document) -> Probation:
     generation, until = stored["generation"], stored["until"]
-    return Probation(int(generation) if generation else None, None if until is None else float(until))
+    return Probation(
+        int(generation) if generation else None,
+        None if until is None else float(until),
+        int(stored.get("crashes", 0)),
+    )
 
 
 def _attempts(stored: Document) -> FailedAttempts:
-    return FailedAttempts(
-        int(stored["count"]), str(stored["hash"]), str(stored["error"]), float(stored["at"])
-    )
+    count, at, old_files_fail = int(stored["count"]), float(stored["at"]), bool(stored.get("old_files_fail"))
+    return FailedAttempts(count, str(stored["hash"]), str(stored["error"]), at, old_files_fail)
 
 
 def _failed_reload(stored: Document) -> FailedReload:

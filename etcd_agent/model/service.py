@@ -36,9 +36,9 @@ class ServiceState:
     since this observation. ``drift``: what someone has changed in the running service; it is only reported.
 
     ``is_required``: the resource demands that it runs, so it gets reload and health check even if it is
-    stopped. The last four fields are for units. ``age_s``: the time since its start began.
-    ``is_in_transition``: it is being stopped, or its start is queued. ``ran_s``: the time from that start
-    to the end of its process, if it has ended.
+    stopped. The last five fields are for units. ``age_s``: the time since its start began.
+    ``is_in_transition``: it is being stopped, or its start is queued. ``ran_s``: the time from that start to
+    the end of its process, if it has ended. ``awaits_restart``: it has failed, and systemd restarts it soon.
     """
 
     name: str
@@ -56,6 +56,7 @@ class ServiceState:
     age_s: float | None = field(default=None, compare=False)
     is_in_transition: bool = False
     ran_s: float = field(default=0.0, compare=False)
+    awaits_restart: bool = False
 
     @property
     def is_unit(self) -> bool:
@@ -75,6 +76,18 @@ class ServiceState:
     def is_crashing(self) -> bool:
         """Whether it has failed, or systemd has restarted it a moment ago."""
         return self.activity is Activity.FAILED or (self.restarts > 0 and self.is_young)
+
+    @property
+    def keeps_crashing(self) -> bool:
+        """Whether it runs, but only in a loop of restarts."""
+        return self.is_running and self.is_young and self.restarts > 1
+
+    @property
+    def stays_broken(self) -> bool:
+        """Whether it has crashed twice, or once and nothing restarts it. A single kill is no evidence."""
+        if self.activity is Activity.FAILED:
+            return self.restarts > 0 or not self.awaits_restart
+        return self.restarts > 1
 
     def has_worked_within(self, last_s: float) -> bool:
         """Whether a crashing unit is known to have run without a crash until less than ``last_s`` ago."""

@@ -16,6 +16,7 @@ PROPERTIES = (
     "Job",
     "Type",
     "Restart",
+    "RestartUSec",
     "RemainAfterExit",
     "TriggeredBy",
     "MainPID",
@@ -86,6 +87,16 @@ class UnitState:
     @property
     def is_restarted_after_a_failure(self) -> bool:
         return self.text("Restart") not in ("", "no", "on-success")
+
+    @property
+    def awaits_restart(self) -> bool:
+        """Whether it has failed, and systemd will restart it within its time to start."""
+        is_cleaning_up = self.text("ActiveState") == "deactivating" and self.is_restarted_after_a_failure
+        is_coming = is_cleaning_up or self.text("SubState").startswith("auto-restart")
+        is_soon = (
+            self.text("RestartUSec") == "0" or timeout_s(self.text("RestartUSec")) < self.start_timeout_s
+        )
+        return self.activity is Activity.FAILED and is_coming and is_soon
 
     @property
     def is_restarted_after_success(self) -> bool:

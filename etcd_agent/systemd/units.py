@@ -320,6 +320,7 @@ def _service(state: UnitState, *, is_sensitive: bool) -> ServiceState | None:
         age_s=time.monotonic() - state.started_at_s if state.started_at_s else None,
         is_in_transition=state.is_in_transition,
         ran_s=state.ran_s,
+        awaits_restart=state.awaits_restart,
     )
 
 

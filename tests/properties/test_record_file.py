@@ -39,9 +39,13 @@ RECORDS = st.builds(
     baseline=st.builds(Baseline, NAMES, NAMES, NAMES),
     checked_by=TEXT,
     loaded_by=st.none() | st.frozensets(TEXT, max_size=2),
-    probations=st.dictionaries(TEXT, st.builds(Probation, st.none() | NUMBER, st.none() | TIME), max_size=2),
+    probations=st.dictionaries(
+        TEXT, st.builds(Probation, st.none() | NUMBER, st.none() | TIME, NUMBER), max_size=2
+    ),
     hold=st.none() | st.builds(Hold, cause=..., inputs=...),
-    attempts=st.dictionaries(TEXT, st.builds(FailedAttempts, NUMBER, TEXT, TEXT, TIME), max_size=2),
+    attempts=st.dictionaries(
+        TEXT, st.builds(FailedAttempts, NUMBER, TEXT, TEXT, TIME, st.booleans()), max_size=2
+    ),
     failed_reload=st.none() | st.builds(FailedReload, at=TIME, was_down=...),
 )
 JSON = st.recursive(

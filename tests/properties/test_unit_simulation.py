@@ -12,8 +12,10 @@ import pytest
 
 from etcd_agent.apply.rules import decide, probation, retries
 from etcd_agent.apply.service import health, observer
+from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.model.blame import Baseline
 from etcd_agent.model.results import State
+from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Health, Reload
 from etcd_agent.systemd import unit_state, units
 from tests.properties.unit_world import RESOURCE, UnitWorld
@@ -80,7 +82,8 @@ def change_during_an_outage(world, application):
     world.put("good")
     world.run(2 * ENOUGH_S)
     assert world.status.state is not State.APPLIED
-    assert application.exits_on_trouble or world.text == application.value == world.value
+    assert world.text == world.value
+    assert application.exits_on_trouble or application.disturbances[world.value] == 1
     application.has_database = True
     world.run(ENOUGH_S)
     assert (application.answer, world.status.state) == (world.value, State.APPLIED), world.status
@@ -91,6 +94,35 @@ def outage_after_a_change(world, application):
     world.run(application.start_s + 6.0)
     application.has_database, application.exits_at = False, world.now
     world.run(ENOUGH_S)
+    application.has_database = True
+    world.run(ENOUGH_S)
+    assert (application.answer, world.status.state) == (world.value, State.APPLIED), world.status
+
+
+def one_kill_after_a_change(world, application):
+    world.put("good")
+    world.run(application.start_s + 6.0)
+    application.exits_at = world.now
+    world.run(ENOUGH_S)
+    assert (application.answer, world.status.state) == (world.value, State.APPLIED), world.status
+    assert application.disturbances[world.value] == 1
+
+
+def rotation_and_one_kill(world, application):
+    application.dead_values.add(application.value)
+    world.put("good")
+    world.run(application.start_s + 6.0)
+    application.exits_at = world.now
+    world.run(2 * ENOUGH_S)
+    assert (application.answer, world.status.state) == (world.value, State.APPLIED), world.status
+
+
+def failover_to_a_standby_that_comes_late(world, application):
+    application.dead_values.add(application.value)
+    application.has_database = False
+    world.put("good")
+    world.run(2 * ENOUGH_S)
+    assert (world.text, world.status.state is State.APPLIED) == (world.value, False), world.status
     application.has_database = True
     world.run(ENOUGH_S)
     assert (application.answer, world.status.state) == (world.value, State.APPLIED), world.status
@@ -150,6 +182,9 @@ STORIES = (
     bad_change_during_a_start,
     change_during_an_outage,
     outage_after_a_change,
+    failover_to_a_standby_that_comes_late,
+    one_kill_after_a_change,
+    rotation_and_one_kill,
 )
 
 
@@ -172,6 +207,8 @@ def simulate(seed, monkeypatch):
         world.run(ENOUGH_S)
     if application.notifies:  # a stop fails the call of systemctl, which is rolled back
         stories = [story for story in stories if story is not stop_during_a_change]
+    if not application.restarts_itself:  # it stays broken, and the old files are a cure
+        stories = [story for story in stories if story is not one_kill_after_a_change]
     for story in stories:
         try:
             story(world, application)
@@ -197,6 +234,8 @@ PLANTED = {
     "a failed unit stays down": (units, "_is_broken_by_change", lambda state, applied: False),
     "an old failure counts": (Baseline, "new_failures", lambda self, failing: failing),
     "a crash without an agent is missed": (probation, "has_crashed_in_time", lambda *arguments: False),
+    "one kill is rolled back": (ServiceState, "stays_broken", True),
+    "the old files are always better": (ServiceRecord, "after_old_files_failed", lambda self: self),
     "retries do not wait": (decide, "next_try", _at_once_unless_held),
 }
 

@@ -22,6 +22,7 @@ from etcd_agent.process.commands import Result
 from tests.properties.agent_world import Cluster, MemoryFiles, configuration
 
 DEST = "/out/app"
+RESTART_S = 25.0
 START_LIMIT_BURST, START_LIMIT_INTERVAL_S = 3, 60.0
 RESOURCE = Resource(
     "app",
@@ -42,9 +43,12 @@ class Application:
         self.start_s = world.random.choice([0.5, 10.0, 70.0])
         self.notifies = world.random.random() < 0.5
         self.exits_on_trouble = world.random.random() < 0.5
+        self.restarts_itself = world.random.random() < 0.4
+        self.restarts = 0
         self.is_stopped = True
         self.stops_at = math.inf
         self.has_database = True
+        self.dead_values = set()
         self.pid, self.value, self.started_at, self.exits_at = 100, None, 0.0, math.inf
         self.recent_starts = []
         self.refused_starts = 0
@@ -52,6 +56,10 @@ class Application:
 
     @property
     def state(self):
+        while self._awaits_restart and self.world.now >= self.exits_at + RESTART_S:
+            restarts = self.restarts
+            self.start(at=self.exits_at + RESTART_S)
+            self.restarts = restarts + 1
         if self.is_stopped or self.started_at < self.stops_at <= self.world.now:
             return "inactive"
         if self.world.now >= self.exits_at:
@@ -64,17 +72,24 @@ class Application:
         return self.value if self.state == "active" and self._has_started and self._can_work else None
 
     @property
+    def _awaits_restart(self):
+        is_stopped = self.is_stopped or self.started_at < self.stops_at <= self.world.now
+        return self.restarts_itself and not is_stopped and self.world.now >= self.exits_at
+
+    @property
     def _has_started(self):
         return self.world.now >= self.started_at + self.start_s
 
     @property
     def _can_work(self):
-        return self.has_database and self.value.startswith("good")
+        return self.has_database and self.value.startswith("good") and self.value not in self.dead_values
 
-    def start(self):
+    def start(self, at=None):
         """Returns whether the start limit has allowed it."""
-        now = self.world.now
-        self.recent_starts = [at for at in self.recent_starts if at > now - START_LIMIT_INTERVAL_S] + [now]
+        now, self.restarts = at or self.world.now, 0
+        self.recent_starts = [then for then in self.recent_starts if then > now - START_LIMIT_INTERVAL_S] + [
+            now
+        ]
         self.is_stopped, self.pid, self.value, self.started_at = False, self.pid + 1, self.world.text, now
         self.exits_at = now + self.start_s if self.exits_on_trouble and not self._can_work else math.inf
         if self.value.startswith("good at first"):
@@ -91,14 +106,16 @@ class Application:
         if command == ("ask",):
             return Result(0 if self.answer else 1, "")
         if "show" in command:
+            state = "activating\nSubState=auto-restart" if self._awaits_restart else self.state
             return Result(
                 0,
-                f"ActiveState={self.state}\nMainPID={self.pid * is_alive}\nTimeoutStartUSec=1min 30s\n"
+                f"NRestarts={self.restarts}\nRestartUSec={RESTART_S}s\n"
+                f"ActiveState={state}\nMainPID={self.pid * is_alive}\nTimeoutStartUSec=1min 30s\n"
                 f"StartLimitBurst={START_LIMIT_BURST}\n"
                 f"InactiveExitTimestampMonotonic={self.started_at * 1e6:.0f}",
             )
         if "reset-failed" in command:
-            self.recent_starts, self.is_stopped = [], not is_alive
+            self.recent_starts, self.is_stopped = [], not is_alive and not self._awaits_restart
         elif "restart" in command or ("try-restart" in command and is_alive):
             self.disturbances[self.world.value] += is_alive
             if not self.start():

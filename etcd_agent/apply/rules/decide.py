@@ -7,7 +7,7 @@ which ``Seen`` lacks returns the step that makes it, and is asked again afterwar
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from etcd_agent.apply.files.plan import Plan
@@ -25,11 +25,11 @@ from etcd_agent.apply.rules.retries import (
 from etcd_agent.apply.rules.seen import AtRest, Failure, Policy, Seen
 from etcd_agent.apply.rules.steps import Step
 from etcd_agent.disk.manifest import Manifest, Phase
-from etcd_agent.disk.record import ReloadFailure, ServiceRecord
-from etcd_agent.errors import BusyError, HealthError, ReloadError
+from etcd_agent.disk.record import Probation, ReloadFailure, ServiceRecord
+from etcd_agent.errors import AgentError, BusyError, HealthError, ReloadError
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.results import APPLIED, HELD, RESUMED, PassOutcome
-from etcd_agent.model.service import Activity, Owed, needs_reload, owed_after
+from etcd_agent.model.service import Activity, Owed, ServiceState, needs_reload, owed_after
 
 # A second one is needed if the service restarts just before the first.
 _MOST_MISSED_RELOADS = 2
@@ -70,17 +70,21 @@ def next_step(situation: Situation) -> Step:
 def _for_plan(situation: Situation, plan: Plan) -> Step:
     """Decide whether the planned files replace those on disk."""
     record, seen, now = situation.record, situation.seen, situation.now
-    is_retry = bool(earlier_attempts(record, plan.target, now, is_retry_requested=seen.is_retry_requested))
-    replace = steps.Replace(plan, is_retry)
+    attempts = earlier_attempts(record, plan.target, now, is_retry_requested=seen.is_retry_requested)
+    if attempts is not None and attempts.old_files_fail and plan.actions:
+        has_recovered = steps.Save(record.with_attempts(plan.target, replace(attempts, old_files_fail=False)))
+        if step := _if_healthy(seen, has_recovered):
+            return step
+    swap = steps.Replace(plan, is_retry=attempts is not None)
     if seen.override.is_forced:
-        return replace
+        return swap
     if not plan.actions:
         return _for_same_files(situation, plan)
     match next_try(record, plan.target, seen, situation.policy, now):
         case Now():
-            return replace
+            return swap
         case WhenHealthy(reason):
-            return _if_healthy(seen, replace, otherwise=_held(situation, plan, reason, Verdict.SUSPECT))
+            return _if_healthy(seen, swap) or _held(situation, plan, reason, Verdict.SUSPECT)
         case Later(reason):
             return _held(situation, plan, reason, Verdict.SUSPECT)
         case Never(reason):
@@ -154,9 +158,19 @@ def _after_failure(situation: Situation, failure: Failure) -> Step:
         return steps.RollBack(failure) if at_rest is not None and at_rest.has_way_back else steps.Fail(error)
     if isinstance(error, BusyError):
         return steps.Fail(error)  # it has not tried the files, so their reload stays pending
-    if situation.policy.resource.rollback.enabled:
-        return steps.RollBack(failure)
-    return steps.AcceptUnhealthy(error) if isinstance(error, HealthError) else steps.FailReload(error)
+    if not situation.policy.resource.rollback.enabled:
+        return steps.KeepFailedFiles(error) if isinstance(error, HealthError) else steps.FailReload(error)
+    if (
+        situation.record.do_old_files_fail(situation.manifest.on_disk)
+        and not situation.record.is_held_by_hand
+    ):
+        return steps.KeepFailedFiles(_with_reason(error, "the service fails with the old ones too"))
+    return steps.RollBack(failure)
+
+
+def _with_reason(error: AgentError, reason: str) -> AgentError:
+    """Return the error of files that are not rolled back, with the reason for that."""
+    return type(error)(f"{error}; the new files stay, because {reason}")
 
 
 # The follow-up: the last part of each pass compares the services with the files on disk.
@@ -200,20 +214,38 @@ def _end_probation(situation: Situation) -> Step | None:
 
 
 def _after_crash(situation: Situation, at_rest: AtRest) -> Step | None:
-    """Roll back if a unit has crashed with files on probation. Without a way back, start it again later."""
-    record = situation.record
-    if situation.manifest.current.hash not in record.probations:
+    """Decide about a unit that has crashed with files on probation."""
+    record, current = situation.record, situation.manifest.current
+    on_probation = record.probations.get(current.hash)
+    units = [each for each in at_rest.services if each.is_unit and each.name in record.baseline.running]
+    crashed = [unit for unit in units if unit.activity is Activity.FAILED or unit.restarts]
+    if on_probation is None or not crashed:
         return None
-    for unit in at_rest.services:
-        if not unit.is_unit or unit.name not in record.baseline.running:
-            continue
-        is_down = unit.activity is Activity.FAILED
-        error = ReloadError(f"{unit.name} has failed soon after its restart")
-        if at_rest.has_way_back and (is_down or unit.restarts):
-            return steps.RollBack(Failure(error, is_late=True))
-        if is_down:
-            return steps.FailReload(error, ReloadFailure.CRASH)
+    if not at_rest.has_way_back:
+        return _after_crash_without_way_back(record, on_probation, crashed)
+    if broken := [unit for unit in crashed if unit.stays_broken]:
+        return steps.RollBack(Failure(_crash_error(broken[0]), is_late=True))
+    if not on_probation.crashes:
+        return steps.Save(record.after_crash(current, Owed.HEALTH_CHECK))  # systemd gives it another start
     return None
+
+
+def _after_crash_without_way_back(
+    record: ServiceRecord, on_probation: Probation, crashed: list[ServiceState]
+) -> Step | None:
+    """Start a unit that is down again later. If restored files crash it twice, the held keys get a retry."""
+    down = [unit for unit in crashed if unit.activity is Activity.FAILED]
+    is_repeated = any(unit.restarts > 1 for unit in crashed) or any(
+        unit.restarts or on_probation.crashes for unit in down
+    )
+    if is_repeated and (cleared := record.after_old_files_failed()) != record:
+        return steps.Save(cleared)
+    return steps.FailReload(_crash_error(down[0]), ReloadFailure.CRASH) if down else None
+
+
+def _crash_error(unit: ServiceState) -> ReloadError:
+    """Return the error for a crash on probation."""
+    return ReloadError(f"{unit.name} has failed soon after its restart")
 
 
 def _for_missed_reload(situation: Situation, at_rest: AtRest) -> Step | None:
@@ -244,7 +276,12 @@ def _bring_record_up_to_date(situation: Situation, at_rest: AtRest) -> Step | No
 def _for_health(situation: Situation, at_rest: AtRest) -> Step:
     """Run the health check if the files have not passed it yet, and the services are ready for it."""
     record, seen, services, now = situation.record, situation.seen, at_rest.services, situation.now
-    if looping := [unit for unit in services if unit.is_running and unit.is_crashing and unit.restarts > 1]:
+    on_probation = record.probations.get(situation.manifest.current.hash)
+    # systemd does not count the starts that the agent has made.
+    crashes = on_probation.crashes if on_probation else 0
+    if looping := [
+        unit for unit in services if replace(unit, restarts=max(unit.restarts, crashes)).keeps_crashing
+    ]:
         return steps.Watch(f"{looping[0].name} keeps crashing", until=now + looping[0].start_timeout_s)
     if record.owed is Owed.NOTHING or owed_after(services) is Owed.RELOAD_AFTER_START:
         return steps.Watch()
@@ -275,17 +312,17 @@ def _if_reload_is_allowed(situation: Situation, reload: Callable[[Now], Step]) -
         case Now() as permit:
             return reload(permit)
         case WhenHealthy(reason, permit):
-            return _if_healthy(seen, reload(permit), otherwise=steps.Fail(ReloadError(reason)))
+            return _if_healthy(seen, reload(permit)) or steps.Fail(ReloadError(reason))
         case Later(reason) | Never(reason):
             return steps.Fail(ReloadError(reason))
 
 
-def _if_healthy(seen: Seen, step: Step, *, otherwise: Step) -> Step:
-    """Return the step if a service runs, or none is observed, and all health checks pass."""
+def _if_healthy(seen: Seen, step: Step) -> Step | None:
+    """Return the step if a service runs, or none is observed, and all health checks pass; else None."""
     if seen.services is None:
         return steps.Observe()
-    if seen.services and not any(each.is_running for each in seen.services):
-        return otherwise
+    if seen.services and not any(each.is_running and not each.keeps_crashing for each in seen.services):
+        return None
     if seen.failing is None:
         return steps.TryHealth()
-    return otherwise if seen.failing else step
+    return None if seen.failing else step

@@ -25,11 +25,17 @@ def after_new_files(
     target = manifest.on_disk
     was_stopped_meanwhile = record.owed is Owed.HEALTH_CHECK and bool(record.baseline.running)
     is_unproven = until is not None or was_stopped_meanwhile or record.owed is Owed.RELOAD_AFTER_START
-    if not is_unproven or record.is_held_by_hand or not policy.resource.rollback.enabled:
+    if (
+        not is_unproven
+        or record.after_acceptance(target).is_held_by_hand
+        or not policy.resource.rollback.enabled
+    ):
         return record.without_probations()
     if target.hash == manifest.current.hash:
         return record.with_probation_until(target, until)
-    return record.on_probation(target, manifest.generation, until)
+    return record.on_probation(
+        target, None if record.do_old_files_fail(target) else manifest.generation, until
+    )
 
 
 def after_same_files(record: ServiceRecord, content: Content, until: float | None) -> ServiceRecord:

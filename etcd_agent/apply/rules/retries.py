@@ -83,6 +83,8 @@ def next_try(record: ServiceRecord, target: Content, seen: Seen, policy: Policy,
             return Later(_postponed(attempts.error, "a reload succeeds", policy))
         if failed_reload is not None and _age_s(failed_reload, now) < _pause_s(policy):
             return Later(attempts.error)
+    if attempts.old_files_fail:
+        return Now()  # with the old files, health cannot come
     return WhenHealthy(_postponed(attempts.error, "the service is healthy", policy))
 
 

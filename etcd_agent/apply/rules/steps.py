@@ -88,8 +88,8 @@ class CompleteRollback:
 
 
 @dataclass(frozen=True)
-class AcceptUnhealthy:
-    """End the apply although a health check fails, and report that. Only the check is repeated later."""
+class KeepFailedFiles:
+    """End the apply without a rollback, and report its error. The reload or the check is repeated later."""
 
     error: AgentError
 
@@ -174,7 +174,7 @@ Step = (
     | LoadNewFiles
     | RollBack
     | CompleteRollback
-    | AcceptUnhealthy
+    | KeepFailedFiles
     | FailReload
     | DoPendingReload
     | DoMissedReload

@@ -195,7 +195,8 @@ class Load:
             nonlocal states
             failing = self._checks.failing(reloading.applied)
             states = self._look_again()
-            if crash := reloading.crash(states):
+            crash = reloading.crash(states)
+            if crash and (not is_baking or any(state.stays_broken for state in states)):
                 raise ReloadError(crash)
             failing = inspector.last_failing = {} if reloading.was_stopped_by_others(states) else failing
             # Right after the reload, all checks get their time: the change may be the cure.
@@ -224,19 +225,45 @@ class Load:
 
     def _bake(self, gate: Gate) -> None:
         """Check health for the bake time before other hosts may follow."""
-        pause_s = unchecked_s = 0.0
-        while (rest_s := gate.bake(self._resource, pause_s)) != 0:
-            self._inspector.forget()
-            if rest_s is None:
-                raise BakeInterruptedError
+        pause_s = unchecked_s = baked_s = 0.0
+        has_crashed = False
+        while (rest_s := self._rest_of_bake_s(gate, pause_s)) != 0:
             pause_s = min(rest_s, _BAKE_STEP_S)
             self._pause(pause_s)
             unchecked_s += pause_s
+            baked_s += pause_s
             if unchecked_s >= self._resource.health.interval_s or pause_s == rest_s:
                 unchecked_s = 0.0
-                # Another resource, or a person, may have restarted the service.
-                start_s = self._checks.rest_of_start(self.reloading.look_now())
-                self._await_health(start_s, is_baking=True)
+                if self.reloading.crash(self._check_while_baking()) and not has_crashed:
+                    has_crashed = True
+                    self._bake_again(gate, baked_s)
+
+    def _bake_again(self, gate: Gate, baked_s: float) -> None:
+        """Repeat the bake time so far after a single crash. If the files are its cause, it comes again."""
+        step_s = max(self._resource.health.interval_s, _BAKE_STEP_S)
+        rest_s = baked_s + self._resource.health.interval_s
+        while rest_s > 0:
+            self._rest_of_bake_s(gate, 0.0)
+            self._pause(step_s)
+            if not any(state.awaits_restart for state in self._check_while_baking()):
+                rest_s -= step_s
+
+    def _rest_of_bake_s(self, gate: Gate, baked_s: float) -> float:
+        """Count this time as baked, and return what is left. Raises BakeInterruptedError."""
+        rest_s = gate.bake(self._resource, baked_s)
+        if rest_s != 0:
+            self._inspector.forget()
+        if rest_s is None:
+            raise BakeInterruptedError
+        return rest_s
+
+    def _check_while_baking(self) -> States:
+        """Check health, unless a unit awaits its restart after a first crash. Returns the services."""
+        states = self.reloading.look_now()
+        if not any(state.awaits_restart and not state.stays_broken for state in states):
+            # Another resource, or a person, may have restarted the service.
+            self._await_health(self._checks.rest_of_start(states), is_baking=True)
+        return states
 
     def _pause(self, seconds: float) -> None:
         """Wait for a service that has been reloaded."""

@@ -43,21 +43,29 @@ def load_new_files(work: Work, seen: Seen, kind: OutcomeKind, permit: Now) -> Pa
         state.save_record(state.record().owing(Owed.RELOAD))
         seen.failure = Failure(error)
         return None
-    hold = accept(work, manifest).hold
+    hold = _accept(work, manifest).hold
     return PassOutcome(
         kind, target.revision, manifest.changed, detail, reloaded=work.policy.has_service, hash=target.hash
     ).with_findings(held=hold.error if hold else "")
 
 
-def accept(work: Work, manifest: Manifest) -> ServiceRecord:
+def _accept(work: Work, manifest: Manifest) -> ServiceRecord:
     """End an apply whose files the service has loaded: they become the current ones. Returns the record."""
     loaded, now = work.service.loaded, work.clock()
-    record = _after_load(work).without_failures()
-    # Only an operator's rollback leaves the keys held, and only if it has gone to other files.
-    if record.hold is not None and (not record.hold.is_by_hand or record.hold.is_of(manifest.on_disk)):
-        record = record.holding(None)
-    record = probation.after_new_files(record, manifest, _end_of_probation(loaded, now), work.policy)
-    return _end_reload(work, manifest.accepted(now), record)
+    record = probation.after_new_files(
+        _after_load(work), manifest, _end_of_probation(loaded, now), work.policy
+    )
+    return _end_reload(work, manifest.accepted(now), record.after_acceptance(manifest.on_disk))
+
+
+def keep_failed_files(work: Work, error: AgentError) -> None:
+    """End an apply with which the service has failed: its files become the current ones, with no way back."""
+    is_loaded = isinstance(error, HealthError)
+    record = _after_load(work) if is_loaded else work.state.record().owing(Owed.RELOAD)
+    manifest = work.state.manifest().accepted(work.clock())
+    _end_reload(work, manifest, record.after_acceptance(manifest.current).without_probations())
+    if not is_loaded:
+        note_failed_reload(work, error, ReloadFailure.RESTART, 1, owed=Owed.RELOAD)
 
 
 def load_current_files(work: Work, attempt: int = 1) -> PassOutcome:
@@ -89,7 +97,8 @@ def fail_reload(work: Work, error: AgentError, kind: ReloadFailure, count: int) 
     note_failed_reload(work, error, kind, count, owed=state.record().owed)
     if kind is ReloadFailure.CRASH:
         manifest = state.manifest()
-        state.save(manifest.with_unloaded(tuple(manifest.current.files)), state.record().owing(Owed.RELOAD))
+        record = state.record().after_crash(manifest.current, Owed.RELOAD)
+        state.save(manifest.with_unloaded(tuple(manifest.current.files)), record)
 
 
 def note_failed_reload(work: Work, error: AgentError, kind: ReloadFailure, count: int, *, owed: Owed) -> None:

@@ -12,7 +12,7 @@ from etcd_agent.apply.steps.replace import INTERRUPTED
 from etcd_agent.apply.steps.work import Work
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content, Manifest, Phase
-from etcd_agent.disk.record import Hold
+from etcd_agent.disk.record import FailedAttempts, Hold
 from etcd_agent.errors import CheckError, FilesError, HealthError, NoEffectError, ReloadError
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.blame import RollbackFacts, Verdict, judge
@@ -68,15 +68,17 @@ def roll_back(work: Work, failure: Failure) -> PassOutcome:
     _note_attempt(work, failed.on_disk, attempt, str(error))  # also if the agent is killed now
     state.save(failed.in_phase(Phase.RESTORING), state.record().owing(Owed.RELOAD))
     old_files_work, message = _restore(work, failed, str(error), attempt)
-    _note_attempt(work, failed.on_disk, attempt, message)
+    _note_attempt(work, failed.on_disk, attempt, message, old_files_fail=old_files_work is False)
 
     baseline = record.baseline
     was_stopped = bool(baseline.stopped) and not baseline.running
     is_unhealthy = isinstance(error, HealthError)
     have_others_failed = work.reloads.failures_of_others(work.resource) != work.memory.failures_of_others
-    # After a late crash a retry would look like a success, and then crash again. Only a health check can
-    # show that the cause lies elsewhere.
-    is_retry_useful = work.resource.health.configured and (is_unhealthy or not old_files_work)
+    # After a late crash a retry would look like a success, and then crash again. Only a health check, or a
+    # failure with the old files, can show that the cause lies elsewhere.
+    is_retry_useful = old_files_work is False or (
+        work.resource.health.configured and (is_unhealthy or not old_files_work)
+    )
     facts = RollbackFacts(
         failed_before=was_stopped or bool(baseline.failing_checks),
         broke=(has_crashed or is_unhealthy) and not was_stopped,
@@ -97,11 +99,13 @@ def complete_rollback(work: Work, failed: Manifest) -> PassOutcome:
     return _record_verdict(work, failed, Verdict.SERVICE, Failure(FilesError(INTERRUPTED)), message)
 
 
-def _note_attempt(work: Work, content: Content, attempt: int, error: str) -> None:
+def _note_attempt(
+    work: Work, content: Content, attempt: int, error: str, *, old_files_fail: bool = False
+) -> None:
     """Store that this attempt with the new files has failed. That uses up a request for a retry."""
     work.memory.is_retry_requested = False
-    record = work.state.record().after_failed_attempt(content, attempt, masked(error), work.clock())
-    work.state.save_record(record)
+    attempts = FailedAttempts(attempt, content.hash, masked(error), work.clock(), old_files_fail)
+    work.state.save_record(work.state.record().with_attempts(content, attempts))
 
 
 def _restore(work: Work, failed: Manifest, error: str, attempt: int) -> tuple[bool | None, str]:

@@ -21,6 +21,7 @@ from etcd_agent.model.results import (
     HELD,
     RESUMED,
     ROLLED_BACK,
+    UNCHANGED,
     Applied,
     Entry,
     PassOutcome,
@@ -100,9 +101,10 @@ def test_a_service_that_stops_during_the_apply(tmp_path: Path) -> None:
     daemon.script = [False]
     outcome = attempt(host, "new")
     assert (outcome.kind, outcome.retry, outcome.blameless) == (ROLLED_BACK, True, False)
-    assert "when the service is healthy" in attempt(host, "new").error
+    assert attempt(host, "new").findings.unhealthy and host.text == "new\n", "the old files are no cure"
     daemon.runs = True
-    assert attempt(host, "new").kind == APPLIED
+    outcome = attempt(host, "new")
+    assert (outcome.kind, outcome.findings.unhealthy) == (UNCHANGED, "")
 
 
 def test_bad_content_is_held_once_the_old_files_work(tmp_path: Path) -> None:

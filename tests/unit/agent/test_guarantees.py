@@ -7,10 +7,13 @@ from types import SimpleNamespace
 import pytest
 
 from etcd_agent import Activity, AgentError, Applied, ReloadError, ServiceState, hookimpl, units
-from etcd_agent.apply.applier import exit_status
+from etcd_agent.apply.applier import ResourceApplier, exit_status
+from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.service.startup import Startup
 from etcd_agent.errors import GuardError, StoreError
+from etcd_agent.hooks.builtin import BuiltinPlugin
+from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING
 from etcd_agent.systemd.unit_state import UnitState
 from etcd_client import PermissionDenied
@@ -313,15 +316,16 @@ def test_a_quick_exit_with_status_0_is_a_crash(tmp_path, monkeypatch, ran_s, tex
 
 
 @pytest.mark.parametrize("command", ["systemctl try-restart app", "true && systemctl try-restart app"])
-def test_one_crash_rolls_back_one_change_while_the_restart_is_queued(tmp_path, monkeypatch, command):
+def test_two_crashes_roll_back_one_change_while_the_restart_is_queued(tmp_path, monkeypatch, command):
     systemd = Systemd(tmp_path, monkeypatch)
     systemd.set("app", "ActiveState=active MainPID=1")
     host = Host(tmp_path, configure(tmp_path, f'cmd = "true"\n[reload]\ncmd = "{command}"'))
     assert [host.apply(value) for value in ("first", "second", "third")] == [APPLIED] * 3
-    systemd.set("app", "ActiveState=inactive Job=7 NRestarts=1")
-    for _ in range(2):
-        host.again("third")
-        assert host.text == "second\n"
+    for restarts, text in ((1, "third\n"), (2, "second\n")):
+        systemd.set("app", f"ActiveState=inactive Job=7 NRestarts={restarts}")
+        for _ in range(2):
+            host.again("third")
+            assert host.text == text
 
 
 @pytest.mark.parametrize(
@@ -367,3 +371,37 @@ def test_the_status_tells_that_a_rollback_by_hand_has_failed(tmp_path):
     (tmp_path / "refused").write_text("new\n")
     assert (host.applier.roll_back(host.resource, None).kind, host.text) == (ROLLED_BACK, "newer\n")
     assert "has failed" in host.record.hold.error
+
+
+@pytest.mark.parametrize(("crashes_at_s", "kind"), [((20,), APPLIED), ((20, 41), ROLLED_BACK)])
+def test_one_crash_repeats_the_bake_time_so_far(tmp_path, crashes_at_s, kind):
+    class Group:
+        now_s = baked_s = 0.0
+
+        def acquire(self, resource, revision):
+            return None
+
+        def bake(self, resource, baked_s):
+            self.baked_s += baked_s
+            return max(0.0, 30.0 - self.baked_s)
+
+        def sleep(self, seconds):
+            self.now_s += seconds
+
+        @hookimpl
+        def agent_observe(self):
+            """systemd restarts the unit a second after each crash with the new file."""
+            crashes = [at_s for at_s in crashes_at_s if at_s <= self.now_s and host.text == "new\n"]
+            if crashes and self.now_s < crashes[-1] + 1:
+                return replace(
+                    Unit.state, activity=Activity.FAILED, restarts=len(crashes) - 1, awaits_restart=True
+                )
+            return replace(Unit.state, restarts=len(crashes))
+
+    host, group = Host(tmp_path, configure(tmp_path, head='[rollout]\ngroup = "web"')), Group()
+    host.apply("old")
+    plugins = PluginSet(host.config.plugins, [("builtin", BuiltinPlugin()), ("unit", group)])
+    context = ApplyContext(host.config.state_dir, plugins, gate=group, sleep=group.sleep)
+    host.applier = ResourceApplier(host.config, plugins, context)
+    assert host.apply("new") == kind
+    assert group.now_s >= 41
