@@ -198,6 +198,8 @@ class ResourceApplier:
         passed to ``agent_event`` in either case.
         """
         timing = Timing.LATER if defer and self._context.has_services else Timing.NOW
+        if not noop:
+            self._context.renames.take_over(resource.name)
         one_pass = self._pass(resource, snapshot, timing, Override.ALL if force else Override.NONE)
         if noop:
             result = self._announced(one_pass, Pass.dry_run)
@@ -218,6 +220,7 @@ class ResourceApplier:
         Raises ConfigError for a number that is not saved, and the errors of an apply.
         """
         started_s = time.monotonic()
+        self._context.renames.take_over(resource.name)
         with self._concealed(resource, snapshot):
             try:
                 outcome, before = self._pass(resource, snapshot, Timing.NOW, Override.NONE).roll_back(number)

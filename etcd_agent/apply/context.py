@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from etcd_agent.apply.files.checks import Checker
@@ -28,6 +28,7 @@ from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.manifest import Manifest
 from etcd_agent.disk.ownership import Owners
 from etcd_agent.disk.record import ServiceRecord
+from etcd_agent.disk.renames import Renames
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import Gate
@@ -62,7 +63,7 @@ class ApplyContext:
         reloads: Reloads | None = None,
         sync_only: bool = False,
         keep_stage: bool = False,
-        resources: Iterable[Resource] = (),
+        resources: Sequence[Resource] = (),
         on_swap: Callable[[str], None] = lambda name: None,
     ) -> None:
         self._state_dir = state_dir
@@ -84,10 +85,13 @@ class ApplyContext:
         self.files = files or FileSystem()
         self.checker = Checker(self.files, plugins if self.has_services else None)
         self.service_watch = ServiceWatch(self._observer)
+        self.renames = Renames(self.files, state_dir, resources)
         self.owners = Owners(resources, lambda resource: self.state(resource).stored_manifest().owned)
 
     def state(self, resource: Resource) -> StateFolder:
         name = resource.name
+        if (folder := self.renames.folder_of(name)) != name:
+            return StateFolder(self.files, self._state_dir, name, self.owners, folder)
         if name not in self._states:
             self._states.setdefault(name, StateFolder(self.files, self._state_dir, name, self.owners))
         return self._states[name]

@@ -104,7 +104,7 @@ class Pass:
         if outcome.kind is APPLIED:
             removed = f" and removed {len(plan.removed)} of the files" if plan.removed else ""
             detail = f"restored generation {generation.number}{removed}; {outcome.detail}"
-            outcome = self._followed_up(replace(outcome, detail=detail))
+            outcome = self._followed_up(replace(outcome, detail=detail).with_findings(warnings=plan.warnings))
         return outcome, replace(before, target=plan.target)
 
     def _finish_and_apply(self, snapshot: Snapshot) -> PassOutcome:

@@ -11,20 +11,21 @@ from dataclasses import replace
 from functools import lru_cache, partial
 
 from etcd_agent.apply.context import ApplyContext
-from etcd_agent.apply.files.plan import Plan, go_back, guard_no_keys, make_plan, record_of
+from etcd_agent.apply.files.plan import Plan, guard_no_keys, make_plan, record_of
+from etcd_agent.apply.files.way_back import go_back
 from etcd_agent.apply.holds import Holds
 from etcd_agent.apply.modes import Override
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.record import Hold
-from etcd_agent.errors import printable
+from etcd_agent.errors import RenderError, printable
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot
-from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Safety
+from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Safety, Template
 from etcd_agent.render.isolation import Isolated
 from etcd_agent.render.render_cache import Offer, RenderCache, Rendered
-from etcd_agent.render.renderer import Renderer
+from etcd_agent.render.renderer import Renderer, owner_ids
 from etcd_agent.store import apis, schema
 
 _Renderers = Callable[[tuple[tuple[str, str], ...]], Renderer]
@@ -146,7 +147,16 @@ class Planner:
         """The plan that restores a saved generation."""
         state = self._context.state(resource)
         manifest, states = state.manifest(), state.own(generation.states)
-        return go_back(resource, generation.content, states, self._read({*manifest.owned, *states}), manifest)
+        numbers = state.generations.numbers()
+        return go_back(
+            resource,
+            replace(generation, states=states),
+            (state.generations.read(number) for number in numbers if number > generation.number),
+            self._read({*manifest.owned, *states}),
+            manifest,
+            owner_ids=_known_owner_ids,
+            default_owner=(os.geteuid(), os.getegid()),
+        )
 
     def drifted(self, resource: Resource) -> tuple[str, ...]:
         """The files that are not as they were last applied."""
@@ -176,6 +186,14 @@ class Planner:
         others = (dest for dest, state in disk.items() if state is None or state.gid != own)
         found = {dest: self._context.files.folder_group(dest) for dest in others}
         return {dest: group for dest, group in found.items() if group is not None}
+
+
+def _known_owner_ids(template: Template) -> tuple[int | None, int | None]:
+    """The numbers of the template's owner and group. A mistyped name must not prevent a rollback."""
+    try:
+        return owner_ids(template)
+    except RenderError:
+        return None, None
 
 
 def _goes_back(snapshot: Snapshot, before: Content) -> bool:

@@ -202,6 +202,7 @@ class Scheduler:
         self._pacers: dict[str, Pacer] = {}
         self._dependants: dict[str, list[str]] = {}
         self._running: dict[str, float] = {}
+        self._leaving: dict[str, Resource] = {}  # no longer configured, but their pass still runs
         self._heap: list[tuple[float, str]] = []
         self._blocked: set[str] = set()
         self._going_back: set[str] = set()
@@ -226,6 +227,8 @@ class Scheduler:
             self._pacers[resource.name] = pacer
             for required in resource.requires:
                 self._dependants.setdefault(required, []).append(resource.name)
+        self._leaving |= {name: known[name].resource for name in self._running if name in known}
+        self._leaving = {name: each for name, each in self._leaving.items() if name not in self._pacers}
         self.statuses = {
             name: self.statuses.get(name, ResourceStatus(name, since=self._clock())) for name in self._pacers
         }
@@ -291,6 +294,8 @@ class Scheduler:
             pacer = self._pacers.get(name)
             if pacer is None or name in self._running or name in found or pacer.due_at() > at:
                 continue  # outdated: a later entry replaced it
+            if any(_share_files(pacer.resource, other) for other in self._leaving.values()):
+                continue  # it was renamed, and takes over the state when the former pass has ended
             self.settling.discard(name)
             if name not in self._going_back and self._obstacles(pacer):
                 self._blocked.add(name)
@@ -340,6 +345,9 @@ class Scheduler:
         ``pending``: a reload is still pending; ``complete``: the pass had the store's keys.
         """
         self._running.pop(resource.name, None)
+        if self._leaving.pop(resource.name, None):
+            for name in self._pacers:
+                self._push(name)
         pacer = self._pacers.get(resource.name)
         if pacer is None:
             return
@@ -495,3 +503,8 @@ class Scheduler:
             and self._has_passed(required, written)
             for required in self._pacers[name].resource.requires
         )
+
+
+def _share_files(one: Resource, other: Resource) -> bool:
+    """Whether the two resources have a template with the same ``dest``."""
+    return not {each.dest for each in one.templates}.isdisjoint(each.dest for each in other.templates)

@@ -491,6 +491,15 @@ class FileSystem:
         finally:
             os.close(descriptor)
 
+    def rename_directory(self, path: str, new_path: str) -> None:
+        """Give a directory of the agent another name beside it, durably."""
+        self.step("rename", path)
+        try:
+            os.rename(path, new_path)
+        except OSError as error:
+            raise FilesError(f"{path}: cannot be renamed to {new_path}: {error.strerror}") from error
+        self.sync_above([new_path])
+
     def remove_directory(self, path: str) -> None:
         """Remove a directory of the agent with its contents, or whatever else a check has put in its place.
 

@@ -46,11 +46,14 @@ class _Stored:
 class StateFolder:
     """The folder of the resource ``name``. ``destinations`` remembers its files between passes, in memory."""
 
-    def __init__(self, files: FileSystem, state_dir: str, name: str, owners: Owners) -> None:
+    def __init__(
+        self, files: FileSystem, state_dir: str, name: str, owners: Owners, folder: str = ""
+    ) -> None:
+        """``folder``: the former name of a renamed resource, while its state still lies there."""
         self._files = files
         self._name = name
         self._owners = owners
-        self._path = path = f"{state_dir}/resources/{name}"
+        self._path = path = f"{state_dir}/resources/{folder or name}"
         self._stored: _Stored | None = None
         self.stage = Stage(files, f"{path}/stage")
         self.destinations = FileCache(files)
@@ -141,7 +144,8 @@ class StateFolder:
         if text is None:
             return Manifest(self._name), ServiceRecord()
         try:
-            return record_file.read_manifest(text)
+            manifest, record = record_file.read_manifest(text)
+            return replace(manifest, resource=self._name), record  # it may have been renamed
         except ValueError as error:
             path = f"{self._path}/{_MANIFEST}"
             logger.error("%s: %s is damaged (%s); starting from the files on disk", self._name, path, error)

@@ -7,8 +7,10 @@ rollback. Times are seconds in fields that end in ``_s``; file modes are integer
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any
 
 from etcd_client.internal_keys import AGENTS
@@ -66,6 +68,19 @@ class Template:
     contents: str | None = None
     make_directories: bool = False
     delimiters: tuple[str, ...] = ()
+
+    def may_write(self, dest: str) -> bool:
+        """Whether ``dest`` is the template's destination; with ``for_each``, whether it fits the pattern."""
+        if self.for_each is None:
+            return dest == self.dest
+        start, end = _literal_ends(self.dest)
+        return dest.startswith(start) and dest.endswith(end, len(start)) and "/" not in dest[len(start) :]
+
+
+@lru_cache(maxsize=1024)
+def _literal_ends(pattern: str) -> tuple[str, str]:
+    """Return the text before the first tag of a pattern, and after the last one."""
+    return re.split(r"\s*\{[{%#]", pattern)[0], re.split(r"[}%#]\}\s*", pattern)[-1]
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,6 +219,17 @@ class Resource:
         output of commands.
         """
         return any(template.sensitive for template in self.templates)
+
+    def template_of(self, dest: str) -> Template | None:
+        """The template whose ``dest`` this is, or else the closest pattern that it fits; None without either.
+
+        For a file that was written before, ``apply/files/origins.py`` knows more.
+        """
+        return max(
+            (template for template in self.templates if template.may_write(dest)),
+            key=lambda template: (template.for_each is None, len("".join(_literal_ends(template.dest)))),
+            default=None,
+        )
 
     def settings(self, plugin: str) -> Mapping[str, Any] | None:
         """The settings of ``plugin`` for this resource, or None when it is not attached."""

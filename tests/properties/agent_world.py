@@ -143,6 +143,11 @@ class MemoryFiles(FileSystem):
             self.step("unlink", name)
             del self.files[name]
 
+    def rename_directory(self, path: str, new_path: str) -> None:
+        self.step("rename", path)
+        for name in [name for name in self.files if name.startswith(f"{path}/")]:
+            self.files[new_path + name.removeprefix(path)] = self.files.pop(name)
+
 
 @dataclass
 class Cluster:
@@ -366,7 +371,7 @@ class Agent:
     def __init__(self, world: World) -> None:
         self.world = world
         config = world.config
-        plugins = PluginSet(config.plugins, [("builtin", BuiltinPlugin()), ("host", world.host)])
+        plugins = PluginSet(config.plugins, world.plugins())
         executor = ApplyContext(
             config.state_dir,
             plugins,
@@ -375,6 +380,7 @@ class Agent:
             clock=lambda: world.now,
             sleep=world.spend,
             keep_stage=world.keeps_stage,
+            resources=config.resources,
             on_swap=lambda name: self.scheduler.swapping(name),
         )
         self.executor, host = executor, world.host
@@ -486,7 +492,7 @@ class World:
         self.edits = self.edits_before_pass = 0
         self.host = Host(self)
         self.files = MemoryFiles(self.host.step)
-        self.config = configuration()
+        self.config = self.first_configuration()
         self.accepted = {7}
         self.applied_revision: dict[str, int] = {}
         self.held: dict[str, set[str | None]] = {}
@@ -496,6 +502,12 @@ class World:
         for key in KEYS:
             self.store.put(key, self.value())
         self.agent.start()
+
+    def plugins(self) -> list[tuple[str, Any]]:
+        return [("builtin", BuiltinPlugin()), ("host", self.host)]
+
+    def first_configuration(self) -> AgentConfig:
+        return configuration()
 
     def later(self, seconds: float, what: Callable[[], None]) -> None:
         heapq.heappush(self.happenings, (self.now + seconds, next(self.numbers), what))

@@ -5,7 +5,7 @@ keys are applied within the backoff, without another change. Files are rendered 
 cluster revisions do not decrease, and another cluster is only used after it was accepted. Reloads keep their
 minimum interval, and none is lost. A dependent resource is not newer than the ones it requires. No pass is
 repeated without a reason. Although unchanged files are not rendered, read or staged again, checks find all
-files as they would be, and an edit by hand is repaired.
+files as they would be, and an edit by hand is repaired. ``agent_edits.py`` adds edits of resources.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from etcd_agent.render import render_cache
 from etcd_agent.render.renderer import Renderer
 from etcd_agent.store.watch_groups import WatchGroups
 from etcd_fleet.protocol.reports import is_well
+from tests.properties.agent_edits import EditedWorld
 from tests.properties.agent_world import (
     KEYS,
     MARKS,
@@ -123,6 +124,24 @@ def test_after_all_faults_the_newest_keys_are_applied(
 def test_rare_orders_of_events(seed: int, renderer: Renderer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("etcd_agent.hooks.loader._entry_points", list)
     check_end(simulate(seed, renderer))
+
+
+def simulate_edits(seed: int) -> None:
+    world = EditedWorld(seed)
+    try:
+        for _ in range(12):
+            world.step()
+    except AssertionError as error:
+        raise AssertionError(f"seed {seed}: {error}, after {world.story}") from error
+
+
+@pytest.mark.parametrize("first", range(0, int(os.environ.get("AGENT_SEEDS", "60")), 30))
+def test_edits_of_a_resource_harm_neither_files_nor_service(
+    first: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("etcd_agent.hooks.loader._entry_points", list)
+    for seed in range(first, first + 30):
+        simulate_edits(seed)
 
 
 def waits_for_a_person(world: World, resource: Resource) -> bool:

@@ -13,6 +13,7 @@ import stat
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from etcd_agent.apply.files.origins import owned_templates
 from etcd_agent.disk.manifest import Content, FileRecord, Manifest
 from etcd_agent.errors import GuardError, ReplacedStoreError
 from etcd_agent.model.results import Action, ActionKind, FileState, RenderedFile, Snapshot
@@ -97,7 +98,7 @@ def make_plan(
         owner = _owner_of_new(known, default_owner, (folder_groups or {}).get(file.dest))
         after = wanted_state(file, known, owner)
         records[file.dest] = record_of(after, file.template)
-        kind = _kind(before, after)
+        kind = kind_of(before, after)
         if kind is None:
             continue
         if record == records[file.dest]:
@@ -136,64 +137,6 @@ def _stays(file: RenderedFile, before: FileState, record: FileRecord) -> bool:
         and (record.mode, record.uid, record.gid, record.template) == (mode, uid, gid, file.template)
         and record.sha256 == sha256(file.content)
     )
-
-
-def go_back(
-    resource: Resource,
-    content: Content,
-    states: Mapping[str, FileState | None],
-    disk: Mapping[str, FileState | None],
-    manifest: Manifest,
-) -> Plan:
-    """The plan that restores ``content``, whose files are ``states``, and removes files that it lacks."""
-    if not content.cluster_id:  # from before the first apply: the guards must still know the store
-        content = replace(content, cluster_id=manifest.current.cluster_id, revision=manifest.current.revision)
-    owned = {**manifest.owned, **content.files}
-    sensitive = {
-        dest: record.template < len(resource.templates) and resource.templates[record.template].sensitive
-        for dest, record in owned.items()
-    }
-    files: list[RenderedFile] = []
-    actions: list[Action] = []
-    records = dict(content.files)
-    for dest, after in sorted(states.items()):
-        before = disk[dest]
-        template = owned[dest].template if dest in owned else 0
-        kept = before and after and FileState(after.content, before.mode, before.uid, before.gid)
-        if before and kept and kept != after and dest in records and _leaves_access_alone(resource, template):
-            after = kept
-            records[dest] = replace(records[dest], mode=before.mode, uid=before.uid, gid=before.gid)
-        if after is not None:
-            files.append(
-                RenderedFile(
-                    dest,
-                    after.content,
-                    after.mode,
-                    after.uid,
-                    after.gid,
-                    sensitive.get(dest, False),
-                    template,
-                )
-            )
-        if before == after:
-            continue
-        kind = ActionKind.REMOVE if after is None else _kind(before, after)
-        assert kind is not None
-        actions.append(Action(kind, dest, before, after, sensitive.get(dest, False)))
-    for dest in sorted(manifest.owned.keys() - states.keys()):
-        if disk[dest] is not None:  # a later apply created it
-            actions.append(Action(ActionKind.REMOVE, dest, disk[dest], None, sensitive.get(dest, False)))
-    if records != content.files:
-        content = replace(content, files=records, hash=content_hash(records))
-    return Plan(resource.name, content, tuple(files), tuple(actions))
-
-
-def _leaves_access_alone(resource: Resource, number: int) -> bool:
-    """Whether owner, mode and ACL of the template's files are the administrator's, and not the agent's."""
-    if number >= len(resource.templates):
-        return False
-    template = resource.templates[number]
-    return not template.sensitive and (template.mode, template.owner, template.group) == (None, None, None)
 
 
 def awaits_trigger(resource: Resource, snapshot: Snapshot, manifest: Manifest) -> bool:
@@ -325,7 +268,8 @@ def _remembered(record: FileRecord | None) -> FileState | None:
     return FileState(b"", record.mode, record.uid, record.gid) if record else None
 
 
-def _kind(before: FileState | None, after: FileState) -> ActionKind | None:
+def kind_of(before: FileState | None, after: FileState) -> ActionKind | None:
+    """The action that makes ``after`` of ``before``; None if they are equal."""
     if before is None:
         return ActionKind.CREATE
     if before.content != after.content:
@@ -339,14 +283,17 @@ def _removals(
     disk: Mapping[str, FileState | None],
     manifest: Manifest,
 ) -> list[Action]:
-    """Files of pruning templates whose key no longer exists."""
-    owned = manifest.owned
+    """Files of pruning templates whose key no longer exists, or whose ``dest`` was edited."""
+    unwanted = manifest.owned.keys() - {file.dest for file in files}
+    templates = owned_templates(resource, manifest, files) if unwanted else {}
     removals: list[Action] = []
-    for dest in sorted(owned.keys() - {file.dest for file in files}):
-        number, before = owned[dest].template, disk.get(dest)
-        template = resource.templates[number] if number < len(resource.templates) else None
-        if template is not None and template.prune and before is not None:
-            removals.append(Action(ActionKind.REMOVE, dest, before, None, template.sensitive))
+    for dest in sorted(unwanted):
+        template, before = templates.get(dest), disk.get(dest)
+        if template is None or not template.prune or before is None:
+            continue
+        # The template may have been sensitive before the edit of its `dest`.
+        may_be_secret = not template.may_write(dest) and not before.mode & stat.S_IROTH
+        removals.append(Action(ActionKind.REMOVE, dest, before, None, template.sensitive or may_be_secret))
     return removals
 
 

@@ -9,18 +9,17 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 
+from etcd_agent.apply.files.origins import owned_templates
 from etcd_agent.apply.files.plan import Plan, sha256
+from etcd_agent.apply.files.way_back import States, undone, without_wider_mode
 from etcd_agent.disk import paths
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.generations import Generation
-from etcd_agent.disk.manifest import FileRecord, Manifest, Phase
+from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.disk.stage import stage_path
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.model.results import FileState
 from etcd_agent.model.settings import Resource, Template
-
-# What each destination should be; None: removed.
-_States = Mapping[str, FileState | None]
 
 
 class Swap:
@@ -28,6 +27,7 @@ class Swap:
         self._resource = resource
         self._files = files
         self._state = state
+        self._with_old_modes: States = {}
 
     def run(self, plan: Plan, manifest: Manifest) -> None:
         """Replace the old files by the new ones, which are all written before the first rename.
@@ -53,10 +53,30 @@ class Swap:
         self._complete(manifest, {**wanted, **dict.fromkeys(manifest.removed)})
         return True
 
-    def restore(self, manifest: Manifest) -> None:
-        """Put back the files of the manifest's generation."""
-        states = self._state.generations.read(manifest.generation).states
-        self._complete(manifest, self._state.own(states))
+    def restore(self, manifest: Manifest, *, keeps_stricter_modes: bool = False) -> None:
+        """Put back the files of the manifest's generation, except those that were released.
+
+        ``keeps_stricter_modes``: the agent's own files get no wider mode than they have now, unless the apply
+        has changed no content, so that only modes or owners can have failed.
+        """
+        saved = self._state.own(self._state.generations.read(manifest.generation).states)
+        exact = states = undone(self._resource, manifest, saved, self._files.read)
+        if keeps_stricter_modes and _changes_contents(manifest):
+            states = {
+                dest: without_wider_mode(state, self._files.read(dest))
+                if state is not None and dest in manifest.current.files
+                else state
+                for dest, state in exact.items()
+            }
+        self._with_old_modes = {dest: state for dest, state in exact.items() if state != states[dest]}
+        self._complete(manifest, states)
+
+    def restore_modes(self, manifest: Manifest) -> bool:
+        """Also put back the modes that ``restore`` has left stricter. Returns whether there were any."""
+        states, self._with_old_modes = self._with_old_modes, {}
+        if states:
+            self._complete(manifest, states)
+        return bool(states)
 
     def save_generation(self, before: Manifest, plan: Plan) -> int:
         """Save the state to return to, under a new number.
@@ -73,10 +93,10 @@ class Swap:
         generations.save(Generation(number, before.current, before.applied_at, states))
         return number
 
-    def _replace(self, manifest: Manifest, states: _States) -> list[str]:
+    def _replace(self, manifest: Manifest, states: States) -> list[str]:
         """Give each destination its state. Returns the changed paths, whose directories the caller syncs."""
         written = {dest: state for dest, state in states.items() if state is not None}
-        templates = templates_of(self._resource, manifest.owned, written)
+        templates = self._templates(manifest, written)
         for dest, template in templates.items():
             if template.make_directories:  # they stay when the file is removed
                 self._files.make_directory(os.path.dirname(dest), 0o755)
@@ -88,14 +108,14 @@ class Swap:
             self._files.remove(dest)
         return changed + removed
 
-    def _complete(self, manifest: Manifest, states: _States) -> None:
+    def _complete(self, manifest: Manifest, states: States) -> None:
         """As ``_replace``, after a swap that has left temporary files, and changes that are not synced."""
         for dest in states:
             self._files.discard(dest)
         left = {
             dest: state for dest, state in states.items() if state is None or self._files.read(dest) != state
         }
-        for dest in self._in_place(templates_of(self._resource, manifest.owned, states.keys() - left.keys())):
+        for dest in self._in_place(self._templates(manifest, states.keys() - left.keys())):
             self._files.sync(dest)
         self._replace(manifest, left)
         self._files.sync_above([*states, *map(paths.real, states)])
@@ -106,19 +126,19 @@ class Swap:
             dest for dest, each in templates.items() if each.in_place and self._files.read(dest) is not None
         }
 
+    def _templates(self, manifest: Manifest, destinations: Iterable[str]) -> dict[str, Template]:
+        """The templates of the destinations, as far as they say how a file is written."""
+        if not any(each.in_place or each.make_directories for each in self._resource.templates):
+            return {}
+        known = owned_templates(self._resource, manifest)
+        found = {dest: known.get(dest) or self._resource.template_of(dest) for dest in destinations}
+        return {dest: template for dest, template in found.items() if template is not None}
 
-def templates_of(
-    resource: Resource, records: Mapping[str, FileRecord], destinations: Iterable[str]
-) -> dict[str, Template]:
-    """The template of each destination, if it still exists.
 
-    Its number in a record may be from before an edit of the resource file, so a matching ``dest`` wins.
-    """
-    named = {each.dest: each for each in resource.templates if each.for_each is None}
-    found = {}
-    for dest in destinations:
-        if dest in named:
-            found[dest] = named[dest]
-        elif dest in records and records[dest].template < len(resource.templates):
-            found[dest] = resource.templates[records[dest].template]
-    return found
+def _changes_contents(manifest: Manifest) -> bool:
+    """Whether the manifest's apply changes more than modes and owners."""
+    old, new = (
+        {dest: record.sha256 for dest, record in content.files.items()}
+        for content in (manifest.current, manifest.target or manifest.current)
+    )
+    return old != new

@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
+from etcd_agent.apply.files.origins import changed_templates
 from etcd_agent.apply.service.health import Failing
 from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.loading import Load, Loaded
@@ -219,12 +220,9 @@ class ManagedService(Service):
 
 def _action(resource: Resource, manifest: Manifest) -> str | None:
     """The action that covers all changed templates; None if none of them sets one."""
-    owned = manifest.owned
-    named: list[str | None] = []
-    for dest in manifest.changed:
-        record = owned.get(dest)
-        known = record is not None and record.template < len(resource.templates)
-        named.append(resource.templates[record.template].action if record is not None and known else None)
+    if not any(each.action for each in resource.templates):
+        return None
+    named = [each.action if each else None for each in changed_templates(resource, manifest).values()]
     if not any(named):
         return None
     wanted = [each or resource.reload.action for each in named]

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
-from etcd_agent.apply.files.swap import templates_of
+from etcd_agent.apply.files.origins import templates_of
 from etcd_agent.apply.service.health import Failing, HealthChecks, unhealthy
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Observer, States
@@ -65,7 +65,8 @@ class Inspector:
 
     def at_rest(self, content: Content) -> Applied:
         """Return the hooks' argument when no reload is under way. It lacks files with ``action = "none"``."""
-        known = templates_of(self._resource, content.files, content.files)
+        has_unloaded = any(each.action == "none" for each in self._resource.templates)
+        known = templates_of(self._resource, content) if has_unloaded else {}
         files = tuple(dest for dest in content.files if dest not in known or known[dest].action != "none")
         return Applied(content.revision, files, (), resources=(self._resource.name,))
 

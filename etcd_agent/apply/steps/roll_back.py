@@ -114,7 +114,7 @@ def _restore(work: Work, failed: Manifest, error: str, attempt: int) -> tuple[bo
     Returns whether they work (None: they were not tried), and ``error`` together with their own.
     """
     state = work.state
-    work.swap.restore(failed)
+    work.swap.restore(failed, keeps_stricter_modes=True)
     if not work.resource.rollback.reload:
         state.save(
             failed.idle(), state.record().owing(Owed.WITHHELD_RELOAD if failed.changed else Owed.NOTHING)
@@ -123,10 +123,22 @@ def _restore(work: Work, failed: Manifest, error: str, attempt: int) -> tuple[bo
         return None, error
     state.save(failed.idle(), state.record().owing(Owed.RELOAD))
     try:
-        load_current_files(work, attempt)
+        _load_restored_files(work, attempt)
     except (ReloadError, HealthError, CheckError, FilesError) as again:
         return False, f"{error}; with the old files: {'the same' if str(again) == error else again}"
     return (True if work.service.loaded.is_tested else None), error
+
+
+def _load_restored_files(work: Work, attempt: int) -> None:
+    """Have the old files loaded. If they fail, the service may be locked out by a stricter mode."""
+    restored = work.state.manifest()
+    try:
+        load_current_files(work, attempt)
+    except (ReloadError, HealthError, CheckError):
+        if not work.swap.restore_modes(restored):
+            raise
+        work.state.save(restored, work.state.record().owing(Owed.RELOAD))
+        load_current_files(work, attempt)
 
 
 def _record_verdict(

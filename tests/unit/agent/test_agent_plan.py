@@ -33,7 +33,7 @@ def file(content: str, mode: int = 0o644, uid: int = 0, gid: int = 0) -> FileSta
 
 def owned(*destinations: str, template: int = 1) -> Manifest:
     records = {dest: FileRecord("", 0o644, 0, 0, template) for dest in destinations}
-    return Manifest("web", current=Content(7, 40, 40, "h", records))
+    return Manifest("web", current=Content(7, 40, 40, "h", records, {"/s/gone": 40}))
 
 
 def plan(

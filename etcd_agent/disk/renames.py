@@ -1,0 +1,97 @@
+"""Lets a renamed resource keep its state: holds, generations and pending work.
+
+A resource without a manifest takes over the folder of one that is no longer configured, if it writes that
+one's files from the same keys. A configuration is loaded whole or not at all, so a resource whose file is
+broken never counts as removed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+from collections.abc import Iterable
+
+from etcd_agent.disk.files import FileSystem
+from etcd_agent.disk.generations import Generations
+from etcd_agent.disk.record_file import read_manifest
+from etcd_agent.errors import FilesError
+from etcd_agent.model.settings import Resource
+
+logger = logging.getLogger(__name__)
+
+
+class Renames:
+    """The former names of all ``resources`` of a configuration. Safe from any thread."""
+
+    def __init__(self, files: FileSystem, state_dir: str, resources: Iterable[Resource]) -> None:
+        self._files = files
+        self._top = f"{state_dir}/resources"
+        self._resources = {resource.name: resource for resource in resources}
+        self._lock = threading.Lock()
+        self._former: dict[str, str] | None = None
+
+    def folder_of(self, name: str) -> str:
+        """Return the name of the folder that has the resource's state now. It changes nothing."""
+        with self._lock:
+            return self._former_name(name) or name
+
+    def take_over(self, name: str) -> None:
+        """Give the folder of a renamed resource its new name. Needs the lock of the state directory.
+
+        Raises FilesError.
+        """
+        with self._lock:
+            if former := self._former_name(name):
+                self._files.remove_directory(f"{self._top}/{name}")  # without a manifest it has no state
+                self._files.rename_directory(f"{self._top}/{former}", f"{self._top}/{name}")
+                logger.info("%s: continues with the state of the former resource %s", name, former)
+
+    def _former_name(self, name: str) -> str | None:
+        """Return the name under which the resource's state still lies; the running agent may move it."""
+        if self._former is None:
+            self._former = self._find_former_names()
+        former = self._former.get(name)
+        if former is not None and (self._has_manifest(name) or not self._has_manifest(former)):
+            del self._former[name]
+            return None
+        return former
+
+    def _find_former_names(self) -> dict[str, str]:
+        """Return the former name of each renamed resource. The latest apply wins, then the most files."""
+        candidates = []
+        with contextlib.suppress(FilesError):  # reading the manifest reports it
+            for folder in set(self._files.names(self._top)) - self._resources.keys():
+                with contextlib.suppress(FilesError, ValueError):  # damaged, or not a resource's folder
+                    candidates += self._successors(folder)
+        former: dict[str, str] = {}
+        for *_, name, folder in sorted(candidates, reverse=True):
+            if name not in former and folder not in former.values():
+                former[name] = folder
+        return former
+
+    def _successors(self, folder: str) -> list[tuple[float, int, str, str]]:
+        """Return each possible successor: time of the last apply, shared files, name and folder."""
+        stored = self._files.read(f"{self._top}/{folder}/manifest.json")
+        if stored is None:
+            return []
+        manifest, _ = read_manifest(stored.content)
+        dests, keys = {*manifest.owned, *manifest.changed}, (manifest.target or manifest.current).keys
+        generations = Generations(self._files, f"{self._top}/{folder}/generations")
+        for number in reversed(generations.numbers()):  # it may have gone back to before its first apply
+            dests = dests or set(generations.read(number).states)
+        found = []
+        for name, resource in self._resources.items():
+            shared = sum(resource.template_of(dest) is not None for dest in dests)
+            if shared and (not keys or _reads_any(resource, keys)) and not self._has_manifest(name):
+                found.append((manifest.applied_at, shared, name, folder))
+        return found
+
+    def _has_manifest(self, folder: str) -> bool:
+        return "manifest.json" in self._files.names(f"{self._top}/{folder}")
+
+
+def _reads_any(resource: Resource, keys: Iterable[str]) -> bool:
+    """Whether one of these absolute keys is the resource's."""
+    tops = tuple(f"{top}/" for top in resource.ranges)
+    return any(f"{key}/".startswith(tops) for key in keys)
