@@ -32,7 +32,7 @@ class Phase(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class FileRecord:
-    """A file that this resource owns: what was written last."""
+    """A file that this resource owns: what was written last, and its template's mark (``origins.py``)."""
 
     sha256: str
     mode: int

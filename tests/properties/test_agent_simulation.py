@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from etcd_agent.apply.files import plan
-from etcd_agent.apply.installer import Installer
+from etcd_agent.apply.files.swap import Swap
 from etcd_agent.apply.service import observer
 from etcd_agent.apply.service.observer import Reloading
 from etcd_agent.apply.service.service_watch import ServiceWatch
@@ -275,7 +275,7 @@ PLANTED: dict[str, tuple[tuple[object, str, Callable[..., Any]], ...]] = {
     ),
     "another cluster is taken": ((plan, "guard_cluster", lambda snapshot, manifest: None),),
     "a dependant does not wait": ((Scheduler, "_obstacles", lambda self, pacer: []),),
-    "what a kill left is not taken up": ((Installer, "finish_pending", lambda self, timing=None: None),),
+    "what a kill left is not taken up": ((Swap, "resume", lambda self, manifest: True),),
     "a reload is taken for granted": ((observer, "reload_lacks", lambda before, now: ""),),
     "a start has read the new files": ((Reloading, "owed", lambda self, look: Owed.HEALTH_CHECK),),
     "the end of a service is not noticed": ((ServiceWatch, "changed", lambda self: []),),

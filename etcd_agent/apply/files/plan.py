@@ -13,7 +13,7 @@ import stat
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from etcd_agent.apply.files.origins import owned_templates
+from etcd_agent.apply.files.origins import mark_of, owned_templates
 from etcd_agent.disk.manifest import Content, FileRecord, Manifest
 from etcd_agent.errors import GuardError, ReplacedStoreError
 from etcd_agent.model.results import Action, ActionKind, FileState, RenderedFile, Snapshot
@@ -88,20 +88,21 @@ def make_plan(
     actions: list[Action] = []
     records: dict[str, FileRecord] = {}
     drift: list[str] = []
+    marks = [mark_of(template) for template in resource.templates]
     for file in files:
-        before = disk[file.dest]
+        before, mark = disk[file.dest], marks[file.template]
         record = standing.get(file.dest)
-        if before is not None and record is not None and _stays(file, before, record):
+        if before is not None and record is not None and _stays(file, mark, before, record):
             records[file.dest] = record
             continue
         known = before or _remembered(record)
         owner = _owner_of_new(known, default_owner, (folder_groups or {}).get(file.dest))
         after = wanted_state(file, known, owner)
-        records[file.dest] = record_of(after, file.template)
+        records[file.dest] = record_of(after, mark)
         kind = kind_of(before, after)
         if kind is None:
             continue
-        if record == records[file.dest]:
+        if record is not None and replace(record, template=mark) == records[file.dest]:
             drift.append(file.dest)
             if resource.drift != "repair" and not force:
                 continue
@@ -125,7 +126,7 @@ def make_plan(
     )
 
 
-def _stays(file: RenderedFile, before: FileState, record: FileRecord) -> bool:
+def _stays(file: RenderedFile, mark: int, before: FileState, record: FileRecord) -> bool:
     """Whether the file is as wanted and as recorded. Most are, so this builds no values."""
     mode, uid, gid = before.mode, before.uid, before.gid
     return (
@@ -134,7 +135,7 @@ def _stays(file: RenderedFile, before: FileState, record: FileRecord) -> bool:
         and file.mode in (None, mode)
         and file.uid in (None, uid)
         and file.gid in (None, gid)
-        and (record.mode, record.uid, record.gid, record.template) == (mode, uid, gid, file.template)
+        and (record.mode, record.uid, record.gid, record.template) == (mode, uid, gid, mark)
         and record.sha256 == sha256(file.content)
     )
 
@@ -285,7 +286,7 @@ def _removals(
 ) -> list[Action]:
     """Files of pruning templates whose key no longer exists, or whose ``dest`` was edited."""
     unwanted = manifest.owned.keys() - {file.dest for file in files}
-    templates = owned_templates(resource, manifest, files) if unwanted else {}
+    templates = owned_templates(resource, manifest) if unwanted else {}
     removals: list[Action] = []
     for dest in sorted(unwanted):
         template, before = templates.get(dest), disk.get(dest)

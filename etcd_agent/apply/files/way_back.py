@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 
-from etcd_agent.apply.files.origins import changed_templates, owned_templates, templates_of
+from etcd_agent.apply.files.origins import changed_templates, mark_of, owned_templates, templates_of
 from etcd_agent.apply.files.plan import Plan, content_hash, kind_of, record_of, sha256, wanted_state
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest
@@ -53,7 +53,7 @@ def go_back(
             else:
                 after = without_wider_mode(after, before)
             if dest in content.files or dest not in saved:
-                records[dest] = record_of(after, position)
+                records[dest] = record_of(after, mark_of(template))
             files.append(replace(file, mode=after.mode, uid=after.uid, gid=after.gid))
         if before != after:
             kind = kind_of(before, after) if after else ActionKind.REMOVE
