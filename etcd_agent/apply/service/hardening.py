@@ -31,7 +31,7 @@ def directives(message: str) -> str:
     if found := _READ_ONLY.search(message):
         paths = _PATH.findall(message[: found.start()])[-1:] or _PATH.findall(message[found.end() :])[:1]
         folder = (paths[0] if os.path.isdir(paths[0]) else os.path.dirname(paths[0])) if paths else "FOLDER"
-        return f"ReadWritePaths={folder}"
+        return f"ReadWritePaths=-{folder}"  # without the dash, a missing folder fails the agent's start
     if _NOT_PERMITTED.search(message):
         needed = next((names for words, names in _CAPABILITIES if words.search(message)), "~")
         return f"CapabilityBoundingSet={needed}"

@@ -91,7 +91,7 @@ def test_check_config_prints_the_drop_in_for_files_written_by_hand(host):
 
 def test_the_check_of_unchanged_files_runs_too(host):
     host.write("/etc/etcd-py-agent/conf.d/motd.toml", BY_HAND.format(dest="/srv/motd", check="touch /mnt/a"))
-    assert "add ReadWritePaths=/mnt below" in host.refuses(CHECK)
+    assert "add ReadWritePaths=-/mnt below" in host.refuses(CHECK)
 
 
 def test_init_of_an_instance_checks_inside_its_unit(host):

@@ -155,8 +155,8 @@ def test_the_state_of_a_unit(tmp_path: Path, shown: str, activity: Activity | No
 @pytest.mark.parametrize(
     ("message", "wanted"),
     [
-        ('open() "/srv/logs/a.log" failed (30: Read-only file system)', "ReadWritePaths=/srv/logs "),
-        ("[Errno 30] Read-only file system: '/opt/app/x'", "ReadWritePaths=/opt/app "),
+        ('open() "/srv/logs/a.log" failed (30: Read-only file system)', "ReadWritePaths=-/srv/logs "),
+        ("[Errno 30] Read-only file system: '/opt/app/x'", "ReadWritePaths=-/opt/app "),
         ("kill: (812) - Operation not permitted", "CapabilityBoundingSet=CAP_KILL "),
         ("runuser: cannot set groups: Operation not permitted", "=CAP_SETUID CAP_SETGID "),
     ],

@@ -41,7 +41,7 @@
 - name: Permit the agent to write to further directories
   when: etcd_py_agent_writable | length > 0
   block:
-    # The unit does not start if one is missing.
+    # The unit can only be allowed to write a directory that exists.
     - name: Create the directories
       ansible.builtin.command:
         argv: [mkdir, -p, "{{ item }}"]
@@ -54,7 +54,7 @@
         mode: "0755"
     - name: Write the drop-in
       ansible.builtin.copy:
-        content: "[Service]\nReadWritePaths={{ etcd_py_agent_writable | map('quote') | join(' ') }}\n"
+        content: "[Service]\nReadWritePaths={{ etcd_py_agent_writable | map('regex_replace', '^/', '-/') | map('quote') | join(' ') }}\n"
         dest: /etc/systemd/system/etcd-py-agent.service.d/ansible.conf
         mode: "0644"
 
