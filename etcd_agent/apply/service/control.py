@@ -21,7 +21,7 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.blame import Baseline
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.results import Applied
-from etcd_agent.model.service import Owed, is_left_alone
+from etcd_agent.model.service import Activity, Owed, is_left_alone
 from etcd_agent.model.settings import Resource
 
 # The action with the greatest effect comes first: one action covers all changed files.
@@ -168,6 +168,8 @@ class ManagedService(Service):
         running = tuple(
             state.name for state in states if not is_left_alone(replace(state, is_required=False), owed)
         )
+        if any(state.activity is Activity.FAILED and state.name in owed for state in states):
+            running = tuple(dict.fromkeys((*running, *owed)))  # also the units that its crash has stopped
         stopped = tuple(state.name for state in states if state.name not in running)
         if not self._resource.rollback.enabled or (states and not any(state.is_running for state in states)):
             return Baseline(running, stopped)
