@@ -13,12 +13,12 @@ from dataclasses import replace
 from functools import partial
 from urllib.parse import urlsplit
 
-from etcd_agent.errors import ReloadError
+from etcd_agent.errors import BusyError, ReloadError, StoppedError
 from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Applied, Event, Problem
 from etcd_agent.model.service import Activity, Owed, ServiceState, are_left_alone, owed_after
 from etcd_agent.model.settings import Command, Resource
-from etcd_agent.process import commands, workers
+from etcd_agent.process import commands, daemons, workers
 from etcd_agent.systemd import units
 
 logger = logging.getLogger("etcd_agent.event")
@@ -53,15 +53,19 @@ class BuiltinPlugin:
     def agent_observe(self, resource: Resource) -> list[ServiceState]:
         if unit := _unit_of(resource):
             return unit.observe()
-        states, needed = [], []
+        # A unit may be named, and also be a dependent of another one.
+        states: dict[str, ServiceState] = {}
+        needed: dict[str, ServiceState] = {}
         for unit in units.Unit.within(resource.reload.cmd, resource):
             for state in unit.observe():
-                states.append(state)
+                if state.name in states and state.name != units.full_name(unit.name):
+                    continue
+                states[state.name] = state
                 is_off = state.activity is Activity.STOPPED and not state.is_in_transition
                 if not (is_off and unit.is_skipped_if_stopped):
-                    needed.append(state)
+                    needed[state.name] = state
         # Beside a unit that runs, `try-restart` is the way to name one that only some hosts have.
-        return needed if any(state.is_running for state in states) else states
+        return list((needed if any(state.is_running for state in states.values()) else states).values())
 
     @hookimpl(tryfirst=True)
     def agent_reload(self, resource: Resource, applied: Applied) -> str | None:
@@ -129,7 +133,8 @@ _EVENT_LEVELS: Mapping[str, int] = {
 def _unit_of(resource: Resource) -> units.Unit | None:
     """The unit that ``[reload]`` names, by its setting or by its command."""
     if resource.reload.unit is not None:
-        return units.Unit(resource.reload.unit, resource, options=())
+        actions = (resource.reload.action, *(template.action for template in resource.templates))
+        return units.Unit(resource.reload.unit, resource, options=(), restarts="restart" in actions)
     return units.Unit.of_command(resource.reload.cmd, resource)
 
 
@@ -141,9 +146,18 @@ def _run_reload(
     timeout_s: float,
 ) -> str:
     """Run a reload command. Raises ReloadError if it fails, and its output gives no ``excuse``."""
-    result = commands.run(command, timeout_s=timeout_s, env=variables)
+    # systemd holds the start of a unit while the agent stops. Its job goes on without the command.
+    is_waiting = partial(units.Unit.is_command_waiting, resource)
+    with daemons.warning_of_new_ones(resource.name, command):
+        result = commands.run(command, timeout_s=timeout_s, env=variables, ends_at_stop=is_waiting)
     if result.ok:
         return f"reloaded by {commands.shown(command)}"
+    if result.timed_out and workers.is_stopping() and is_waiting():
+        if any(unit.ends_the_command for unit in units.Unit.within(resource.reload.cmd, resource)):
+            raise StoppedError
+        raise BusyError(
+            "reload: the agent stops before the end of the command, and repeats it at its next start"
+        )
     if not result.timed_out and (line := excuse(result.output)):
         return line
     result = replace(result, output="") if resource.sensitive else result

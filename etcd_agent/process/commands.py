@@ -21,7 +21,7 @@ import signal
 import subprocess
 import tempfile
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import IO
 
@@ -185,10 +185,14 @@ def shown(command: Command) -> str:
 
 
 def run(
-    command: Command, *, timeout_s: float, env: Mapping[str, str] | None = None, ends_at_stop: bool = False
+    command: Command,
+    *,
+    timeout_s: float,
+    env: Mapping[str, str] | None = None,
+    ends_at_stop: bool | Callable[[], bool] = False,
 ) -> Result:
     """Run until the command ends or reaches the limit. Never raises; status 127 means that it could
-    not be started. ``ends_at_stop``: the agent's stop counts as the limit too.
+    not be started. ``ends_at_stop``: the agent's stop counts as the limit too; a function says from when.
     """
     argv = ["/bin/sh", "-c", command] if isinstance(command, str) else list(command)
     inherited = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
@@ -208,17 +212,21 @@ def run(
         with workers.idle():
             ended = _end_of(process)
             timed_out = not (
-                _wait_unless_stopping(ended, timeout_s) if ends_at_stop else ended.wait(timeout_s)
+                _wait_unless_stopping(ended, timeout_s, ends_at_stop)
+                if ends_at_stop
+                else ended.wait(timeout_s)
             )
             status = _kill(process, ended) if timed_out else process.wait()
         return Result(status, read_output(output), timed_out)
 
 
-def _wait_unless_stopping(ended: threading.Event, timeout_s: float) -> bool:
+def _wait_unless_stopping(
+    ended: threading.Event, timeout_s: float, may_end: bool | Callable[[], bool]
+) -> bool:
     """Wait in steps, so that a quick command can end although the agent stops. Returns whether it has."""
     while not ended.wait(min(timeout_s, _STOP_GRACE_S)):
         timeout_s -= _STOP_GRACE_S
-        if timeout_s <= 0 or workers.is_stopping():
+        if timeout_s <= 0 or (workers.is_stopping() and (not callable(may_end) or may_end())):
             return False
     return True
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass
 
 ROOT = "/proc"
+# The mounts of systemd's hierarchy, with version 2 and with version 1 of cgroups.
+CGROUP_ROOTS = ("/sys/fs/cgroup", "/sys/fs/cgroup/systemd")
 _CAPABILITY_BITS = {"CAP_KILL": 5, "CAP_SETGID": 6, "CAP_SETUID": 7, "CAP_NET_BIND_SERVICE": 10}
 
 
@@ -128,8 +131,22 @@ def is_busy_with(pid: int, signal_number: int) -> bool:
 
 def own_unit() -> str | None:
     """The system service that this process belongs to, if any."""
+    return _own_cgroup().rpartition("/")[2] or None
+
+
+def pids_of_own_unit() -> set[int]:
+    """The processes of that service; none if there is no such service."""
+    cgroup = _own_cgroup()
+    for root in CGROUP_ROOTS if cgroup else ():
+        with contextlib.suppress(OSError), open(f"{root}{cgroup}/cgroup.procs", "rb") as file:
+            return set(map(int, file))
+    return set()
+
+
+def _own_cgroup() -> str:
+    """The path of that service's control group, or ""."""
     for line in _read("self", "cgroup").splitlines():
         path = line.partition(":")[2].partition(":")[2]
         if path.startswith("/system.slice/") and path.endswith(".service"):
-            return path.rpartition("/")[2]
-    return None
+            return path
+    return ""

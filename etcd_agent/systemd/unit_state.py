@@ -8,7 +8,16 @@ from dataclasses import dataclass
 
 from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S, LONGEST_START_TIMEOUT_S, Activity
 
+# The properties that name the units which follow a unit. A bound one is also stopped by its crash.
+FOLLOWS_RELOAD = ("PropagatesReloadTo", "BoundBy")
+FOLLOWS_RESTART = (*FOLLOWS_RELOAD, "ConsistsOf", "RequiredBy", "RequisiteOf")
+# The same relations, seen from their other end.
+DEPENDS_ON = ("ReloadPropagatedFrom", "BindsTo", "PartOf", "Requires", "Requisite")
 PROPERTIES = (
+    *FOLLOWS_RESTART,
+    *DEPENDS_ON,
+    "Id",
+    "CanReload",
     "LoadState",
     "ActiveState",
     "SubState",
@@ -25,12 +34,14 @@ PROPERTIES = (
     "StartLimitBurst",
     "TimeoutStartUSec",
     "TimeoutStopUSec",
+    "StateChangeTimestampMonotonic",
     "InactiveExitTimestampMonotonic",
     "ActiveEnterTimestampMonotonic",
     "ActiveExitTimestampMonotonic",
     "ExecMainStartTimestampMonotonic",
     "ExecMainExitTimestampMonotonic",
 )
+UNIT_TYPE = re.compile(r"\.(service|socket|timer|path|mount|automount|swap|slice|scope|target|device)\Z")
 TIMER_PROPERTIES = ("TimersMonotonic", "TimersCalendar")
 # A program that exits with 0 sooner than this has probably refused its files.
 SHORTEST_RUN_S = 5.0
@@ -40,16 +51,29 @@ _TIME_SPAN_PART = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({'|'.join(_SECONDS)})\b")
 
 @dataclass(frozen=True, slots=True)
 class UnitState:
-    """A unit with its answer to ``systemctl show``. Older versions of systemd lack some properties."""
+    """A unit with its answer to ``systemctl show``. Older versions of systemd lack some properties.
+
+    ``dependents``: the units that follow it directly; see ``dependents.py``.
+    """
 
     name: str
     properties: Mapping[str, str]
+    dependents: tuple[UnitState, ...] = ()
 
     def text(self, name: str) -> str:
         return self.properties.get(name, "")
 
     def number(self, name: str) -> int:
         return int(self.text(name)) if self.text(name).isdigit() else 0
+
+    def names(self, *properties: str) -> list[str]:
+        """The units that these properties list. systemctl quotes a name that has a backslash."""
+        words = (word for name in properties for word in self.text(name).split())
+        return [word[1:-1].replace("\\\\", "\\") if word.startswith('"') else word for word in words]
+
+    def needs(self, other: UnitState) -> bool:
+        """Whether this unit cannot start without the other one."""
+        return other.name in self.names("Requires", "BindsTo")
 
     @property
     def activity(self) -> Activity | None:
@@ -60,9 +84,13 @@ class UnitState:
         """
         if self._is_between_runs:
             return Activity.STOPPED
+        if self.failed_parts:
+            return Activity.FAILED
         match self.text("ActiveState"):
             case "active" | "reloading" | "refreshing":
                 return Activity.RUNNING
+            case "activating" if self.text("SubState") == "auto-restart-queued":
+                return Activity.STOPPED  # Before systemd 254, this is "inactive" with a job.
             case "activating":
                 awaits_restart = self.text("SubState").startswith("auto-restart")
                 return Activity.FAILED if awaits_restart else Activity.STARTING
@@ -73,6 +101,21 @@ class UnitState:
             case "inactive" | "deactivating":
                 return Activity.FAILED if self._has_exited_by_itself else Activity.STOPPED
         return None
+
+    @property
+    def failed_parts(self) -> list[UnitState]:
+        """The dependents whose failure keeps this unit down, because it needs them in turn.
+
+        A target never fails. It is merely inactive then.
+        """
+        if self.text("ActiveState") != "inactive" or self.has_job:
+            return []
+        return [part for part in self.dependents if self.needs(part) and part.activity is Activity.FAILED]
+
+    @property
+    def all_dependents(self) -> list[UnitState]:
+        """Its dependents, and theirs in turn."""
+        return [each for dependent in self.dependents for each in (dependent, *dependent.all_dependents)]
 
     @property
     def is_job(self) -> bool:
@@ -106,6 +149,8 @@ class UnitState:
     def is_idle(self) -> bool:
         """Whether the unit does not run and need not: it starts on demand, and has not failed."""
         is_on_demand = self.text("Type") == "oneshot" or bool(self.text("TriggeredBy"))
+        if self.failed_parts:
+            return False
         has_finished = self.activity is Activity.FAILED and self.text("Result") == "success"
         return is_on_demand and (self.activity is Activity.STOPPED or has_finished)
 
@@ -116,13 +161,29 @@ class UnitState:
             return "systemd has no such unit"
         if self.activity is not Activity.FAILED:
             return ""
+        if parts := self.failed_parts:
+            return f"it needs {parts[0].name}"
         return "it has exited" if self.text("Result") == "success" else self.text("Result")
+
+    @property
+    def is_down(self) -> bool:
+        """Whether it has failed or is stopped, and systemd has no job for it."""
+        return self.activity in (Activity.FAILED, Activity.STOPPED) and not self.has_job
+
+    @property
+    def has_job(self) -> bool:
+        """Whether systemd has a start, stop or reload of the unit in its queue, or is carrying one out."""
+        return self.text("Job") not in ("", "0")
+
+    @property
+    def awaits_start(self) -> bool:
+        """Whether its old process is gone, and systemd has a job to start it."""
+        return self.has_job and self.text("ActiveState") in ("inactive", "failed", "activating")
 
     @property
     def is_in_transition(self) -> bool:
         """Whether systemd is stopping the unit, or is about to start it."""
-        has_job = self.text("Job") not in ("", "0")
-        return self.text("ActiveState") == "deactivating" or has_job or self._is_between_runs
+        return self.text("ActiveState") == "deactivating" or self.has_job or self._is_between_runs
 
     @property
     def is_restart_queued(self) -> bool:
@@ -146,7 +207,9 @@ class UnitState:
 
     @property
     def restart_timeout_s(self) -> float:
-        return timeout_s(self.text("TimeoutStopUSec")) + self.start_timeout_s
+        """How long systemd may take to restart the unit, or the slowest of its dependents."""
+        own_s = timeout_s(self.text("TimeoutStopUSec")) + self.start_timeout_s
+        return max([own_s, *(each.restart_timeout_s for each in self.dependents)])
 
     @property
     def _is_delayed_daemon(self) -> bool:

@@ -6,15 +6,18 @@ The same rules hold for each unit:
 - A job is neither run nor killed.
 - The agent's restarts do not use up the unit's start limit.
 - A template, such as ``worker@.service``, stands for its instances.
+- The units that systemd restarts or stops with it are part of the service.
 """
 
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import re
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -22,9 +25,19 @@ from etcd_agent.errors import BusyError, ReloadError, StoppedError
 from etcd_agent.model.results import Applied
 from etcd_agent.model.service import Activity, ServiceState, is_left_alone
 from etcd_agent.model.settings import Command, Resource
-from etcd_agent.process import commands, workers
+from etcd_agent.process import commands, daemons, workers
+from etcd_agent.systemd import dependents
+from etcd_agent.systemd.dependent_jobs import DependentJobs
 from etcd_agent.systemd.last_run import last_successful_run_s
-from etcd_agent.systemd.unit_state import PROPERTIES, SHORTEST_RUN_S, TIMER_PROPERTIES, UnitState
+
+# Plugins call these as functions of this module.
+from etcd_agent.systemd.systemctl import is_broken as is_broken
+from etcd_agent.systemd.systemctl import journal as journal
+from etcd_agent.systemd.systemctl import run as run
+from etcd_agent.systemd.systemctl import show as show
+from etcd_agent.systemd.unit_state import PROPERTIES, SHORTEST_RUN_S, TIMER_PROPERTIES, UNIT_TYPE, UnitState
+
+logger = logging.getLogger(__name__)
 
 RELOAD, RESTART = "try-reload-or-restart", "try-restart"
 _STARTING_VERBS = ("restart", "reload-or-restart")
@@ -35,11 +48,8 @@ _PLAIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9:_.@-]*")
 _NAME = re.compile(r"[A-Za-z0-9:_.\\@][A-Za-z0-9:_.\\@-]*")
 # A call within quotes may be for another host.
 _MAY_HIDE_A_CALL = re.compile(r"""['"].*systemctl.*['"]|<<""", re.DOTALL)
-_UNIT_TYPE = re.compile(r"\.(service|socket|timer|path|mount|automount|swap|slice|scope|target|device)\Z")
 # systemctl's words for the start limit. The unit's result may name an earlier failure instead.
 _TOO_OFTEN = ("attempted too often", "repeated too quickly", "start-limit-hit")
-_JOURNAL_LINES = 12
-_JOURNAL_LIMIT_S = 3.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +57,8 @@ class Unit:
     """The unit that serves a resource.
 
     ``command``: the administrator's own call of systemctl for it, which is run instead of the agent's.
-    ``options``: of each call that changes something.
+    ``options``: of each call that changes something. ``restarts``: a change may restart the unit, even if it
+    can reload.
     """
 
     name: str
@@ -55,6 +66,7 @@ class Unit:
     systemctl: str = "systemctl"
     command: tuple[str, ...] = ()
     options: tuple[str, ...] = ("--no-ask-password",)
+    restarts: bool = False
 
     @classmethod
     def of_command(cls, command: Command | None, resource: Resource) -> Unit | None:
@@ -87,6 +99,14 @@ class Unit:
                     return [cls(name, resource, program, words) for name in names]
         return []
 
+    @classmethod
+    def is_command_waiting(cls, resource: Resource) -> bool:
+        """Whether a unit within the reload command waits for its start, and so the command for systemd."""
+        with contextlib.suppress(ReloadError):
+            states = (state for unit in cls.within(resource.reload.cmd, resource) for state in unit.states())
+            return any(state.awaits_start for state in states)
+        return False
+
     @property
     def is_skipped_if_stopped(self) -> bool:
         """Whether the administrator's call succeeds for a stopped unit, as ``try-restart`` does."""
@@ -108,24 +128,30 @@ class Unit:
         ``run`` runs the command with a time limit, and returns a line for the log.
         """
         crashed: list[tuple[Unit, UnitState]] = []
+        named: list[tuple[Unit, UnitState]] = []
         timeout_s = resource.reload.timeout_s
         for unit in cls.within(resource.reload.cmd, resource):
             with contextlib.suppress(ReloadError):  # the command reports what is wrong
                 state, *_ = unit.states() or [UnitState(unit.name, {})]
+                named.append((unit, state))
                 timeout_s = max(timeout_s, unit._timeout_s(state))
                 has_crashed = state.activity is Activity.FAILED and _is_broken_by_change(state, applied)
                 if has_crashed and not state.is_job and not unit._is_started_by_command(state):
                     crashed.append((unit, state))
                 elif has_crashed or state.activity is Activity.RUNNING or state.is_restart_queued:
                     unit._act(state, "reset-failed")
-        if not crashed:
-            return run(timeout_s)
-        try:
-            run(timeout_s)
-            is_complete = True
-        except ReloadError:  # its reload of a failed unit cannot succeed, and has ended it
-            is_complete = all(unit.ends_the_command for unit, _ in crashed)
-        lines = [f"{state.name}: {unit._start_again(state)}" for unit, state in crashed]
+                unit._reopen_sockets(state)
+        with contextlib.ExitStack() as stack:
+            for unit, state in named:
+                stack.enter_context(unit._keeping_dependents(state, applied))
+            if not crashed:
+                return run(timeout_s)
+            try:
+                run(timeout_s)
+                is_complete = True
+            except ReloadError:  # its reload of a failed unit cannot succeed, and has ended it
+                is_complete = all(unit.ends_the_command for unit, _ in crashed)
+            lines = [f"{state.name}: {unit._start_again(state)}" for unit, state in crashed]
         if not is_complete:
             lines.append(run(timeout_s))
         return "; ".join(lines)
@@ -134,19 +160,27 @@ class Unit:
         """The state of the unit, or of each instance of a template. Raises ReloadError."""
         timeout_s = self.resource.reload.timeout_s
         properties = (*PROPERTIES, *more_properties)
-        return [_state(self.systemctl, name, properties, timeout_s) for name in self._instances()]
+        states = (_state(self.systemctl, name, properties, timeout_s) for name in self._instances())
+        return [
+            dependents.added_to(each, self._read, is_restarted=self._is_restarted(each)) for each in states
+        ]
 
     def observe(self, *, is_required: bool = False) -> list[ServiceState]:
-        """The answer of ``agent_observe``. It is empty without systemd, and for a unit that need not run."""
+        """The answer of ``agent_observe``: the unit and its dependents.
+
+        It is empty without systemd, and for a unit that need not run.
+        """
         try:
             states = self.states()
         except ReloadError:
             return []
-        return [
-            replace(service, is_required=is_required or self._is_started_by_command(state))
-            for state in states
-            if (service := _service(state, is_sensitive=self.resource.sensitive))
-        ]
+        services: dict[str, ServiceState] = {}
+        for state in states:
+            is_needed = is_required or self._is_started_by_command(state)
+            for service in _with_dependents(state, is_sensitive=self.resource.sensitive):
+                is_named = service.name == full_name(state.name)
+                services[service.name] = replace(service, is_required=is_named and is_needed)
+        return list(services.values())
 
     def reload(self, applied: Applied, *arguments: str, environment: Mapping[str, str] | None = None) -> str:
         """Make the unit load its files, with systemctl's ``arguments``, such as RELOAD or RESTART.
@@ -154,7 +188,7 @@ class Unit:
         Returns a line for the log. Raises ReloadError.
         """
         try:
-            states = self.states()
+            states = replace(self, restarts=RESTART in arguments).states()
         except ReloadError:  # a wrapper of systemctl may know only the verbs that act
             states = [UnitState(self.name, {})]
         lines = [f"{state.name}: {self._reload(state, applied, arguments, environment)}" for state in states]
@@ -171,11 +205,14 @@ class Unit:
         arguments: Sequence[str],
         environment: Mapping[str, str] | None,
     ) -> str:
+        with contextlib.suppress(ReloadError):  # the files are not at fault
+            self._reopen_sockets(state)
         if not self._is_started_by_command(state):
             if state.is_job:
                 return "a job, which reads the files at its next run"
             if _is_broken_by_change(state, applied):
-                return self._start_again(state)
+                with self._keeping_dependents(state, applied):
+                    return self._start_again(state)
             if state.is_restart_queued:  # its earlier crashes must not count against these files
                 with contextlib.suppress(ReloadError):
                     self._act(state, "reset-failed")
@@ -188,28 +225,67 @@ class Unit:
             with contextlib.suppress(ReloadError):  # polkit may allow the reload alone
                 self._act(state, "reset-failed")
         command = self.command or (self.systemctl, *self.options, *arguments, "--", state.name)
-        try:
-            self._run(state, command, environment)
-        except BusyError:
-            return self._start_again(state)
+        with self._keeping_dependents(state, applied):
+            try:
+                self._run(state, command, environment)
+            except BusyError:
+                return self._start_again(state)
         return self._verb or " ".join(arguments)
 
     def _start_again(self, state: UnitState) -> str:
         with contextlib.suppress(ReloadError):  # the restart reports what is wrong
             self._act(state, "reset-failed")
-        self._restart_failed_sockets(state)
+        self._reopen_sockets(state)
         self._act(state, "restart")
         return "restart"
 
-    def _restart_failed_sockets(self, state: UnitState) -> None:
-        """Restart the sockets that systemd has closed because their service has failed too often."""
-        for name in state.text("TriggeredBy").split():
-            if name.endswith(".socket") and is_broken(self.systemctl, name, self.resource.reload.timeout_s):
+    def _reopen_sockets(self, state: UnitState) -> None:
+        """Let the next connection start a service that is down. Raises ReloadError.
+
+        systemd closes the sockets of a service that has failed too often. Stopped ones stay closed.
+        """
+        sockets = [name for name in state.names("TriggeredBy") if name.endswith(".socket")]
+        if sockets and state.activity is Activity.FAILED:
+            self._act(state, "reset-failed")
+        for name in sockets if state.activity is not Activity.RUNNING else ():
+            if is_broken(self.systemctl, name, self.resource.reload.timeout_s):
                 for verb in ("reset-failed", "restart"):
                     self._act(UnitState(name, {}), verb)
 
+    def _keeping_dependents(self, state: UnitState, applied: Applied) -> AbstractContextManager[None]:
+        """The context for a reload of the unit, which keeps the rules for its dependents."""
+        if state.name.endswith(".target") and state.activity is Activity.RUNNING and not state.dependents:
+            logger.warning(
+                "%s: a restart of %s restarts no service that runs; give its services PartOf=%s",
+                self.resource.name,
+                state.name,
+                state.name,
+            )
+        return DependentJobs(state, self._read, self._act_on_all).around_reload(
+            applied, self._timeout_s(state)
+        )
+
     def _act(self, state: UnitState, verb: str) -> None:
-        self._run(state, (self.systemctl, *self.options, verb, "--", state.name), None)
+        self._act_on_all(verb, [state])
+
+    def _act_on_all(self, verb: str, states: Sequence[UnitState]) -> None:
+        """Call systemctl once for several units, so that systemd starts them in their order."""
+        slowest = max(states, key=self._timeout_s)
+        self._run(slowest, (self.systemctl, *self.options, verb, "--", *(each.name for each in states)), None)
+
+    def _read(self, name: str) -> UnitState:
+        """Ask systemd about another unit. Raises ReloadError."""
+        return _state(self.systemctl, name, PROPERTIES, self.resource.reload.timeout_s)
+
+    def _is_restarted(self, state: UnitState) -> bool:
+        """Whether a change may restart the unit, as opposed to a reload of its process."""
+        if self._verb == "reload":
+            return False
+        return (
+            self.restarts
+            or self._verb in (RESTART, "restart", "condrestart")
+            or state.text("CanReload") == "no"
+        )
 
     def _run(self, state: UnitState, command: Command, environment: Mapping[str, str] | None) -> None:
         """Run systemctl, and wait as long as systemd would. Raises BusyError at the start limit."""
@@ -262,7 +338,8 @@ def reload_by_command(command: Command, resource: Resource, applied: Applied, se
     if unit := Unit.of_command(command, resource):
         unit.reload(applied)
         return
-    result = commands.run(command, timeout_s=resource.reload.timeout_s)
+    with daemons.warning_of_new_ones(resource.name, command):
+        result = commands.run(command, timeout_s=resource.reload.timeout_s)
     if not result.ok:
         raise ReloadError(f"{service}: {result.reason(command, resource.reload.timeout_s)}")
 
@@ -277,14 +354,14 @@ def _is_broken_by_change(state: UnitState, applied: Applied) -> bool:
 
 def unit_name(value: object) -> str:
     """The converter of a setting that names a unit with its type. Raises ValueError."""
-    if not (isinstance(value, str) and _NAME.fullmatch(value) and _UNIT_TYPE.search(value)):
+    if not (isinstance(value, str) and _NAME.fullmatch(value) and UNIT_TYPE.search(value)):
         raise ValueError(f'expected a unit such as "app.service", not {value!r}')
     return value
 
 
 def full_name(unit: str) -> str:
     """The name with its type, which is .service by default."""
-    return unit if _UNIT_TYPE.search(unit) else f"{unit}.service"
+    return unit if UNIT_TYPE.search(unit) else f"{unit}.service"
 
 
 def _state(systemctl: str, unit: str, properties: Sequence[str], timeout_s: float) -> UnitState:
@@ -306,6 +383,29 @@ def _restarts_after_failures(state: UnitState) -> int:
     return 0 if last_successful_run_s(full_name(state.name)) >= SHORTEST_RUN_S else restarts
 
 
+def _with_dependents(state: UnitState, *, is_sensitive: bool) -> list[ServiceState]:
+    """The unit with its dependents if it runs, or else after the failed parts whose journals say why not."""
+    observed = partial(_service, is_sensitive=is_sensitive)
+    service = observed(state)
+    if service is None:
+        return []
+    if service.is_running:
+        return [service, *map(_failed_if_looping, filter(None, map(observed, state.all_dependents)))]
+    return [*filter(None, map(observed, _failed_parts(state))), service]
+
+
+def _failed_parts(state: UnitState) -> list[UnitState]:
+    """The units whose failure keeps this one down, the innermost first."""
+    return [each for part in state.failed_parts for each in (*_failed_parts(part), part)]
+
+
+def _failed_if_looping(dependent: ServiceState) -> ServiceState:
+    """Count a dependent that keeps crashing as failed, so that its next crash is not laid to a change."""
+    if dependent.is_running and dependent.is_crashing and dependent.restarts > 1:
+        return replace(dependent, activity=Activity.FAILED, detail="it keeps crashing")
+    return dependent
+
+
 def _service(state: UnitState, *, is_sensitive: bool) -> ServiceState | None:
     if state.activity is None or state.is_job or state.is_idle:
         return None
@@ -324,30 +424,6 @@ def _service(state: UnitState, *, is_sensitive: bool) -> ServiceState | None:
     )
 
 
-def run(systemctl: str, arguments: Sequence[str], timeout_s: float) -> str:
-    """The output of systemctl. ReloadError if it fails."""
-    command = (systemctl, *arguments)
-    result = commands.run(command, timeout_s=timeout_s)
-    if not result.ok:
-        raise ReloadError(result.reason(command, timeout_s))
-    return result.output
-
-
-def show(systemctl: str, unit: str, properties: Sequence[str], timeout_s: float) -> dict[str, str]:
-    """Properties of the unit; the values of one that is listed several times are joined by spaces."""
-    found: dict[str, str] = {}
-    output = run(systemctl, ("show", f"--property={','.join(properties)}", "--", unit), timeout_s)
-    for line in output.splitlines():
-        key, _, value = line.partition("=")
-        found[key] = f"{found[key]} {value}" if key in found else value
-    return found
-
-
-def is_broken(systemctl: str, unit: str, timeout_s: float) -> bool:
-    """Whether the unit has failed or restarts in a loop. Raises ReloadError."""
-    return show(systemctl, unit, ("ActiveState",), timeout_s).get("ActiveState") in ("failed", "activating")
-
-
 def observe(
     unit: str, timeout_s: float, *, systemctl: str = "systemctl", is_sensitive: bool = False
 ) -> ServiceState | None:
@@ -359,19 +435,6 @@ def observe(
         return _service(_state(systemctl, unit, PROPERTIES, timeout_s), is_sensitive=is_sensitive)
     except ReloadError:
         return None
-
-
-def journal(match: str, since_s: float) -> str:
-    """The last lines of the journal that ``match`` selects, such as ``_PID=1``; "" without a journal."""
-    options = (
-        "--quiet",
-        "--no-pager",
-        "--output=cat",
-        f"--lines={_JOURNAL_LINES}",
-        f"--since=@{since_s:.6f}",
-    )
-    result = commands.run(("journalctl", *options, match), timeout_s=_JOURNAL_LIMIT_S)
-    return result.output if result.ok else ""
 
 
 def _excerpt(match: str, since_s: float) -> str:

@@ -152,7 +152,9 @@ def agent_observe(resource: Resource) -> list[ServiceState]:
 
 
 def _unit(settings: Settings, resource: Resource) -> units.Unit:
-    return units.Unit(settings.unit, resource, settings.systemctl)
+    has_environment = any(template.src == f"{NAME}:environment.j2" for template in resource.templates)
+    restarts = settings.action == "restart" or has_environment
+    return units.Unit(settings.unit, resource, settings.systemctl, restarts=restarts)
 
 
 @hookimpl
