@@ -50,6 +50,7 @@ FAMILIES = {
     },
     "Hosts": {
         "fleet": "fleet.commands:fleet",
+        "group": "fleet.commands:group",
         "rollout": "fleet.commands:rollout",
     },
     "Cluster": {

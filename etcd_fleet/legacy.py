@@ -4,7 +4,7 @@
             its reports show it.
     0.2.0   is a member without ``protocol``. It names neither its templates, nor its changed keys, nor why it
             asks. In place of an exposure it has ``attempt/`` while it changes, and ``took`` afterwards.
-    0.3.0   gives reasons without codes.
+    0.3.0   and 0.4.0 obey their grants, but know no policy of the group when they coordinate it.
 
 Most functions translate such records to today's, so that the rules need not know of them. To drop a release,
 delete its section and the calls of it.
@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 
 from etcd_client import PermissionDenied
-from etcd_fleet.protocol.codes import ApplyKind, HostState, State, WaitReason
+from etcd_fleet.protocol.codes import ApplyKind, HostState, State
 from etcd_fleet.protocol.entries import Entries
 from etcd_fleet.protocol.policy import Rollout
 from etcd_fleet.protocol.progress import Progress
@@ -158,14 +158,11 @@ def with_unrecorded_urgent_keys(version: Version, entries: Entries, present: Ent
     return {**split_urgent(entries, patterns).staged, **split_urgent(present, patterns).urgent}
 
 
-# --- 0.3.0 ---
+# --- 0.3.0 and 0.4.0 ---
 
-_FIRST_WORDS = {"paused": WaitReason.PAUSED, "blocked": WaitReason.BLOCKED, "halted": WaitReason.HALTED}
+_KNOWS_POLICY = 4
 
 
-def wait_reason_of(text: str) -> WaitReason:
-    """Return the code for the reason of a grant that has none, by the words that 0.3.0 used."""
-    for word, reason in _FIRST_WORDS.items():
-        if text.startswith(word):
-            return reason
-    return WaitReason.OTHER
+def ignores_policy(record: Member | Assignment) -> bool:
+    """Whether an agent before 0.5.0 has written the record. It coordinates only while no newer one runs."""
+    return record.protocol < _KNOWS_POLICY

@@ -258,6 +258,8 @@ export const CHINESE = {
     "没有主机上报状态。请在 agent.toml 中设置 [report] enabled。",
   canary: "金丝雀",
   Canaries: "金丝雀",
+  Policy: "策略",
+  "as in agent.toml": "以 agent.toml 为准",
   "not alive": "离线",
   "changed on the host: {files}": "在主机上被修改：{files}",
   "reload pending": "等待重载",
@@ -424,6 +426,10 @@ export const CHINESE = {
   "{name} on {host}": "{host} 上的 {name}",
   "failed or rolled back: {names}": "失败或已回滚：{names}",
   "the group {group} is halted: {error}": "分组 {group} 已中止：{error}",
+  "the hosts of {group} disagree on the rollout settings of {name}; these are overruled: {names}":
+    "{group} 的主机对 {name} 的发布设置不一致；以下主机的设置被覆盖：{names}",
+  "older agents ignore the policy of {group} whenever they coordinate it: {names}":
+    "旧版代理在协调 {group} 时会忽略其策略：{names}",
   "by an operator": "由运维人员中止",
   "the rollout of {name} in {group} is {state}: {reason}": "{group} 中 {name} 的发布{state}：{reason}",
   "its disk has not synced a new entry for {n} s": "其磁盘已有 {n} 秒未同步新日志",

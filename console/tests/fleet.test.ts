@@ -2,7 +2,8 @@ import { expect, test } from "vitest";
 import shared from "../../tests/data/fleet.json";
 import { type Bytes, fromText } from "../src/model/bytes";
 import type { Pair } from "../src/model/files";
-import { documentOf, hostsOf, isWell } from "../src/model/fleet";
+import { documentOf, hostsOf, isWell, planFolders } from "../src/model/fleet";
+import { policyOptions } from "../src/model/policy";
 import {
   canPromote,
   canUndo,
@@ -65,4 +66,17 @@ test.each(shared.reports)("reports: $name", (given) => {
     is_well: isWell(host),
   }));
   expect(hosts).toEqual(given.hosts);
+});
+
+test("a policy is shown as the options that set it", () => {
+  const waves = [{ pause: true }, { hosts: 50, is_percent: true, bake_s: 300 }];
+  const { policy } = groupOf({ policy: { canaries: 0, waves, concurrent_percent: 25, by: "ann" } });
+  expect(policyOptions(policy!)).toBe("--canary 0 --waves 1:pause,50%:300s --max-concurrent 25%");
+});
+
+test("a request for plans goes only to the groups that have read the key", () => {
+  const reports = Object.entries({ web: "APPLIED", denied: "UNKNOWN" }).flatMap(([group, state]) =>
+    pairsOf({ [group]: { group, group_plans: true }, [`${group}/app`]: { state, keys: ["/app"] } }),
+  );
+  expect(planFolders(hostsOf(TOP, reports), ["/app/a"])).toEqual(["group/web"]);
 });

@@ -104,4 +104,4 @@ def _agent_file(
         options["metrics_listen"] = host.metrics_address(metrics_sources, _METRICS_PORT)
     text = settings_files.agent_file(place, options, {"srv_domain": None, "srv_record": None})
     name = {} if invitation.is_shared else {"host.id": invitation.name}
-    return with_settings(text, {"follow_members": True, **name}, place.path)
+    return with_settings(text, {"follow_members": True, "rollout.answer_plans": True, **name}, place.path)

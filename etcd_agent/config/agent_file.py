@@ -76,7 +76,9 @@ def load(path: str, instance: str | None = None) -> AgentConfig:
     labels: dict[str, str] = host.take("labels", tables.string_map, {})
     host.finish()
     state_dir = root.take("state_dir", tables.absolute_path, _state_dir(instance))
-    rollout = group_settings(root.table("rollout"), labels)
+    rollout_table = root.table("rollout")
+    answers_plans = rollout_table.take("answer_plans", tables.boolean, False)
+    rollout = group_settings(rollout_table, labels)
     srv = _srv(root)
     nodes: tuple[str, ...] = root.take(
         "nodes", converters.endpoints, () if srv else ("http://127.0.0.1:2379",)
@@ -120,7 +122,7 @@ def load(path: str, instance: str | None = None) -> AgentConfig:
         resources=load_resources(confdir, defaults),
         rollout=rollout,
         report=_report(root.table("report")),
-        plan=_plans(root.table("plan")),
+        plan=_plans(root.table("plan"), rollout.group if answers_plans else ""),
         render=_render(root.table("render")),
         services=load_services(confdir, host_id),
         credentials=_credentials(root, instance),
@@ -175,9 +177,11 @@ def _report(table: Table) -> Report:
     return report
 
 
-def _plans(table: Table) -> Plans:
+def _plans(table: Table, group: str) -> Plans:
+    enabled = table.take("enabled", tables.boolean, False)
     plans = Plans(
-        enabled=table.take("enabled", tables.boolean, False),
+        enabled=enabled,
+        group="" if enabled else group,
         prefix=table.take("prefix", tables.key_path, "/_agents/plan"),
     )
     table.finish()

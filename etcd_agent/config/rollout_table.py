@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
-from itertools import pairwise
 from typing import Any, NamedTuple
 
 from etcd_agent.config import converters
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.toml_table import Table
 from etcd_agent.model.settings import Rollout, Wave
+from etcd_fleet.protocol.policy import check_waves
 
 _MOST = 10**6
 _AMOUNT = re.compile(r"([1-9][0-9]{0,6})|(100|[1-9][0-9]?) ?%")
@@ -93,12 +93,7 @@ def _waves(value: Any) -> tuple[Wave, ...]:
     if not isinstance(value, list):
         raise ValueError(f'expected a list such as ["1", "10%", "100%"], not {tables.describe(value)}')
     waves = tuple(map(_wave, value))
-    for is_percent in (False, True):
-        sizes = [wave.hosts for wave in waves if wave.is_percent == is_percent]
-        if any(one >= other for one, other in pairwise(sizes)):
-            raise ValueError("expected growing waves: each counts the hosts of those before it")
-    if any(wave.pause and (wave.hosts, wave.is_percent) == (100, True) for wave in waves):
-        raise ValueError('expected no pause in the wave of "100%": it comes after the wave that has it')
+    check_waves(waves)
     return waves
 
 

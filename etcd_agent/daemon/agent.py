@@ -164,6 +164,8 @@ class Agent:
         self, config: AgentConfig, services: Services, store: Store, plugins: PluginSet | None = None
     ) -> ResourceApplier:
         plugins = plugins or PluginSet(config.plugins, passes.builtin_plugins())
+        if services.gate is not None:
+            services.gate.plugins = plugins
         return passes.make_applier(
             config,
             plugins,
@@ -239,7 +241,7 @@ class Agent:
             self._planner.close()
         config = self._config
         new_applier = partial(passes.applier_of, config)
-        self._planner = PlanResponder(config, self._store, new_applier) if config.plan.enabled else None
+        self._planner = PlanResponder(config, self._store, new_applier) if config.plan.is_answering else None
 
     def _expect_applied(self) -> None:
         """Refuse keys from the store that are older than those applied here."""
@@ -574,6 +576,7 @@ class Agent:
             each.name: render_s
             + passes.limit_s(each, self._applier.start_timeout_s(each))
             + sum(reloads_s[name] for name in targets(each))
+            + self._services.granted_bake_s(each.name)
             for each in self._config.resources
         }
         return any(now - since > limits.get(name, 0.0) + _STUCK_AFTER_S for name, since in running.items())

@@ -47,7 +47,7 @@ def needs(config: AgentConfig) -> Iterator[Need]:
         host = host_key(config.report.prefix, config.host_id)
         yield Need(Permission("write", _key(host)), "report of the host")
         yield Need(Permission("readwrite", _below(f"{host}/")), "reports of its resources")
-    if config.plan.enabled:
+    if config.plan.is_answering:
         yield Need(Permission("read", _below(requests_prefix(config))), "requests for plans")
         yield Need(Permission("write", _below(answers_prefix(config))), "plans of the host")
 
@@ -56,6 +56,7 @@ def _rollout_needs(config: AgentConfig) -> Iterator[Need]:
     """Yield the permissions of a member of a group. Any member may become its coordinator."""
     paths = Paths(config.rollout.prefix, config.rollout.group)
     yield Need(Permission("readwrite", _below(paths.top)), f"rollout of group {paths.group}")
+    yield Need(Permission("read", _key(paths.policy)), f"policy of group {paths.group}")
     for resource in config.resources:
         for subtree in subtrees_of(resource) if resource.rollout.group else ():
             folder = copies_folder(config.rollout.last_good_prefix, paths.group, resource.name, subtree.root)

@@ -3,6 +3,7 @@
     <prefix>/request/<id>         {key, value}, both in base64; written by the console, with a lease
                                   or {changes: [{key, value}]}, where a value of null is a deletion
                                   or {proposal, number}: the key of a proposal in base64, and its number
+    <prefix>/group/<group>/<id>   the same, for the hosts of one group, with only the keys that they read
     <prefix>/answer/<host>/<id>   {resources: [{name, diff, error}]}, with a lease of ``ANSWER_TTL_S``
 
 A host whose resources do not read the key does not answer. No answer has a diff or an error text of a
@@ -33,7 +34,7 @@ from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing, Permiss
 from etcd_client._tools.proposal_format import Proposal, decode, folder_of, stored_prefix
 from etcd_client.internal_keys import PROPOSALS
 from etcd_fleet.protocol.codec import parse_object
-from etcd_fleet.protocol.paths import host_key
+from etcd_fleet.protocol.paths import host_key, plan_requests
 from etcd_fleet.protocol.records import MAX_ERROR
 from etcd_fleet.protocol.subtrees import overlap
 
@@ -48,8 +49,8 @@ _MAX_BACKOFF_S = 15.0
 
 
 def requests_prefix(config: AgentConfig) -> str:
-    """Return the prefix of the requests, which all agents follow."""
-    return f"{config.plan.prefix}/request/"
+    """Return the prefix of the requests: those for the host's group, or those for all agents."""
+    return plan_requests(config.plan.prefix, config.plan.group)
 
 
 def answers_prefix(config: AgentConfig) -> str:

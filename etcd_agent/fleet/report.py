@@ -76,7 +76,7 @@ def check_prefixes(config: AgentConfig) -> None:
         "report.prefix": config.report.prefix if config.report.enabled else None,
         "rollout.prefix": config.rollout.prefix if config.rollout.group else None,
         "rollout.last_good_prefix": config.rollout.last_good_prefix if config.rollout.group else None,
-        "plan.prefix": config.plan.prefix if config.plan.enabled else None,
+        "plan.prefix": config.plan.prefix if config.plan.is_answering else None,
     }
     for setting, prefix in written.items():
         for resource in config.resources:
@@ -118,6 +118,7 @@ class StoreReporter:
             "labels": dict(config.labels),
             "canary": config.host_id in config.rollout.canary,
             "plans": config.plan.enabled,
+            **({"group_plans": True} if config.plan.group else {}),
             "services": [],
         }
         self._written_about: Document = self._about

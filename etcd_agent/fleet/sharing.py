@@ -37,6 +37,8 @@ class Services:
         self._settings = _settings(config)
         self._group = config.rollout.group
         self.gate = open_gate(config, client, wake) if config.rollout.group else None
+        if self.gate is not None:
+            self.gate.join_without_resources()
         self._reporter = StoreReporter(config, client) if config.report.enabled else None
         self._registrar = Registrar(client)
 
@@ -63,6 +65,10 @@ class Services:
     def awaits_group(self, name: str) -> bool:
         """Whether the resource has nothing to do until its group gives it a stage or a slot."""
         return self.gate is not None and self.gate.awaits_group(name)
+
+    def granted_bake_s(self, name: str) -> float:
+        """Return the bake time that the group has last demanded for the resource."""
+        return self.gate.granted_bake_s.get(name, 0.0) if self.gate else 0.0
 
     def differ(self, config: AgentConfig) -> bool:
         """Whether another configuration needs new objects. (The list of services may change without.)"""

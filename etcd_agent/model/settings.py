@@ -341,6 +341,13 @@ class Plans:
 
     enabled: bool = False
     prefix: str = f"{AGENTS}/plan"
+    group: str = ""
+    """The group whose requests it answers, by ``rollout.answer_plans``; "" if it answers all, or none."""
+
+    @property
+    def is_answering(self) -> bool:
+        """Whether the host answers any requests."""
+        return self.enabled or bool(self.group)
 
 
 @dataclass(frozen=True, slots=True)

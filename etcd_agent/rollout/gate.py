@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 
 from etcd_agent.errors import StoreError
+from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource, Retry
@@ -24,11 +25,13 @@ from etcd_agent.rollout.coordinator.driver import Coordinator
 from etcd_agent.rollout.coordinator.thread import CoordinatorThread
 from etcd_agent.rollout.host.membership import Membership
 from etcd_agent.rollout.host.version_file import StateFile, StateFileOnDisk
+from etcd_agent.rollout.restarts import Processes, main_processes
 from etcd_agent.store.follower import with_remedy
-from etcd_client import Client, Closed, EtcdError, EventKind, Follow, KeyValue, Listing, WatchBatch
+from etcd_client import Client, Closed, EtcdError, EventKind, Follow, KeyValue, Listing, NotNow, WatchBatch
+from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.codes import HostState, WaitNotice, WaitReason
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Assignment
+from etcd_fleet.protocol.records import Assignment, Grant
 
 logger = logging.getLogger(__name__)
 
@@ -75,6 +78,11 @@ class FleetGate:
         """It has stood for election since the last news of its assignment."""
         self._group_size = 0
         """About how many members the group had at this host's latest assignment."""
+        self.plugins: PluginSet | None = None
+        """Those that observe the services. Without them, each change gets the bake time of a restart."""
+        self.granted_bake_s: dict[str, float] = {}
+        """The bake time of each resource's latest attempt. A policy can exceed the resource's own."""
+        self._processes_before: dict[str, Processes | None] = {}
 
     @property
     def rollouts(self) -> tuple[Progress, ...]:
@@ -119,6 +127,26 @@ class FleetGate:
 
     def acquire(self, resource: Resource, revision: int) -> WaitNotice | None:
         """Ask for a grant, wait a moment for it, and take the slot. Returns None, or why to wait."""
+        records = self._member.tracked[resource.name].records
+        has_slot, repeats_bake = records.attempt is not None, records.has_unfinished_bake
+        notice = self._claim(resource, revision)
+        if not has_slot and (attempt := records.attempt):
+            self._begin_attempt(resource, attempt.grant, repeats_bake=repeats_bake)
+        return notice
+
+    def _begin_attempt(self, resource: Resource, grant: Grant, *, repeats_bake: bool) -> None:
+        """Note the bake time, and which processes run, if that can shorten it."""
+        self.granted_bake_s[resource.name] = grant.bake_s
+        # A bake time that is repeated may be that of an earlier restart.
+        may_be_shorter = grant.reload_bake_s is not None and not repeats_bake
+        self._processes_before[resource.name] = self._processes(resource) if may_be_shorter else None
+
+    def _processes(self, resource: Resource) -> Processes | None:
+        """Return the main processes of the resource's services, if they are known. Without the lock."""
+        return main_processes(self.plugins, resource) if self.plugins else None
+
+    def _claim(self, resource: Resource, revision: int) -> WaitNotice | None:
+        """Do the part of ``acquire`` that needs the lock."""
         with self._lock:
             tracked = self._member.tracked[resource.name]
             records = tracked.records
@@ -138,6 +166,9 @@ class FleetGate:
 
     def bake(self, resource: Resource, baked_s: float) -> float | None:
         """Return the bake time that is left after another ``baked_s``; None if it is interrupted."""
+        before = self._processes_before.get(resource.name)
+        if not baked_s and before is not None and self._processes(resource) == before:
+            self._member.shorten_bake(resource.name)
         return self._member.bake(resource.name, baked_s)
 
     def awaits_group(self, name: str) -> bool:
@@ -148,6 +179,32 @@ class FleetGate:
         """Note that a key of the resource has changed. It takes no lock, and so never waits."""
         self._member.notice(resource.name)
         self._tick_needed.set()
+
+    def join_without_resources(self) -> None:
+        """Join if the group has an open rollout, although no pass will come. It does not wait.
+
+        If all hosts have lost their last resource, nobody else is left to end that rollout.
+        """
+        if not self._member.tracked:
+            threading.Thread(target=self._join_if_rollout_is_open, name="rollout", daemon=True).start()
+
+    def _join_if_rollout_is_open(self) -> None:
+        """Read the group's rollouts, and start the threads if one is open; retry after errors."""
+        failures = 0
+        while not self._member.is_closed:
+            try:
+                rollouts = self._client.get_prefix(self._member.paths.folder("state")).kvs
+            except NotNow:
+                failures += 1
+                time.sleep(backoff_s(_RETRY, failures, random.random))
+                continue
+            except EtcdError as error:
+                logger.debug("rollout: %s", error)
+                return
+            if any(load(Progress, kv.value).is_open for kv in rollouts):
+                with self._lock:
+                    self._start_threads()
+            return
 
     def close(self) -> None:
         """Leave the group. As its coordinator, first act on this host's last records."""

@@ -27,7 +27,7 @@ __all__ = ["MASK", "PREFIX", "Secrets", "key_of", "read_secrets"]
 PREFIX = f"{SECRETS}/"
 _COPIES = (f"{LAST_GOOD}/".encode(), f"{PROPOSALS}/".encode())
 """These have values of any keys, compressed or in base64."""
-_PLAN_REQUEST = re.compile(rb"/plan/request/[^/]*\Z")
+_PLAN_REQUEST = re.compile(rb"/plan/(request|group/[^/]+)/[^/]*\Z")
 """Below the agents' prefix. Its value has keys and the values that are proposed for them, in base64."""
 
 

@@ -40,6 +40,7 @@ _HASH_S = 60.0
 _ELECTION_S = 3.0
 _POLL_S = 0.1
 _PAGE_KEYS = 1000
+_GROUP_KINDS = (["state"], ["halt"], ["coordinator"], ["policy"], ["settings"])
 _FAILED = (State.FAILED, State.ROLLED_BACK)
 
 
@@ -342,14 +343,18 @@ def _agents(client: Client, prefix: str) -> dict[str, Agent]:
 def _rollouts(client: Client, prefix: str) -> dict[str, bytes]:
     """Read the keys that tell the state of each rollout group.
 
-    A group has several keys for each host, whose values are not needed.
+    A group has several keys for each host, of which only that of the member is needed.
     """
     wanted = {
         kv.key: key
         for key, kv in _below(client, prefix, keys_only=True)
-        if key.split("/")[1:2] in (["state"], ["halt"], ["coordinator"])
+        if key.split("/")[1:2] in _GROUP_KINDS
     }
-    return {wanted[key]: kv.value for key, kv in stored(client, list(wanted)).items()}
+    records = {wanted[key]: kv.value for key, kv in stored(client, list(wanted)).items()}
+    for group in {key.partition("/")[0] for key in records}:
+        members = f"{group}/member/"
+        records.update((members + name, kv.value) for name, kv in _below(client, prefix + members))
+    return records
 
 
 def _proposals(client: Client, user: str | None) -> list[int]:

@@ -17,7 +17,7 @@ from etcd_common.member_errors import RUNS_ALONE
 from etcd_ctl.cluster.observed import RETENTIONS_H, Cluster, errors_of, has_lost_writes, is_disk_full
 from etcd_ctl.cluster.survey import Seen, quorum_of
 from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault
-from etcd_fleet.operator.status import rollouts_of
+from etcd_fleet.operator.status import lacks_canary, policy_warnings, rollouts_of
 from etcd_fleet.protocol.codes import RolloutPhase
 
 WARNING, CRITICAL = "warning", "critical"
@@ -75,6 +75,7 @@ def findings(cluster: Cluster) -> list[Finding]:
         _agents,
         _agent_certificates,
         _rollouts,
+        _policies,
     )
     # Names come from members and agents. A line break in one would end the comment of a command.
     found = (each._replace(fix=_CONTROL.sub("?", each.fix)) for check in checks for each in check(cluster))
@@ -477,6 +478,15 @@ def _rollouts(cluster: Cluster) -> Iterator[Finding]:
                 yield Finding(WARNING, "rollout", text, show)
 
 
+def _policies(cluster: Cluster) -> Iterator[Finding]:
+    """Find hosts that disagree on the settings of rollouts, and agents that cannot obey a policy."""
+    for group in cluster.groups:
+        name = shlex.quote(group.paths.group)
+        fix = f"etcd-pyctl group show {name}  # `group set` settles a disagreement; upgrade older agents"
+        for text in policy_warnings(group):
+            yield Finding(WARNING, "policy", text, fix)
+
+
 def notices(cluster: Cluster) -> Iterator[str]:
     """Yield what a person should know although it is no fault, and so does not change the exit status."""
     if cluster.proposals:
@@ -487,6 +497,8 @@ def notices(cluster: Cluster) -> Iterator[str]:
         for rollout in rollouts_of(group):
             if rollout.state == RolloutPhase.PAUSED:
                 yield f"the rollout of {rollout.resource} is paused; see etcd-pyctl rollout status {name}"
+        if lacks_canary(group):
+            yield f"the group {name} has no canary; see etcd-pyctl group set {name} --canary 1 --bake 30s"
     running = [(host, agent) for host, agent in sorted(cluster.agents.items()) if agent.running]
     if unproven := [
         f"{name} on {host} is {state}" for host, agent in running for name, state in agent.unproven

@@ -37,7 +37,7 @@ class Cluster:
     """All that `doctor` has seen.
 
     now_s: by the clock of the asking host. is_open: anyone who reaches a port may change everything. agents:
-    by host. rollouts: the groups' keys of the kinds `state`, `halt` and `coordinator`, without their prefix.
+    by host. rollouts: the groups' keys that tell their state and settings, without their prefix.
     past: the revision of some time ago, such as {"24h": 7}. unchecked: what was not seen, and why.
     """
 

@@ -22,7 +22,7 @@ from etcd_ctl.completion import complete_key
 from etcd_ctl.data.proposing import PROPOSE, submit
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.value_diff import difference
-from etcd_ctl.fleet.options import Delivery
+from etcd_ctl.fleet.options import Delivery, with_delivery
 from etcd_ctl.notes import NOTE, warn_of_lost_note
 from etcd_ctl.settings import Settings, with_settings
 
@@ -39,9 +39,10 @@ _KEPT = re.compile(r"etcd-pyctl-(?P<key>[0-9a-f]{8})-rev(?P<revision>[0-9]{1,18}
 @NOTE
 @PROPOSE
 @with_settings
+@with_delivery
 def edit(
-    settings: Settings, *, key: str, begun: Path | None, note: str = "", show_secrets: bool = False,
-    propose: bool = False,
+    settings: Settings, *, delivery: Delivery, key: str, begun: Path | None, note: str = "",
+    show_secrets: bool = False, propose: bool = False,
 ) -> None:  # fmt: skip
     """Open the value of KEY in $VISUAL or $EDITOR, and write it if it was changed.
 
@@ -52,7 +53,7 @@ def edit(
     Example:
       etcd-pyctl edit /app/nginx.conf
     """
-    with settings.client() as client:
+    with settings.client(lasting=delivery.check or delivery.wait) as client:
         before = client.get(key)
         old = _text(before)
         if begun and (seen := _seen_revision(key, begun)) not in (None, _revision(before)):
@@ -75,18 +76,22 @@ def edit(
                 return
             change = changeset.KeyChange.of(to_bytes(key), content, before)
             if not propose:
+                delivery.before(client, [change])
                 with suppress(changeset.KeysChanged):
                     revision = changeset.write(client, [change], note=note)
                     os.unlink(path)
                     echo(f"saved at revision {revision}")
                     warn_of_lost_note(client, note)
-                    Delivery(settings).warn_of_undone(client, [key], revision - 1)
+                    delivery.after(client, [change], revision)
                     return
             elif _revision(client.get(key)) == change.mod_revision:
-                submit(Delivery(settings), client, [change], note)
+                submit(delivery, client, [change], note)
                 os.unlink(path)
                 return
             now, secrets = client.get(key), secrets_of(client, show_secrets)
+        except click.exceptions.Exit:  # --wait has a result, so the text is in the store.
+            path.unlink(missing_ok=True)
+            raise
         except BaseException:
             # The text may be the work of an hour, and the server may be down now.
             if path.exists() and path.read_bytes() != first:

@@ -260,7 +260,8 @@ def set_(settings: Settings, *, key: str, value: str) -> None:
 @NOTE
 @PROPOSE
 @with_settings
-def delete(settings: Settings, /, **options: Any) -> None:
+@with_delivery
+def delete(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None:
     """Delete KEY, the range from KEY to RANGE_END (exclusive), or a prefix; print the number of keys.
 
     \b
@@ -275,9 +276,34 @@ def delete(settings: Settings, /, **options: Any) -> None:
         keys = span(
             options["key"], options["range_end"], prefix=options["prefix"], from_key=options["from_key"]
         )
-        propose_deletion(settings, *keys, note)
+        propose_deletion(delivery, *keys, note)
+    elif delivery.check or delivery.wait:
+        _delete_for_hosts(delivery, delete_request(**options), note)
     else:
-        write_and_show(Delivery(settings), "DeleteRange", delete_request(**options), note)
+        write_and_show(delivery, "DeleteRange", delete_request(**options), note)
+
+
+def _delete_for_hosts(delivery: Delivery, request: Json, note: str) -> None:
+    """Delete a range, unless it has got keys since the hosts were asked."""
+    from etcd_client.changeset import KeyChange
+
+    start, end = b64decode(request.get("key", "")), b64decode(request.get("range_end", ""))
+    with delivery.settings.client(lasting=True) as client:
+        found = client.range(start, end or None, keys_only=True)
+        changes = [KeyChange(kv.key, None) for kv in found.kvs]
+        if changes:
+            delivery.before(client, changes)
+        has_no_new_key = {name: request[name] for name in ("key", "range_end") if name in request}
+        has_no_new_key |= {"target": "CREATE", "result": "LESS", "create_revision": str(found.revision + 1)}
+        body = {"compare": [has_no_new_key], "success": [{"request_delete_range": request}]}
+        response = call(client, "Txn", body, note=note)
+        if not response["succeeded"]:
+            raise Failure("a key has been created there meanwhile, so nothing was deleted; run it again")
+        warn_of_lost_note(client, note)
+        deletion = {**response["responses"][0]["response_delete_range"], "header": response["header"]}
+        show(delivery.settings, "DeleteRange", deletion)
+        # A repeated command finds nothing to delete, and still waits for the hosts.
+        delivery.covering([start]).after(client, changes, response["header"]["revision"] if changes else 0)
 
 
 def delete_request(

@@ -16,7 +16,6 @@ from etcd_common.display.streams import echo
 from etcd_ctl.commandline import Failure
 from etcd_ctl.fleet.options import Delivery
 from etcd_ctl.output import write_json
-from etcd_ctl.settings import Settings
 
 if TYPE_CHECKING:
     from etcd_client.changeset import KeyChange
@@ -54,17 +53,17 @@ def propose_put(delivery: Delivery, key: bytes, value: bytes, note: str) -> None
             submit(delivery, client, [change], note)
 
 
-def propose_deletion(settings: Settings, key: bytes, range_end: bytes | None, note: str) -> None:
+def propose_deletion(delivery: Delivery, key: bytes, range_end: bytes | None, note: str) -> None:
     """Propose the deletion of the keys that the range has now: a key that is added later was not reviewed,
     and stays.
     """
     from etcd_client._tools.proposal_format import MAX_KEYS
     from etcd_client.changeset import KeyChange
 
-    with settings.client(lasting=True) as client:
+    with delivery.settings.client(lasting=True) as client:
         found = client.range(key, range_end, keys_only=True, limit=MAX_KEYS)
         if not found.kvs:
             raise Failure(f"{printable(key)}: there is no key to delete, so nothing was proposed")
         if found.more:
             raise Failure(f"{found.count} keys would be deleted: a proposal has at most {MAX_KEYS}")
-        submit(Delivery(settings), client, [KeyChange.of(kv.key, None, kv) for kv in found.kvs], note)
+        submit(delivery, client, [KeyChange.of(kv.key, None, kv) for kv in found.kvs], note)

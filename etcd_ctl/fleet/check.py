@@ -11,7 +11,8 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import REJECTED, Failure
-from etcd_fleet.operator.plans import ResourcePlan, ask_hosts, request_for
+from etcd_fleet.operator.errors import NotApplicable
+from etcd_fleet.operator.plans import ResourcePlan, ask_hosts
 from etcd_fleet.operator.stored_keys import Values
 
 _SHOWN = 5
@@ -19,12 +20,13 @@ _SHOWN = 5
 
 def check_on_hosts(client: Client, agents_prefix: str, values: Values, proposal: Proposal | None) -> None:
     """Print the hosts' plans on standard error. Raises Failure if one refuses, or none answers."""
-    if proposal is None:
-        request = request_for(values)
-    else:  # All agents can read a request, but only the proposal's readers learn its values.
-        request = {"proposal": base64_text(proposal.key), "number": proposal.number}
-    with waiting("asking the hosts"):
-        answers, silent = ask_hosts(client, agents_prefix, values, request)
+    # Only the proposal's readers learn its values from this request.
+    request = {"proposal": base64_text(proposal.key), "number": proposal.number} if proposal else None
+    try:
+        with waiting("asking the hosts"):
+            answers, silent = ask_hosts(client, agents_prefix, values, request)
+    except NotApplicable as error:
+        raise Failure(str(error)) from error
     hosts_by_plan: dict[ResourcePlan, list[str]] = {}
     for host in sorted(answers):
         for plan in answers[host].resources:

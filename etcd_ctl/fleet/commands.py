@@ -1,4 +1,4 @@
-"""The commands `fleet` and `rollout`, which this program shares with the agent."""
+"""The commands `fleet`, `group` and `rollout`, whose code is in `etcd_fleet`."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from etcd_ctl.commandline import Failure
 from etcd_ctl.fleet.options import AGENTS_PREFIX
 from etcd_ctl.settings import Settings, with_settings
 from etcd_fleet.commands import fleet as shared_fleet
+from etcd_fleet.commands import group as shared_group
 from etcd_fleet.commands import rollout as shared_rollout
 from etcd_fleet.commands.caller import Caller, bound
 from etcd_fleet.operator.errors import FleetError
@@ -57,4 +58,14 @@ def rollout() -> None:
     \b
     Example:
       etcd-pyctl rollout status
+    """
+
+
+@click.group(commands=list(map(_of_this_program, shared_group.group.commands.values())))
+def group() -> None:
+    """See and set how groups of hosts roll changes out.
+
+    \b
+    Example:
+      etcd-pyctl group set web --canary 1 --bake 30s
     """

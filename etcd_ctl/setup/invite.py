@@ -7,6 +7,7 @@ import os
 import shlex
 import stat
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -26,16 +27,20 @@ from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.settings import Duration, Settings, with_settings
 from etcd_ctl.setup import permissions
+from etcd_fleet.operator.queries import has_records
+from etcd_fleet.protocol.group_policy import DEFAULT_POLICY
 from etcd_fleet.protocol.paths import host_key
 from etcd_fleet.setup.accounts import METRICS_SOURCES, Accounts, new_password, own_role, ticket_of
 from etcd_fleet.setup.authorities import CA_OF, try_ca, wanted_by
 from etcd_fleet.setup.invitation import Invitation, Kind
 from etcd_fleet.setup.places import CA_FILES, CA_FOLDER
+from etcd_fleet.state.policies import write_policy
+from etcd_fleet.views.policies import policy_lines
 
 _READ = click.option("--read", multiple=True, metavar="PREFIX", help="Permit reading the keys below it.")
 _WRITE = click.option("--write", multiple=True, metavar="PREFIX", help="Permit reading and writing them.")
 _GROUPS = click.option(
-    "--group", "groups", multiple=True, help="Let the person promote, halt and undo its rollouts."
+    "--group", "groups", multiple=True, help="Let the person steer its rollouts, and set its policy."
 )
 _PLANS = click.option(
     "--plans", is_flag=True, help="Let the person use --check, which shows lines of any host's files."
@@ -121,12 +126,27 @@ def agent(
     with settings.client(lasting=True) as client:
         invitation = replace(_draft(settings, client, Kind.AGENT, name), group=group, is_shared=shared)
         role = permissions.group_role(group)
-        if not read and role not in Users(client).roles():
-            remedy = f"etcd-pyctl grant {group} --read PREFIX"
-            echo(f"The group {group} is new; to let it read keys: {remedy}", err=True)
-        Accounts(client).grant(role, permissions.of_group(group, read, write))
+        wanted = permissions.of_group(group, read, write)
+        if role not in Users(client).roles():
+            _give_default_policy(settings, client, group)
+            if not read:
+                remedy = f"etcd-pyctl grant {group} --read PREFIX"
+                echo(f"The group {group} is new; to let it read keys: {remedy}", err=True)
+        Accounts(client).grant(role, wanted)
         own = permissions.of_agent(name, is_shared=shared)
         _issue(client, invitation, ttl_s, [role], own, {})
+
+
+def _give_default_policy(settings: Settings, client: Client, group: str) -> None:
+    """Store and print the default policy, unless the group has one, or has hosts that were not invited."""
+    paths = permissions.paths_of(group)
+    policy = replace(DEFAULT_POLICY, by=settings.user_name() or "", at=round(time.time(), 3))
+    if not has_records(client, paths) and write_policy(client, paths, policy, replaces=0):
+        echo(
+            f"The group {group} gets this policy, which `etcd-pyctl group set {group}` changes:",
+            *(f"  {line}" for line in policy_lines(policy)),
+            err=True,
+        )
 
 
 @invite.command()

@@ -2,42 +2,57 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from etcd_client.admin.permissions import Permission, Span
-from etcd_client.internal_keys import AGENTS, LAST_GOOD, SCHEMAS
+from etcd_client.internal_keys import AGENTS, LAST_GOOD, PROPOSALS, SCHEMAS
 from etcd_client.ops import prefix_of
 from etcd_fleet.operator.roles import to_follow
-from etcd_fleet.protocol.paths import Paths, host_key, key_part
+from etcd_fleet.protocol.paths import Paths, host_key, key_part, plan_requests
 from etcd_fleet.setup import SetupError
 from etcd_fleet.setup.profiles import checked_name
 
 REPORTS = f"{AGENTS}/status"
 _ROLLOUTS = f"{AGENTS}/rollout"
+_PLANS = f"{AGENTS}/plan"
 
 
 def group_role(group: str) -> str:
     return f"group-{checked_name(group)}"
 
 
-def of_group(group: str, read: Iterable[str], write: Iterable[str]) -> list[Permission]:
+def paths_of(group: str) -> Paths:
+    """Return the keys of a group."""
+    return Paths(_ROLLOUTS, checked_name(group))
+
+
+def of_group(group: str, read: Sequence[str], write: Iterable[str]) -> list[Permission]:
     """Return the permissions that all agents of a group share. Any of them may coordinate its rollouts."""
     return [
-        _below("readwrite", Paths(_ROLLOUTS, group).top),
+        _below("readwrite", paths_of(group).top),
+        Permission("read", Span(paths_of(group).policy.encode())),
         _below("readwrite", f"{LAST_GOOD}/{key_part(group)}/"),
         _below("read", f"{REPORTS}/"),
         Permission("read", Span(SCHEMAS.encode(), f"{SCHEMAS}0".encode())),  # One range needs only one watch.
+        _below("read", plan_requests(_PLANS, group)),
         *(permission for prefix in read for permission in _read_subtree(prefix)),
+        *(
+            _below("read", PROPOSALS + prefix) for prefix in read if not prefix.startswith("/_")
+        ),  # For --check.
         *(_below("readwrite", prefix) for prefix in write),
     ]
 
 
 def of_agent(name: str, *, is_shared: bool) -> list[Permission]:
-    """Return the permissions for a host's reports. The hosts of a shared invitation can have any names."""
+    """Return the permissions for a host's reports and plans. Those of a shared invitation have any names."""
     if is_shared:
-        return [_below("readwrite", f"{REPORTS}/")]
+        return [_below("readwrite", f"{REPORTS}/"), _below("write", f"{_PLANS}/answer/")]
     key = host_key(REPORTS, name)
-    return [Permission("readwrite", Span(key.encode())), _below("readwrite", f"{key}/")]
+    return [
+        Permission("readwrite", Span(key.encode())),
+        _below("readwrite", f"{key}/"),
+        _below("write", host_key(f"{_PLANS}/answer", name)),
+    ]
 
 
 def of_operator(
@@ -47,9 +62,14 @@ def of_operator(
     return [
         *(_below("read", prefix) for prefix in (f"{REPORTS}/", f"{_ROLLOUTS}/", f"{SCHEMAS}/", *read)),
         *(_below("readwrite", prefix) for prefix in write),
-        *(_below("readwrite", Paths(_ROLLOUTS, checked_name(group)).top) for group in groups),
+        *(permission for group in groups for permission in _control(paths_of(group))),
         *(to_follow(AGENTS) if plans else ()),
     ]
+
+
+def _control(paths: Paths) -> list[Permission]:
+    """Return the permissions to steer a group's rollouts, and to set its policy."""
+    return [_below("readwrite", paths.top), Permission("readwrite", Span(paths.policy.encode()))]
 
 
 def _read_subtree(prefix: str) -> Iterable[Permission]:

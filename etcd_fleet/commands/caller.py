@@ -10,7 +10,9 @@ from dataclasses import dataclass
 import click
 
 from etcd_client import Client, EtcdError
+from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.watching import changes_below
+from etcd_fleet.protocol.paths import Paths
 
 NOT_WELL = 6
 """The exit status if hosts or rollouts need attention."""
@@ -36,6 +38,16 @@ class Caller:
     """The group of this host."""
     lacks_group: str = ""
     """If set, the error for any command without a group."""
+
+
+def paths_of(caller: Caller, group: str | None) -> Paths:
+    """Return the keys of the given group, or of this host's. Raises NotApplicable."""
+    name = group or caller.own_group
+    if not name:
+        raise NotApplicable(caller.lacks_group or "expected GROUP; `rollout status` lists the groups")
+    if not name.isprintable():
+        raise NotApplicable(f"GROUP: expected a printable name, not {name!r}")
+    return Paths(caller.rollout_prefix, name)
 
 
 def bound(command: click.Command, callback: Callable[..., None], program: str) -> click.Command:

@@ -20,7 +20,7 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.questions import is_confirmed, is_interactive
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
-from etcd_fleet.commands.caller import NOT_WELL, Caller, json_option, redraws, watch_option
+from etcd_fleet.commands.caller import NOT_WELL, Caller, json_option, paths_of, redraws, watch_option
 from etcd_fleet.operator import actions
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.groups import readable_groups
@@ -65,16 +65,6 @@ _number = click.option(
 )
 
 
-def _paths(caller: Caller, group: str | None) -> Paths:
-    """Return the keys of the given group, or of this host's. Raises NotApplicable."""
-    name = group or caller.own_group
-    if not name:
-        raise NotApplicable(caller.lacks_group or "expected GROUP; `rollout status` lists the groups")
-    if not name.isprintable():
-        raise NotApplicable(f"GROUP: expected a printable name, not {name!r}")
-    return Paths(caller.rollout_prefix, name)
-
-
 def _check_group(client: Client, caller: Caller, paths: Paths, *, is_refused: bool = False) -> None:
     """Warn of a group that no host has ever joined; with ``is_refused``, raise NotApplicable.
 
@@ -117,7 +107,7 @@ def rollout_status(
     """
     if not (group or caller.own_group or caller.lacks_group or resource or watch or wait or timeout):
         sys.exit(_show_all_groups(caller, as_json=as_json))
-    paths = _paths(caller, group)
+    paths = paths_of(caller, group)
     if (wait and watch) or (timeout and not wait):
         raise click.UsageError("expected --watch, or --wait with or without --timeout")
     limit_s = _parse_timeout(timeout)
@@ -212,7 +202,7 @@ def rollout_history(caller: Caller, group: str | None, resource: str | None, as_
       PROGRAM rollout history web
     """
     with caller.connect() as client:
-        _check_group(client, caller, paths := _paths(caller, group))
+        _check_group(client, caller, paths := paths_of(caller, group))
         history = [
             with_authors(client, record)
             for record in read_history(client, paths)
@@ -236,7 +226,7 @@ def rollout_halt(caller: Caller, group: str | None, reason: str) -> None:
     Example:
       PROGRAM rollout halt web --reason 'errors are rising'
     """
-    paths = _paths(caller, group)
+    paths = paths_of(caller, group)
     with caller.connect() as client, waiting("writing to the store"):
         _check_group(client, caller, paths, is_refused=True)
         actions.halt_group(client, paths, by=caller.signature(), reason=reason, now=time.time())
@@ -252,7 +242,7 @@ def rollout_resume(caller: Caller, group: str | None) -> None:
     Example:
       PROGRAM rollout resume web
     """
-    paths = _paths(caller, group)
+    paths = paths_of(caller, group)
     with caller.connect() as client, waiting("writing to the store"):
         _check_group(client, caller, paths)
         for warning in resume_warnings(client, paths):
@@ -277,7 +267,7 @@ def rollout_promote(
     Example:
       PROGRAM rollout promote web --resource nginx --rollout 12
     """
-    paths = _paths(caller, group)
+    paths = paths_of(caller, group)
     with caller.connect() as client:
         _check_group(client, caller, paths, is_refused=True)
         records = read_group(client, paths, resource)
@@ -328,7 +318,7 @@ def rollout_undo(
       PROGRAM rollout undo web --resource nginx --keys && PROGRAM rollout status web --wait
       PROGRAM rollout undo web --resource nginx --to 11
     """
-    paths = _paths(caller, group)
+    paths = paths_of(caller, group)
     with caller.connect() as client:
         _check_group(client, caller, paths, is_refused=True)
         is_whole = not resource or bool(to or number)

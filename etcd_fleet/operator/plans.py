@@ -4,23 +4,28 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Mapping
-from contextlib import suppress
-from dataclasses import dataclass
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from etcd_client import Client, EtcdError
+from etcd_client import Client, EtcdError, InvalidArgument, Lease, PermissionDenied, TooManyRequests
 from etcd_client.types import base64_text, to_bytes
-from etcd_fleet.operator.errors import needing
+from etcd_common.display.sizes import size
+from etcd_fleet.operator.errors import NotApplicable, needing
 from etcd_fleet.operator.queries import read_hosts
 from etcd_fleet.operator.stored_keys import Values
 from etcd_fleet.operator.waiting import Patience
 from etcd_fleet.protocol.codec import load
+from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.entries import key_text
-from etcd_fleet.protocol.reports import keys_read
+from etcd_fleet.protocol.paths import plan_requests
+from etcd_fleet.protocol.reports import HostReports, keys_read
 
 _ANSWER_S = 30
+_DENIED = "this user may not ask them; an administrator runs `etcd-pyctl grant USER --plans`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +51,14 @@ class Plans(NamedTuple):
     silent: Mapping[str, str]
 
 
+@dataclass(slots=True)
+class _Audience:
+    """The hosts that follow one folder of requests, and the keys whose new values they may see."""
+
+    keys: set[str] = field(default_factory=set)
+    hosts: set[str] = field(default_factory=set)
+
+
 def request_for(values: Values) -> dict[str, object]:
     """Return the request for these values. That for one put has the form that all releases answer."""
     changes: list[dict[str, object]] = [
@@ -55,53 +68,117 @@ def request_for(values: Values) -> dict[str, object]:
     return changes[0] if len(changes) == 1 and None not in values.values() else {"changes": changes}
 
 
-def ask_hosts(client: Client, agents_prefix: str, values: Values, request: Mapping[str, object]) -> Plans:
-    """Send the request, and wait for each host that reports to read the keys and to answer requests."""
-    hosts = read_hosts(client, f"{agents_prefix}/status")
-    readers = {
-        host.name: bool(host.about and host.about.get("plans"))
-        for host in hosts
-        if any(keys_read(report, values) for report in host.resources.values())
+def ask_hosts(
+    client: Client, agents_prefix: str, values: Values, proposal: Mapping[str, object] | None = None
+) -> Plans:
+    """Send the requests, and wait for each host that reports to read the keys and to answer requests.
+
+    ``proposal`` is the request that names the proposal of these values, if there is one.
+    """
+    prefix, hosts = f"{agents_prefix}/plan", read_hosts(client, f"{agents_prefix}/status")
+    readers = [host for host in hosts if any(keys_read(report, values) for report in host.resources.values())]
+    audiences = (
+        _audiences(prefix, readers, values) if hosts else {plan_requests(prefix): _Audience(set(values))}
+    )
+    requests = {
+        folder: proposal or request_for({key: value for key, value in values.items() if key in audience.keys})
+        for folder, audience in audiences.items()
     }
-    awaited = {name for name, answers_plans in readers.items() if answers_plans}
     answers: dict[str, Answer] = {}
-    if awaited or not hosts:  # Hosts without reports can answer too.
-        answers = _collect(client, f"{agents_prefix}/plan", request, awaited)
-    if awaited - answers.keys():  # A host learns only from a request that it may not write its answer.
-        hosts = read_hosts(client, f"{agents_prefix}/status")
-    about = {host.name: host.about for host in hosts}
-    silent = sorted(readers.keys() - answers.keys())
-    return Plans(answers, {name: _why_silent(about.get(name)) for name in silent})
+    reasons: dict[str, str] = {}
+    if requests:
+        with (
+            _request_lease(client) as lease,
+            needing(f"write {', '.join(requests)}, and read {prefix}/answer/", "--plans"),
+        ):
+            denied = _send(client, lease, requests)
+            reasons = {host: _DENIED for folder in denied for host in audiences[folder].hosts}
+            awaited = {host for audience in audiences.values() for host in audience.hosts} - reasons.keys()
+            answers = _collect(client, f"{prefix}/answer/", lease, awaited)
+        if awaited - answers.keys():  # A host learns only from a request that it may not write its answer.
+            hosts = read_hosts(client, f"{agents_prefix}/status")
+    by_name = {host.name: host for host in hosts}
+    silent = [host.name for host in readers if host.name not in answers]
+    return Plans(
+        answers, {name: reasons.get(name) or _why_silent(by_name.get(name), values) for name in silent}
+    )
 
 
-def _why_silent(about: Mapping[str, object] | None) -> str:
-    if not about:
+def _audiences(prefix: str, readers: Iterable[HostReports], values: Values) -> dict[str, _Audience]:
+    """Return the audience of each folder of requests. A group gets only keys that its hosts have read."""
+    audiences: defaultdict[str, _Audience] = defaultdict(_Audience)
+    for host in readers:
+        about = host.about or {}
+        if about.get("plans"):
+            folder, keys = plan_requests(prefix), list(values)
+        elif about.get("group_plans") and host.group:
+            folder, keys = plan_requests(prefix, host.group), _keys_seen(host, values)
+        else:
+            continue
+        if keys:
+            audiences[folder].keys.update(keys)
+            audiences[folder].hosts.add(host.name)
+    return audiences
+
+
+def _keys_seen(host: HostReports, values: Values) -> list[str]:
+    """Return those of the keys that a host follows and has read. If it may not, it reports UNKNOWN."""
+    reports = [report for report in host.resources.values() if report.get("state") != State.UNKNOWN]
+    return [key for report in reports for key in keys_read(report, values)]
+
+
+def _why_silent(host: HostReports | None, values: Values) -> str:
+    """Return why a host that follows the keys has not answered, by its reports."""
+    about = host and host.about
+    if not host or not about:
         return "the agent has stopped"
-    if not about.get("plans"):
+    if not about.get("plans") and not about.get("group_plans"):
         return "[plan] is not enabled in agent.toml"
+    if about.get("group_plans") and not _keys_seen(host, values):
+        return "it has not read these keys, or may not"
     return str(about.get("plans_error") or f"{_ANSWER_S} s have passed; see `journalctl -u etcd-py-agent`")
 
 
-def _collect(
-    client: Client, prefix: str, request: Mapping[str, object], awaited: set[str]
-) -> dict[str, Answer]:
-    """Return the answers once all awaited hosts have given theirs, or when the time is up."""
-    answers: dict[str, Answer] = {}
-    lease, folder = client.lease(2 * _ANSWER_S), f"{prefix}/answer/"
-    own_id = f"{lease.lease_id:x}"
+@contextmanager
+def _request_lease(client: Client) -> Iterator[Lease]:
+    """Give the requests a lease, whose id is theirs, and withdraw them afterwards."""
+    lease = client.lease(2 * _ANSWER_S)
     try:
-        with needing(f"write {prefix}/request/, and read {folder}", "--plans"):
-            revision = client.put(f"{prefix}/request/{own_id}", json.dumps(request), lease=lease).revision
-            ends_at, patience = time.monotonic() + _ANSWER_S, Patience()
-            while not (awaited and awaited <= answers.keys()) and time.monotonic() < ends_at:
-                patience.sleep()
-                found = client.get_prefix(folder, min_mod_revision=revision + 1)
-                revision = found.revision
-                for kv in found.kvs:
-                    host, _, request_id = key_text(kv.key).removeprefix(folder).partition("/")
-                    if request_id == own_id and (answer := load(Answer, kv.value)).resources:
-                        answers[unquote(host)] = answer
+        yield lease
     finally:
         with suppress(EtcdError):  # It expires.
             lease.revoke()
+
+
+def _send(client: Client, lease: Lease, requests: Mapping[str, Mapping[str, object]]) -> list[str]:
+    """Write a request into each folder, and return the forbidden ones. Raises PermissionDenied if all are."""
+    denied = []
+    for folder, request in requests.items():
+        text = json.dumps(request)
+        try:
+            client.put(f"{folder}{lease.lease_id:x}", text, lease=lease)
+        except PermissionDenied:  # A role from before 0.5.0 may ask all agents, but no group.
+            denied.append(folder)
+            if len(denied) == len(requests):
+                raise
+        except (InvalidArgument, TooManyRequests) as error:
+            raise NotApplicable(
+                f"--check needs a request of {size(len(text))}, a third more than the change itself, "
+                f"and the server refuses that: {error.text}. Nothing was written"
+            ) from error
+    return denied
+
+
+def _collect(client: Client, folder: str, lease: Lease, awaited: set[str]) -> dict[str, Answer]:
+    """Return the answers once all awaited hosts have given theirs, or when the time is up."""
+    answers: dict[str, Answer] = {}
+    ends_at, patience, revision = time.monotonic() + _ANSWER_S, Patience(), 0
+    while not (awaited and awaited <= answers.keys()) and time.monotonic() < ends_at:
+        patience.sleep()
+        found = client.get_prefix(folder, min_mod_revision=revision + 1)
+        revision = found.revision
+        for kv in found.kvs:
+            host, _, request_id = key_text(kv.key).removeprefix(folder).partition("/")
+            if request_id == f"{lease.lease_id:x}" and (answer := load(Answer, kv.value)).resources:
+                answers[unquote(host)] = answer
     return answers

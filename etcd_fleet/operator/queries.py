@@ -65,12 +65,17 @@ def read_revision(client: Client, paths: Paths) -> int:
         return client.range(paths.halt).revision
 
 
+def has_records(client: Client, paths: Paths) -> bool:
+    """Whether a host has ever joined the group, or it has a policy."""
+    prefixes = (*map(paths.folder, ("member", "state", "good")), paths.policy_copy)
+    return any(client.get_prefix(prefix, count_only=True).count for prefix in prefixes)
+
+
 def check_group_exists(client: Client, paths: Paths, report_prefix: str) -> None:
-    """Raise NotApplicable if neither records nor reports show that a host has ever joined the group."""
+    """Raise NotApplicable if the group has no policy, and neither records nor reports show a host of it."""
     try:
-        for kind in ("member", "state", "good"):
-            if client.get_prefix(paths.folder(kind), count_only=True).count:
-                return
+        if has_records(client, paths):
+            return
         groups = {host.group for host in read_hosts(client, report_prefix)}
     except PermissionDenied:  # A user may be allowed to halt a group, and to read nothing.
         return

@@ -34,6 +34,7 @@ def _following(top: str) -> dict[str, str]:
         f"{top}/rollout/": "read",
         f"{top}/plan/answer/": "read",
         f"{top}/plan/request/": "write",
+        f"{top}/plan/group/": "write",
     }
 
 

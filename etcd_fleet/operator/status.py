@@ -14,7 +14,7 @@ from etcd_fleet import legacy
 from etcd_fleet.operator.stored_keys import StoredKeys
 from etcd_fleet.protocol.codes import Reason, RolloutPhase
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import HostFailure
+from etcd_fleet.protocol.records import MOST_NAMES, HostFailure
 from etcd_fleet.protocol.reports import HostReports, ResourceReport
 from etcd_fleet.protocol.template_names import (
     host_of_templates_root,
@@ -179,6 +179,27 @@ def warnings_of(group: Group, reports: Reports, stopped: Collection[str] = ()) -
     reporting = {host for host, resources in reports.items() if resources.keys() & group.resources.keys()}
     if names := _listed((group.living_hosts() | reporting) - hosts_with_guarantees(group)):
         yield f"the guarantees do not hold for older agents, and those that have not joined: {names}"
+    yield from policy_warnings(group)
+
+
+def policy_warnings(group: Group) -> Iterator[str]:
+    """Yield lines about hosts that disagree on the settings, and about agents that know no policy."""
+    for resource, state in sorted(group.resources.items()):
+        if state.settings is not None and state.settings.overruled:
+            yield (
+                f"the hosts of {group.paths.group} disagree on the rollout settings of {resource}; "
+                f"these are overruled: {', '.join(state.settings.overruled)}"
+            )
+    older = {member.host for member in group.members.values() if legacy.ignores_policy(member)}
+    if older and group.policy is not None:
+        names = ", ".join(sorted(older)[:MOST_NAMES])
+        yield f"older agents ignore the policy of {group.paths.group} whenever they coordinate it: {names}"
+
+
+def lacks_canary(group: Group) -> bool:
+    """Whether the group has several hosts, and a resource whose first stage takes a change to them all."""
+    in_force = [state.settings.settings for state in group.resources.values() if state.settings]
+    return len(group.members) > 1 and not all(settings.has_several_stages for settings in in_force)
 
 
 def hosts_with_guarantees(group: Group) -> set[str]:

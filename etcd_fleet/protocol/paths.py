@@ -23,6 +23,11 @@ def resource_key(prefix: str, host: str, resource: str) -> str:
     return f"{prefix}/{key_part(host)}/{key_part(resource)}"
 
 
+def plan_requests(prefix: str, group: str = "") -> str:
+    """Return the prefix of the requests for plans that go to one group, or else to all agents."""
+    return f"{prefix}/group/{key_part(group)}/" if group else f"{prefix}/request/"
+
+
 def copies_folder(prefix: str, group: str, resource: str, root: str) -> str:
     """Return the prefix of the copies of one subtree's values. ``prefix`` is ``last_good_prefix``."""
     return f"{prefix}/{key_part(group)}/{key_part(resource)}/{key_part(root)}/"
@@ -107,6 +112,22 @@ class Paths:
     def last_good(self, resource: str, subtree_id: str) -> str:
         """Return the key of a ``LastGood``."""
         return self.key("good", resource, subtree_id)
+
+    def settings(self, resource: str) -> str:
+        """Return the key of the ``SettingsInForce``."""
+        return self.key("settings", resource)
+
+    # --- written by operators ---
+
+    @property
+    def policy(self) -> str:
+        """The key of the ``GroupPolicy``. It is not below ``top``, because agents may write all of that."""
+        return self.top.removesuffix("/")
+
+    @property
+    def policy_copy(self) -> str:
+        """The key of the policy's copy, which the coordinator keeps equal to it."""
+        return f"{self.top}policy"
 
     # --- written by operators; after failures, the first two also by the coordinator ---
 

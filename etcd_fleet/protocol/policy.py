@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 
 from etcd_client.internal_keys import AGENTS, LAST_GOOD
 
@@ -20,6 +22,16 @@ class Wave:
     """The bake time in this stage; None for that of the rollout."""
     pause: bool = False
     """The next stage waits for ``rollout promote``."""
+
+
+def check_waves(waves: Sequence[Wave]) -> None:
+    """Raise ValueError unless the waves grow, and each pause has hosts to hold back."""
+    for is_percent in (False, True):
+        sizes = [wave.hosts for wave in waves if wave.is_percent == is_percent]
+        if any(one >= other for one, other in pairwise(sizes)):
+            raise ValueError("expected growing waves: each counts the hosts of those before it")
+    if any(wave.pause and (wave.hosts, wave.is_percent) == (100, True) for wave in waves):
+        raise ValueError('expected no pause in the wave of "100%": it comes after the wave that has it')
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,8 +66,16 @@ class Rollout:
     last_good_prefix: str = LAST_GOOD
     pause_templates: bool = False
     """A pause also holds a rollout that changes no key."""
+    reload_bake_s: float | None = None
+    """The bake time if no service was restarted; None for ``bake_s``. Only a group's policy sets it."""
 
     @property
     def longest_bake_s(self) -> float:
         """The longest bake time of any stage."""
         return max([self.bake_s, *(wave.bake_s or 0.0 for wave in self.waves)])
+
+    @property
+    def has_several_stages(self) -> bool:
+        """Whether canaries or a wave get a change before all hosts do."""
+        has_wave = any((wave.hosts, wave.is_percent) != (100, True) for wave in self.waves)
+        return bool(self.canary or self.canaries or has_wave)

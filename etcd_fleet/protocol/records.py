@@ -13,8 +13,8 @@ from etcd_fleet.protocol.codec import SparseRecord, load, stored_as
 from etcd_fleet.protocol.codes import GrantVerdict, HaltedBy, HostState, WaitNotice
 from etcd_fleet.protocol.policy import Rollout
 
-PROTOCOL = 3
-"""Marks the records of agents that keep the guarantees of docs/how-to/rollouts.md."""
+PROTOCOL = 4
+"""Agents from 3 on keep the guarantees of docs/how-to/rollouts.md. From 4 on they know a group's policy."""
 MAX_ERROR = 500
 """The most characters of an error in a record."""
 MOST_NAMES = 10
@@ -144,7 +144,7 @@ class Exposure:
     """A member has run a version other than the last good one.
 
     The record has no lease, so a host that the change has killed still counts. ``ticket``, ``rollout``,
-    ``change`` and ``template`` are those of its latest attempt.
+    ``change`` and ``template`` are those of its latest attempt, or later templates that give the same files.
     """
 
     host: str = "?"
@@ -269,6 +269,15 @@ class RolloutRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class SettingsInForce:
+    """The settings by which the coordinator rolls a resource out."""
+
+    settings: Rollout = field(default_factory=Rollout)
+    overruled: tuple[str, ...] = ()
+    """If the hosts disagree on what the policy leaves to them: those whose own settings are not these."""
+
+
+@dataclass(frozen=True, slots=True)
 class Grant:
     """The coordinator's message to a member about one resource: the answer to its ticket."""
 
@@ -281,6 +290,8 @@ class Grant:
     rollout: int = 0
     """The open rollout that the step belongs to; 0 for a repair, or for catching up."""
     bake_s: float = 0.0
+    reload_bake_s: float | None = field(default=None, kw_only=True)
+    """The bake time if no service is restarted. An older agent does not know it, and takes the longer one."""
     halt: int = 0
     """The revision of a halt that the host may ignore."""
     last_good: int = 0

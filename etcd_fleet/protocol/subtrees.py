@@ -8,7 +8,7 @@ counts as a change, and a name tells nothing about a value.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import cached_property, lru_cache
@@ -78,6 +78,11 @@ def within(keys: Mapping[str, T], roots: Iterable[str]) -> dict[str, T]:
 def overlap(one_root: str, other_root: str) -> bool:
     """Whether two subtrees have keys in common."""
     return in_subtree(one_root, other_root) or in_subtree(other_root, one_root)
+
+
+def any_overlap(roots: Iterable[str], other_roots: Collection[str]) -> bool:
+    """Whether any of the first subtrees has keys in common with any of the others."""
+    return any(overlap(root, other) for root in roots for other in other_roots)
 
 
 class SplitKeys(NamedTuple, Generic[T]):

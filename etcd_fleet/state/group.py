@@ -12,6 +12,7 @@ from urllib.parse import unquote
 from etcd_client import KeyValue
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codec import load
+from etcd_fleet.protocol.group_policy import GroupPolicy
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import (
@@ -22,6 +23,7 @@ from etcd_fleet.protocol.records import (
     LastGood,
     Member,
     RolloutRequest,
+    SettingsInForce,
     Slot,
     Version,
     load_halt,
@@ -56,6 +58,7 @@ class ResourceState:
     """The records of the ended rollouts. Few readers need them, so ``rollouts`` parses them."""
     undo: RolloutRequest | None = None
     promotion: RolloutRequest | None = None
+    settings: SettingsInForce | None = None
 
     def rollouts(self) -> list[Progress]:
         """Return all recorded rollouts in order. The latest record wins, since an undo can reopen one."""
@@ -101,6 +104,7 @@ class Group:
         self.slots: dict[int, Slot] = {}
         self.resources: defaultdict[str, ResourceState] = defaultdict(ResourceState)
         self.halt: Halt | None = None
+        self.policy: GroupPolicy | None = None
         self.revision = 0
         """The revision of the latest change of any of its keys."""
         self.changed: set[str] = set()
@@ -158,6 +162,9 @@ class Group:
                 self.changed.update(self.resources)
                 if self.halt is not None:
                     self.changed.add(self.halt.resource)
+            case ["policy"]:
+                self.policy = _parsed(GroupPolicy, value)
+                self.changed.update(self.resources)
             case ["slot", index] if index.isascii() and index.isdigit():
                 _set_or_remove(self.slots, int(index), _parsed(Slot, value))
             case ["member", member]:
@@ -183,6 +190,8 @@ class Group:
                 self._touch(resource).progress = _parsed(Progress, value) or Progress()
             case ["history", resource, number]:
                 _set_or_remove(self.resources[resource].history, number, value)
+            case ["settings", resource]:
+                self._touch(resource).settings = _parsed(SettingsInForce, value)
             case ["undo", resource]:
                 self._touch(resource).undo = _parsed(RolloutRequest, value)
             case ["promote", resource]:

@@ -88,15 +88,15 @@ class Host:
         self.disks = {each: Disk() for each in world.resources}
         self.clock_offset_s, self.joined_at = 0, world.now
         self.is_service_running = True
+        self.keys = ("/app", "/services")
         self.member = None
         self.configure(urgent)
 
     def configure(self, urgent):
         """As SIGHUP with another resource file."""
-        policy, layers = self.world.policy, ("", *self.world.shared_layers(self.name), f"/hosts/{self.name}")
-        app = settings.Resource(
-            "app", "", "", ("/app", "/services"), (), layers=layers, requires=self.world.requires
-        )
+        policy = self.world.settings_of(self)
+        layers = ("", *self.world.shared_layers(self.name), f"/hosts/{self.name}")
+        app = settings.Resource("app", "", "", self.keys, (), layers=layers, requires=self.world.requires)
         second = settings.Resource("second", "", "", ("/app",), (), rollout=policy)
         both = (replace(app, rollout=replace(policy, urgent=urgent)), second)
         self.config = settings.AgentConfig(
@@ -215,7 +215,7 @@ class Host:
         self.events = len(store.history)
         for resource in self.config.resources:
             tops = tuple(f"{top}/".encode() for top in resource.ranges)
-            found = (kv for key, kv in store.keys.items() if key.startswith(tops))
+            found = (kv for key, kv in store.keys.items() if (key + b"/").startswith(tops))
             entries = {kv.key.decode(): Entry(kv.value, kv.mod_revision, bool(kv.lease)) for kv in found}
             before = self.snapshots.get(resource.name)
             if (

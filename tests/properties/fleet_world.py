@@ -9,9 +9,12 @@ import gc
 import logging
 import random
 import sys
+from dataclasses import replace
 
 from etcd_agent.model.settings import Rollout, Wave
 from etcd_client import compare, ops
+from etcd_fleet.protocol.group_policy import SETTINGS, GroupPolicy
+from etcd_fleet.state.policies import write_policy
 from tests.properties.fleet_host import PATHS, STEP_S, TTL_S, Host, Operator
 from tests.properties.fleet_oracle import Oracle, has, render, staged
 from tests.properties.memory_client import MemoryClient, MemoryStore
@@ -19,6 +22,9 @@ from tests.properties.memory_client import MemoryClient, MemoryStore
 URGENT = ("/services", "/app/servers")
 QUIET_S = 2 * TTL_S + 4
 """Longer than an election, and than a turn that nobody uses."""
+PLACES = ("agent.toml", "store", "first hosts")
+"""Where the settings stand. With the last, hosts that join later have neither stages nor a bake time."""
+POLICY_FIELDS = [field for fields in SETTINGS.values() for field in fields]
 
 
 def some_policy(choose):
@@ -33,8 +39,9 @@ def some_policy(choose):
 
 
 class World:
-    def __init__(self, seed, policy=None, hosts=0, resources=None, requires=None):
-        """`requires`: of the resource "app"."""
+    def __init__(self, seed, policy=None, hosts=0, resources=None, requires=None, place="agent.toml"):
+        """`requires`: of the resource "app". `place`: one of PLACES."""
+        self.place = place
         self.random = choose = random.Random(seed)
         self.store = MemoryStore()
         self.client = MemoryClient(self.store)
@@ -48,6 +55,8 @@ class World:
         self.hosts = []
         self.old_slot = None
         self.active_at = self.died_at = 0.0
+        if place == "store":
+            self.store_policy(GroupPolicy(**{field: getattr(self.policy, field) for field in POLICY_FIELDS}))
         self.put("/app/a", "good")
         self.switch_site()
         for _ in range(hosts or choose.randint(3, 6)):
@@ -65,6 +74,17 @@ class World:
     def keys(self):
         found = self.store.keys.items()
         return {key.decode(): kv.value.decode() for key, kv in found if not key.startswith(b"/_")}
+
+    def store_policy(self, policy):
+        stored = self.client.get(PATHS.policy)
+        assert write_policy(self.client, PATHS, policy, replaces=stored.mod_revision if stored else 0)
+
+    def settings_of(self, host):
+        """What a host has in agent.toml. The oracle demands `policy`, wherever that stands."""
+        careless = replace(self.policy, canary=(), canaries=0, waves=(), bake_s=0.0)
+        if self.place == "store":
+            return replace(careless, max_concurrent=9, max_failures=9, on_failure="halt")
+        return careless if self.place == "first hosts" and host.joined_at else self.policy
 
     def shared_layers(self, host):
         return ()
@@ -387,7 +407,7 @@ def all_agents_stop(world):
 
 
 def simulate(seed):
-    world = World(seed)
+    world = World(seed, place=PLACES[seed % 3])
     world.roll_out()
     stories = (anything, a_change_and_its_undo, a_restored_store, all_agents_stop)
     for story in world.random.choices(stories, (12, 7, 1, 1), k=2):

@@ -145,7 +145,7 @@ class MemoryClient:
         if self.is_cut:
             raise Unreachable("cannot connect")
 
-    def txn(self, compare=(), success=(), failure=()):
+    def txn(self, compare=(), success=(), failure=(), note=""):
         self.reach()
         done = self.store.txn(ops.txn_body(compare, success, failure))
         if self.loses_answer:

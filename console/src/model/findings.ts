@@ -1,7 +1,7 @@
 /** What is wrong with a cluster: the rules of etcd_ctl/cluster/findings.py. Both run tests/data/findings.json. */
 
 import { t } from "../strings";
-import { nameOf, textOf } from "./fleet";
+import { listOf, nameOf, numberOf, textOf } from "./fleet";
 import {
   type Cluster,
   errorsOf,
@@ -492,10 +492,39 @@ function* groups({ rollouts }: Facts): Findings {
   }
 }
 
+/** Agents from this protocol on know a group's policy. */
+const KNOWS_POLICY = 4;
+const MOST_OLDER_AGENTS = 10;
+
+function* policies({ rollouts }: Facts): Findings {
+  for (const [part, records] of Map.groupBy(Object.entries(rollouts), ([key]) => key.split("/")[0] ?? "")) {
+    const group = nameOf(part);
+    const fix = `etcd-pyctl group show ${quoted(group)}  # \`group set\` settles a disagreement; upgrade older agents`;
+    const older = new Set<string>();
+    for (const [key, record] of records) {
+      const [, kind, resource = ""] = key.split("/");
+      const names = listOf(record.overruled).map(textOf).join(", ");
+      if (kind === "member" && numberOf(record.protocol) < KNOWS_POLICY) older.add(textOf(record.host));
+      if (kind === "settings" && names) {
+        const text = t(
+          "the hosts of {group} disagree on the rollout settings of {name}; these are overruled: {names}",
+          { group, name: nameOf(resource), names },
+        );
+        yield warning("policy", text, fix);
+      }
+    }
+    if (older.size && `${part}/policy` in rollouts) {
+      const words = { group, names: [...older].sort().slice(0, MOST_OLDER_AGENTS).join(", ") };
+      const text = t("older agents ignore the policy of {group} whenever they coordinate it: {names}", words);
+      yield warning("policy", text, fix);
+    }
+  }
+}
+
 // prettier-ignore
 const CHECKS = [
   quorum, eachMember, versions, hashes, alarms, quota, compaction, disks, descriptors, clocks, certificates,
-  archives, snapshots, access, hosts, agentCertificates, groups,
+  archives, snapshots, access, hosts, agentCertificates, groups, policies,
 ];
 
 /** The critical ones first. */

@@ -32,6 +32,8 @@ export interface Host {
   group: string;
   isCanary: boolean;
   answersPlans: boolean;
+  /** It follows only the requests for its group. */
+  hasGroupPlans: boolean;
   /** The Unix time at which its certificate or its CA expires. */
   certificateExpires?: number;
   offers: Offer[];
@@ -90,7 +92,8 @@ function aboutOf(document: Document) {
   return {
     group: textOf(document.group),
     isCanary: document.canary === true,
-    answersPlans: document.plans === true,
+    answersPlans: document.plans === true || document.group_plans === true,
+    hasGroupPlans: document.group_plans === true,
     certificateExpires:
       typeof document.certificate_expires === "number" ? document.certificate_expires : undefined,
     offers: offers.map((offer) => ({
@@ -130,3 +133,15 @@ export const isReading = ({ keys }: Resource, key: string) =>
 
 /** Whether a resource of the host follows this key. */
 export const follows = (host: Host, key: string) => host.resources.some((each) => isReading(each, key));
+
+/** The folders below plan/ for a request about these keys. A group gets it only if a host of it has read one. */
+export function planFolders(hosts: Host[], keys: string[]): string[] {
+  const folders = new Set<string>();
+  for (const host of hosts) {
+    const reading = host.resources.filter((resource) => keys.some((key) => isReading(resource, key)));
+    if (host.hasGroupPlans) {
+      if (reading.some(({ state }) => state !== "UNKNOWN")) folders.add(`group/${partOf(host.group)}`);
+    } else if (host.answersPlans && reading.length) folders.add("request");
+  }
+  return folders.size ? [...folders] : ["request"]; // Hosts without reports can answer too.
+}

@@ -2,7 +2,7 @@
 
 import type { Bytes } from "./bytes";
 import type { Pair } from "./files";
-import { documentOf, type Host, listOf, nameOf, numberOf, objectOf, partOf, textOf } from "./fleet";
+import { type Document, documentOf, type Host, listOf, nameOf, numberOf, objectOf, partOf, textOf } from "./fleet";
 
 /** A slot, a rollback or a halt. */
 export interface Incident {
@@ -72,6 +72,7 @@ export interface Group {
   hasCoordinator: boolean;
   hasUndoRequest: boolean;
   halt?: Incident;
+  policy?: Document;
 }
 
 function incidentOf(value: Bytes): Incident {
@@ -147,6 +148,7 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
   for (const { key, value } of pairs) {
     const [part = "", kind, resource = ""] = key.slice(prefix.length).split("/");
     if (kind === "halt") group(part).halt = incidentOf(value);
+    if (kind === "policy") group(part).policy = documentOf(value);
     if (kind === "slot") group(part).slots.push(incidentOf(value));
     if (kind === "failed") group(part).failures.push(incidentOf(value));
     if (kind === "state") group(part).rollouts.push(progressOf(resource, value));

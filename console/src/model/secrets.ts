@@ -12,7 +12,7 @@ export interface Mask {
   covers(key: Bytes): boolean;
 }
 
-const PLAN_REQUEST = /\/plan\/request\/[^/]*$/;
+const PLAN_REQUEST = /\/plan\/(request|group\/[^/]+)\/[^/]*$/;
 
 /** `*` is any text. A regular expression could take very long for a pattern with many of them. */
 function matches(pattern: string, name: string): boolean {

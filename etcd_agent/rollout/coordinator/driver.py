@@ -24,6 +24,7 @@ from etcd_client import (
     KeyValue,
     Lease,
     NotFound,
+    PermissionDenied,
     WatchBatch,
     compare,
     ops,
@@ -36,6 +37,7 @@ from etcd_fleet.protocol.reports import hosts_of
 from etcd_fleet.state.authors import find_write
 from etcd_fleet.state.batches import batches
 from etcd_fleet.state.group import Group
+from etcd_fleet.state.policies import policy_in
 
 _TTL_S = 10
 _CANARY_REPORTS_S = 1.0
@@ -73,6 +75,7 @@ class Coordinator:
         self._absent_canaries: dict[str, AbsentCanary] = {}
         self._canaries_read_at = -math.inf
         self._last_progress: dict[str, _LastProgress] = {}
+        self._may_read_policy = True
         self.read_group()
 
     @classmethod
@@ -80,7 +83,7 @@ class Coordinator:
         """Become the coordinator if the group has none, or an old one. Returns None otherwise."""
         key = Paths(config.rollout.prefix, config.rollout.group).coordinator
         incumbent = client.get(key)
-        if incumbent is not None and not legacy.is_old(load(Member, incumbent.value)):
+        if incumbent is not None and not legacy.ignores_policy(load(Member, incumbent.value)):
             return None
         lease = client.lease(max(1, round(min(_TTL_S, config.rollout.lease_ttl_s, config.report.ttl_s))))
         try:
@@ -115,6 +118,8 @@ class Coordinator:
             return False
         if not self.group.has_coordinator:
             raise Deposed("its key was deleted")
+        if (self._active or self.group.changed) and self._correct_copy_of_policy():
+            return False
         self._refresh_canaries(now)
         decisions = self._decide(now, wall)
         self._plan_next_step(decisions.values())
@@ -125,6 +130,25 @@ class Coordinator:
         return not operations
 
     # --- what the rules get ---
+
+    def _correct_copy_of_policy(self) -> bool:
+        """Write the policy's copy, which the rules go by, if it differs. Returns whether it did.
+
+        A role from before 0.5.0 may not read the policy itself. The copy is then trusted for the whole term.
+        """
+        if not self._may_read_policy:
+            return False
+        try:
+            stored = self._client.get(self._paths.policy)
+        except PermissionDenied:
+            self._may_read_policy = False
+            return False
+        if policy_in(stored) == self.group.policy:
+            return False
+        key = self._paths.policy_copy
+        write = ops.put(key, stored.value) if stored else ops.delete(key)
+        self._commit([ops.txn([compare.mod_revision(key) == self.group.revision_of(key)], [write])])
+        return True
 
     def _decide(self, now: float, wall: float) -> dict[str, Decision]:
         """Return a decision for each resource that is active, or whose records have changed."""

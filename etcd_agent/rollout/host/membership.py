@@ -114,7 +114,7 @@ class Membership:
     def take_assignment(self, kv: KeyValue | None) -> None:
         """Pass the grants of a new assignment to the resources. None means that it was deleted."""
         assignment = load(Assignment, kv.value) if kv else None
-        if assignment is not None and legacy.is_old(assignment):
+        if assignment is not None and legacy.ignores_policy(assignment):
             assignment = None  # This host then stands for election, and replaces that coordinator.
         self.assignment = assignment
         self._assignment_revision = kv.mod_revision if kv else 0
@@ -195,6 +195,12 @@ class Membership:
             session=self._record.session,
         )
         return self.slot.take(self.assignment.slot, record, resource.rollout.lease_ttl_s, conditions, writes)
+
+    def shorten_bake(self, name: str) -> None:
+        """Limit the bake time to that of a reload, if the grant has one: no service was restarted."""
+        attempt = self.tracked[name].records.attempt
+        if attempt is not None and attempt.grant.reload_bake_s is not None:
+            attempt.bake_left_s = min(attempt.bake_left_s, attempt.grant.reload_bake_s)
 
     def bake(self, name: str, baked_s: float) -> float | None:
         """Count ``baked_s`` off the bake time, and return the rest; None if a new pass must interrupt it."""
@@ -349,6 +355,6 @@ def _notice_of(grant: Grant | None) -> WaitNotice:
         return NO_ANSWER
     try:
         reason = WaitReason(grant.reason_code)
-    except ValueError:  # The coordinator is of another release.
-        reason = legacy.wait_reason_of(grant.reason)
+    except ValueError:  # The coordinator is of a later release.
+        reason = WaitReason.OTHER
     return WaitNotice(reason, grant.reason)

@@ -177,6 +177,14 @@ class OwnRecords:
             template=attempt.status.template,
         )
 
+    def note_exposed_to(self, template: str) -> None:
+        """Show that an exposed host runs these templates, although they have needed no attempt.
+
+        After an undo they would otherwise look like a correction, which sends the change out again.
+        """
+        if self.exposure is not None and self.attempt is None and not self.exposure.is_baking:
+            self.exposure = replace(self.exposure, template=template)
+
     def note_back_at_last_good(self) -> None:
         """Show that an exposed host runs the last good state again. The coordinator ends the exposure."""
         if self.exposure is not None:

@@ -112,6 +112,8 @@ class StepRunner:
             self.note_rendered("")  # It has failed before it could ask for a grant.
         if not error and self._becomes_current(kind):
             saved.current = self._as_applied(version)
+            if kind is ApplyKind.CHANGE:
+                records.note_exposed_to(version.template)
         if not error and kind is ApplyKind.CHANGE and records.attempt:
             self._clear_restore_error()  # An undo of this change is another way back.
         records.end_attempt(result, version.resource)

@@ -1,10 +1,14 @@
 """Invitations and profiles, on a member with TLS and users that was set up by hand."""
 
+import json
 import os
 import queue
 import random
+import signal
+import textwrap
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -22,6 +26,9 @@ from etcd_fleet.setup import SetupError, profiles
 from etcd_fleet.setup.accounts import record_key
 from etcd_fleet.setup.invitation import Invitation, Kind, decode
 from tests.ctl import run_ctl
+from tests.integration.fleet_support import AgentFleet
+from tests.limits import with_agent_limits
+from tests.markdown import read
 from tests.servers import EtcdPy, free_ports
 from tests.tls import Issuer
 from tests.waiting import WAIT_S, wait_until
@@ -260,3 +267,57 @@ def test_damage_never_yields_another_invitation():
             assert decode(content[:at] + chance.randbytes(1) + content[at + 1 :], Kind.AGENT) == invitation
         except SetupError as error:
             assert "invit" in str(error)
+
+
+def test_only_a_new_group_gets_the_default_policy_and_only_people_change_it(admin, tmp_path):
+    admin('put /_agents/rollout/existing/state/app {"number":1}')
+    assert "policy" not in admin("invite agent e1 --group existing").stderr
+    assert "has no policy" in admin("group show existing").stdout
+    invited = admin("invite agent f1 --group fresh --read /fresh/")
+    page = read("docs/how-to/rollouts.md").split("```text\n")[1].partition("```")[0]
+    assert textwrap.indent(page, "  ") in invited.stderr
+    assert "policy" not in admin("invite agent f2 --group fresh").stderr
+
+    path = str(tmp_path / "agent.toml")
+    CliRunner().invoke(agent_cli, ["--config", path, "join"], input=invited.stdout, catch_exceptions=False)
+    with closing(Store(load(path))) as store, pytest.raises(PermissionDenied):
+        store.client.put("/_agents/rollout/fresh", store.client.get("/_agents/rollout/fresh").value)
+
+    person("join", admin("invite operator fay --group fresh").stdout)
+    assert "--group existing" in person("group set existing --canary 1").stderr
+    for wrong in ("", "--waves 50%,10%", "--canary 10%", "--reload-bake 1s", "--bake 1s --unset bake"):
+        assert "expected" in person(f"group set fresh {wrong}").stderr
+    assert person("group set fresh --waves 1:pause --bake 5m --unset on_failure -m careful").returncode == 0
+    policy = json.loads(person("group show fresh --json").stdout)["policy"]
+    assert policy.pop("by").startswith("fay@") and policy.pop("at")
+    assert policy == {"canaries": 1, "waves": [{"pause": True}], "bake_s": 300, "concurrent_percent": 25}
+    assert "canary 1, waves 1:pause, bake 5m0s" in person("group list").stdout
+    assert "fay" in person(person("group show fresh").stdout.rpartition("etcd-pyctl")[2]).stdout
+
+
+def test_invited_hosts_check_a_change_and_other_groups_do_not_see_it(admin, tmp_path):
+    admin("put /app/value old")
+    with AgentFleet(tmp_path, 2, []) as fleet:
+        for name, group in zip(fleet.names, ("checked --read /app/", "outside"), strict=True):
+            path, folder = fleet.config(name), fleet.folder / name
+            path.write_text(
+                with_agent_limits(f'state_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\n')
+            )
+            text = admin(f"invite agent {name} --group {group}").stdout
+            CliRunner().invoke(agent_cli, ["--config", str(path), "join"], input=text, catch_exceptions=False)
+        admin("group set checked --bake 0s")
+        fleet.start(*fleet.names)
+        wait_until(
+            lambda: all(word in admin("fleet").stdout for word in ("APPLIED", "UNKNOWN")), "the reports"
+        )
+        person("join", admin("invite operator gus --write /app/ --plans").stdout)
+        assert "no answer from h01: it has not read" in person("put /app/value old --check").stderr
+        fleet.signal("h01", signal.SIGTERM)
+        done = person("put /app/value new --check --wait")
+        assert (done.returncode, fleet.content("h00")) == (0, "new on h00\n") and "+new on h00" in done.stderr
+        assert person("del /app/value --check").returncode == 7
+        person("put /app/unread 1")
+        done = person("del --prefix /app/unr --check --wait")
+        assert (done.returncode, done.stdout.split()[:2]) == (0, ["1", "applied:"])
+        requests = admin("log /_agents/plan/group/").stdout
+        assert "/checked/" in requests and "/outside/" not in requests

@@ -29,9 +29,9 @@ STATUSES = {"Error: the change": 7, "Error": 1, "paused": 6}
 def configure(fleet, name, url):
     folder = fleet.folder / name
     agent, resource = (block.text for block in PAGE if block.language == "toml")
-    agent = re.sub("bake .*", "", agent)
+    agent += '[rollout]\ngroup = "shop-%{env}"\nanswer_plans = true\n[report]\nenabled = true\n'
     if name == "h00":
-        agent = re.sub("waves.*", "", agent).replace("production", "staging")
+        agent = agent.replace("production", "staging")
     password = folder / "agent.login/password"
     files.write(password, "pw")
     head = f'state_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\nnodes = ["{url}"]\n'
@@ -68,7 +68,6 @@ def test_each_command_of_the_page(tmp_path, monkeypatch):
         return process
 
     def has_first_files():
-        ctl("rollout promote shop-production --all", None)
         return all(map(fleet.content, fleet.names))
 
     with ExitStack() as stack:
@@ -83,6 +82,10 @@ def test_each_command_of_the_page(tmp_path, monkeypatch):
         with Client(url) as client:
             for name in fleet.names:
                 permit_as_invited(client, name, "staging" if name == "h00" else "production")
+        requests = "/_agents/plan/group/shop-staging/"
+        assert not run_ctl(
+            url, "role", "revoke-permission", "group-shop-staging", "--prefix", requests
+        ).returncode
         assert run_ctl(url, "auth", "enable").returncode == 0
         assert "no host has reported" in ctl("fleet", 6)
         assert "may read /_agents/status/" in ctl("--user ci put /shop/staging/pool 1 --wait", 1)
@@ -98,7 +101,7 @@ def test_each_command_of_the_page(tmp_path, monkeypatch):
             patch.setattr("etcd_fleet.operator.plans._ANSWER_S", 1)
             refusal = ctl("put /shop/staging/pool 1 --check", 7)
         assert "h00: the agent's user may not" in refusal and "enabled" not in refusal
-        assert f"$ {refusal.split('`')[1]}\n" in read("docs/how-to/pipelines.md")
+        ctl(refusal.split("`")[1])
 
         numbers = {}
         text = "".join(block.text for block in PAGE if block.language == "console")

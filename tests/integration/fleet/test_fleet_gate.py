@@ -8,8 +8,10 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -27,6 +29,7 @@ from etcd_agent.model.results import (
     Snapshot,
     State,
 )
+from etcd_agent.model.service import Activity, ServiceState
 from etcd_agent.model.settings import (
     AgentConfig,
     Backend,
@@ -45,7 +48,9 @@ from etcd_client import Client, lag
 from etcd_fleet.operator.actions import halt_group
 from etcd_fleet.protocol.codec import parse_object
 from etcd_fleet.protocol.entries import entries_of, revisions_of
+from etcd_fleet.protocol.group_policy import DEFAULT_POLICY
 from etcd_fleet.protocol.paths import Paths, host_key, resource_key
+from etcd_fleet.state.policies import write_policy
 from tests.limits import REQUEST_S, expiring
 from tests.servers import Server, available_servers, start_server, stores_of_plugins
 from tests.waiting import FOREVER_S, WAIT_S, wait_until
@@ -484,3 +489,28 @@ def test_a_group_with_a_store_that_has_lost_its_data(tmp_path: Path) -> None:
         assert list(fleet.slots().values()) == ["a"]
         reporter.close()
         fleet.close()
+
+
+@pytest.mark.parametrize(("pid_before", "pid_after", "bake_s"), [(7, 7, 3), (7, 8, 30), (0, 0, 30)])
+def test_only_a_service_that_keeps_its_process_gets_the_bake_time_of_a_reload(
+    make: Make, pid_before, pid_after, bake_s
+) -> None:
+    fleet = make()
+    write_policy(fleet.client, fleet.paths, DEFAULT_POLICY, replaces=0)
+    host, services = fleet.host("a"), [ServiceState("web", Activity.RUNNING, pid_before)]
+    host.gate.plugins = SimpleNamespace(gather=lambda hook, **_: services)
+    fleet.change()
+    wait_until(lambda: host.ask() is None, "the slot")
+    services[0] = replace(services[0], pid=pid_after)
+    assert host.gate.bake(fleet.resource(), 0.0) == bake_s
+
+
+def test_an_agent_without_resources_ends_the_rollout_of_its_last_one(make: Make, monkeypatch) -> None:
+    monkeypatch.setattr("etcd_agent.rollout.coordinator.rules.abandonment.DEPLOYMENT_S", 0.0)
+    fleet = make()
+    state = fleet.paths.progress("web")
+    fleet.client.put(state, json.dumps({"resource": "web", "number": 1, "state": "blocked", "failed": ["a"]}))
+    host = fleet.host("a")
+    host.gate = FleetGate(replace(host.config, resources=()), host.client, print)
+    host.gate.join_without_resources()
+    wait_until(lambda: json.loads(fleet.client.get(state).value).get("result") == "abandoned", "its end")

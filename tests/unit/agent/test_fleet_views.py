@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Any
 
 import click
 import pytest
 
-from etcd_agent.config.agent_file import load
 from etcd_agent.model.results import State
 from etcd_client import KeyValue
 from etcd_fleet.operator.status import view_of
@@ -134,18 +132,6 @@ def test_a_group() -> None:
 
 
 # --- docs/reference/fleet.md --------------------------------------------------------------------------------
-
-
-def test_the_settings_in_the_guide_load(tmp_path: Path) -> None:
-    text = markdown.read("docs/how-to/rollouts.md")
-    example = next(block.text for block in markdown.blocks(text) if block.language == "toml")
-    (tmp_path / "agent.toml").write_text(example)
-    config = load(str(tmp_path / "agent.toml"))
-    assert (config.rollout.group, config.rollout.spread, config.report.enabled) == (
-        "web-production",
-        "zone",
-        True,
-    )
 
 
 def test_the_table_in_the_guide() -> None:

@@ -1114,17 +1114,13 @@ def test_a_stopped_rollout_and_its_waiting_hosts_have_codes(value, reason, wait_
         ({"reason": "not on Fridays", "reason_code": "paused"}, True),
         ({"reason": "halted hosts go first", "reason_code": "stage"}, False),
         ({"reason": "something new", "reason_code": "of a later release"}, False),
-        ({"reason": "paused after wave 1 of 2"}, True),
-        ({"reason": "blocked: h1 died while it took the change"}, True),
-        ({"reason": "halted by ann"}, True),
-        ({"reason": "slot: 1 of 1 taken"}, False),
     ],
 )
-def test_the_words_of_a_grant_count_only_if_it_has_no_code(fields, is_rollout_stopped):
+def test_the_code_of_a_grant_counts_and_not_its_words(fields, is_rollout_stopped):
     world = World(1, Rollout("web"), 1, ("app",))
     member = world.hosts[0].member
     grant = {"ticket": member.tracked["app"].records.status.ticket, **fields}
-    world.client.put(PATHS.assignment(member.id), json.dumps({"protocol": 3, "turns": {"app": grant}}))
+    world.client.put(PATHS.assignment(member.id), json.dumps({"protocol": 4, "turns": {"app": grant}}))
     member.take_assignment(world.client.get(PATHS.assignment(member.id)))
     notice = member.claim("app", 0)
     assert (notice.text, notice.reason.is_rollout_stopped) == (fields["reason"], is_rollout_stopped)

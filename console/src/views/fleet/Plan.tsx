@@ -3,9 +3,9 @@
 import { useEffect, useMemo } from "preact/hooks";
 import { call } from "../../api/gateway";
 import type { KeyValue } from "../../api/generated";
-import { readable } from "../../api/keys";
+import { readable, readAll } from "../../api/keys";
 import { type Bytes, fromText, join, toText } from "../../model/bytes";
-import { documentOf, follows, listOf, nameOf, objectOf, textOf } from "../../model/fleet";
+import { documentOf, follows, hostsOf, listOf, nameOf, objectOf, planFolders, textOf } from "../../model/fleet";
 import { below } from "../../model/spans";
 import { count, hexId } from "../../model/units";
 import { t } from "../../strings";
@@ -18,12 +18,20 @@ const REQUEST_TTL_S = 60n;
 const SHOWN_ANSWERS = 50;
 
 /** Returns the ID of the request, which is that of its lease. */
-async function send(request: object): Promise<bigint> {
+async function send(request: object, keys: Bytes[]): Promise<bigint> {
   if (!readable(below(prefixOf("plan/answer"))).length)
     throw new Error(t("You may not read the plans of the hosts."));
   const { ID } = await call("LeaseGrant", { TTL: REQUEST_TTL_S });
   const document = fromText(JSON.stringify(request));
-  await call("Put", { key: join(prefixOf("plan/request"), fromText(hexId(ID))), value: document, lease: ID });
+  const { kvs } = await readAll(readable(below(prefixOf("status"))));
+  const names = keys.map((key) => toText(key) ?? "");
+  const puts = await Promise.allSettled(
+    planFolders(hostsOf(prefixOf("status"), kvs), names).map((folder) =>
+      call("Put", { key: join(prefixOf(`plan/${folder}`), fromText(hexId(ID))), value: document, lease: ID }),
+    ),
+  );
+  // An older role may ask all agents, but no group. Those hosts stay among the awaited ones.
+  if (puts.every((put) => put.status === "rejected")) throw puts[0]?.reason;
   return ID;
 }
 
@@ -49,7 +57,7 @@ export function Plans({
   keys: Bytes[];
   onRefusals?: OnRefusals;
 }) {
-  const asked = useLoad(() => send(request), []);
+  const asked = useLoad(() => send(request, keys), []);
   const hosts = useHosts();
   const found = useFollow(below(prefixOf("plan/answer")));
   // The answers stay on the page after their leases have ended.

@@ -5,7 +5,8 @@ import { user } from "../../api/identity";
 import { readKey } from "../../api/keys";
 import type { Bytes } from "../../model/bytes";
 import type { Pair } from "../../model/files";
-import { documentOf, isChanging, isWell } from "../../model/fleet";
+import { documentOf, isChanging, isWell, textOf } from "../../model/fleet";
+import { policyOptions } from "../../model/policy";
 import {
   canPromote,
   canUndo,
@@ -50,6 +51,16 @@ function StateBadge({ state }: { state: State }) {
     done: t("done"),
   };
   return <Badge tone={TONES[state]}>{names[state]}</Badge>;
+}
+
+function Policy({ group: { policy } }: { group: Group }) {
+  const options = policy && policyOptions(policy);
+  return (
+    <p class="long">
+      <span class="quiet">{t("Policy")}</span> <bdi>{options || t("as in agent.toml")}</bdi>{" "}
+      {policy && <bdi class="quiet">{textOf(policy.by)}</bdi>}
+    </p>
+  );
 }
 
 function Course({ group, rollout, reason }: { group: Group; rollout: Progress; reason: string }) {
@@ -153,6 +164,7 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
         />
         {t("{done} of {total} hosts", { done: count(done), total: count(hosts.length) })}
       </div>
+      {!isBesideFindings && <Policy group={group} />}
       {rollouts.map((rollout) => (
         <Course key={rollout.part} group={group} rollout={rollout} reason={reasonOf(rollout)} />
       ))}

@@ -32,7 +32,7 @@ function fleetOf({ hosts = [], rollouts = [] }: Props): Pick<Cluster, "agents" |
   });
   const records = rollouts
     .map(({ key, value }) => [key.slice(prefixOf("rollout").length), value] as const)
-    .filter(([key]) => /^[^/]*\/(state|halt|coordinator)(\/|$)/.test(key));
+    .filter(([key]) => /^[^/]*\/(state|halt|coordinator|policy|settings|member)(\/|$)/.test(key));
   return {
     agents: Object.fromEntries(hosts.map((host) => [host.name, agentOf(host)])),
     rollouts: Object.fromEntries(records.map(([key, value]) => [key, documentOf(value)])),

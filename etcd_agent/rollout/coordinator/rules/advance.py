@@ -9,17 +9,16 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import NamedTuple
 
-from etcd_agent.rollout.coordinator.rules import acceptance, extra_canary, failures, undo
+from etcd_agent.rollout.coordinator.rules import abandonment, acceptance, extra_canary, failures, undo
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.obstacles import Obstacle, find_obstacle
 from etcd_agent.rollout.coordinator.rules.stage import PresentStage
-from etcd_agent.rollout.coordinator.rules.tally import DEPLOYMENT_S, Tally, count_members, with_counts
+from etcd_agent.rollout.coordinator.rules.tally import Tally, count_members, with_counts
 from etcd_fleet.protocol.codes import (
     HostState,
     Reason,
     RolloutPhase,
-    RolloutResult,
     WaitNotice,
     WaitReason,
 )
@@ -42,8 +41,8 @@ class _Pause(NamedTuple):
 
 def advance(decision: Decision) -> None:
     """Set the stage and the phase of the open rollout, and choose the members that may take the change."""
-    if _is_abandoned(decision):
-        decision.end_rollout(RolloutResult.ABANDONED, Reason.ABANDONED, "no living host has this resource")
+    if abandonment.is_abandoned(decision):
+        abandonment.end(decision)
         return
     if decision.progress.is_undone:
         undo.send_members_back(decision)
@@ -64,17 +63,6 @@ def advance(decision: Decision) -> None:
         _promote(decision, tally, request)
     if decision.progress.is_open:
         _run_stage(decision, _enter_due_stage(decision, tally))
-
-
-def _is_abandoned(decision: Decision) -> bool:
-    """Whether no living host has had the resource for a while, and no exposed host is dead."""
-    observed = decision.observed
-    is_exposed_host_dead = not observed.exposures.keys() <= decision.group.members.keys()
-    if observed.statuses or is_exposed_host_dead:
-        return False
-    if observed.exposures:  # They are alive, so their resource file was removed.
-        return decision.stalled_s > DEPLOYMENT_S
-    return decision.stalled_s > decision.policy.deadline_s and not decision.failures
 
 
 def _left_with_untested_files(observed: ObservedState, tally: Tally) -> set[str]:
@@ -178,6 +166,8 @@ def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
         decision.admitted += stage.admitted
     decision.wait_notice = WaitNotice(WaitReason.BLOCKED, f"blocked: {obstacle.text}")
     advice = decision.command("promote" if _would_promotion_help(stage.tally, obstacle) else "undo")
+    if abandonment.is_removed(decision):
+        advice = ""  # It ends by itself.
     decision.set_phase(
         RolloutPhase.BLOCKED, obstacle.reason, obstacle.text, advice=advice, waiting=obstacle.hosts
     )

@@ -6,6 +6,8 @@ moment. It is made again after each change of those records, and each second whi
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from etcd_agent.rollout.coordinator.rules import changes, cleanup, failures, grants, silent_changes, undo
 from etcd_agent.rollout.coordinator.rules.advance import advance
 from etcd_agent.rollout.coordinator.rules.decision import Decision, DecisionContext
@@ -18,6 +20,7 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     """Apply all rules to one resource, and return the writes and grants that follow from them."""
     decision = Decision(group, resource, context)
     _complete_records(decision)
+    _record_settings(decision)
     # Both change the last good state or the exposed hosts, which the other rules must first see in the store.
     has_undo_changed = undo.begin_if_requested(decision) or undo.end_if_over(decision)
     if not has_undo_changed:
@@ -44,3 +47,23 @@ def _complete_records(decision: Decision) -> None:
         decision.progress = legacy.take_over(progress, size_of(wave, progress.followers))
     for member, exposure in observed.exposures.items() - decision.stored.exposures.items():
         decision.put_exposure(member, exposure)
+
+
+def _record_settings(decision: Decision) -> None:
+    """Publish the settings in force. With other stages, an open rollout begins again at the first.
+
+    The number of its stage could otherwise stand for one beyond a pause.
+    """
+    recorded, in_force, progress = decision.stored.settings, decision.observed.in_force, decision.progress
+    key = decision.paths.settings(decision.resource)
+    if not decision.observed.statuses and not progress.is_open:
+        if recorded is not None:
+            decision.delete(key)
+    elif recorded != in_force:
+        decision.put(key, in_force)
+        if (
+            recorded is not None
+            and progress.is_open
+            and stages_of(recorded.settings) != stages_of(decision.policy)
+        ):
+            decision.progress = replace(progress, stage=0)

@@ -14,7 +14,7 @@ from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.stage import PresentStage
 from etcd_agent.rollout.coordinator.rules.waves import size_of, stages_of
 from etcd_fleet.protocol.records import Version
-from etcd_fleet.protocol.subtrees import root_of
+from etcd_fleet.protocol.subtrees import any_overlap, root_of
 
 
 def find(decision: Decision, stage: PresentStage) -> str | None:
@@ -44,10 +44,11 @@ def needs_promotion(stage: PresentStage, member: str) -> bool:
     if member in observed.exposures:  # It may have the other change already.
         applied, tested_roots = observed.statuses[member].applied, observed.roots(tally.tested)
         return any(
-            root in tested_roots and applied.get(root) != version.name
+            any_overlap([root], tested_roots) and applied.get(root) != version.name
             for root, version in observed.changed_roots(member).items()
         )
-    shares_keys = not observed.roots(observed.exposed_living).isdisjoint(observed.changed_roots(member))
+    # While a resource file with other ``keys`` is being deployed, hosts have one key under different roots.
+    shares_keys = any_overlap(observed.changed_roots(member), observed.roots(observed.exposed_living))
     return shares_keys or bool(observed.new_template_text(member) or tally.dead)
 
 

@@ -87,11 +87,13 @@ def _is_halt_unrelated(decision: Decision) -> bool:
 
 def _go(decision: Decision, grant: Grant, request: str, *, in_spite_of_halt: bool = False) -> Grant:
     """Return the grant as a GO. For a change it names the rollout, and has the stage's bake time."""
-    rollout, bake_s = 0, decision.policy.bake_s
+    rollout, bake_s, reload_bake_s = 0, decision.policy.bake_s, decision.policy.reload_bake_s
     if request == ApplyKind.CHANGE and decision.progress.is_open:
         rollout = decision.progress.number
         wave = stages_of(decision.policy)[decision.progress.stage]
         if wave.bake_s is not None:
-            bake_s = wave.bake_s
+            bake_s, reload_bake_s = wave.bake_s, None
     halt = decision.group.revision_of(decision.paths.halt) if in_spite_of_halt else 0
-    return replace(grant, verdict=GrantVerdict.GO, rollout=rollout, bake_s=bake_s, halt=halt)
+    return replace(
+        grant, verdict=GrantVerdict.GO, rollout=rollout, bake_s=bake_s, reload_bake_s=reload_bake_s, halt=halt
+    )

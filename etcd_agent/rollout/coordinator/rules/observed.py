@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
 
+from etcd_agent.rollout.coordinator.rules.settings import settings_in_force
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import in_subtree
-from etcd_fleet.protocol.policy import Rollout
 from etcd_fleet.protocol.records import MOST_NAMES, Exposure, HostFailure, HostStatus, Version
 from etcd_fleet.protocol.subtrees import root_of
 from etcd_fleet.protocol.template_names import may_render_differently, text_hash
@@ -29,7 +28,8 @@ class ObservedState:
         for member in self.old_members:
             self.statuses[member] = legacy.with_request(self.statuses[member], self._stored.good_name)
 
-        self.policy = self._most_common_policy()
+        self.in_force = settings_in_force(group, resource)
+        self.policy = self.in_force.settings
         self.latest = group.latest_versions(resource)
         """The newest version of each subtree, by subtree id."""
         self.up_to_date = {
@@ -46,11 +46,6 @@ class ObservedState:
             **self._exposures_of_old_members(),
         }
         """The exposure of each member, living or dead, whether it is recorded or inferred."""
-
-    def _most_common_policy(self) -> Rollout:
-        """Return the settings that most members have. They disagree while new ones are being deployed."""
-        policies = Counter(status.policy for status in self.statuses.values())
-        return policies.most_common(1)[0][0] if policies else Rollout()
 
     def _has_read_latest(self, status: HostStatus) -> bool:
         """Whether a member has the newest staged keys of all its subtrees."""

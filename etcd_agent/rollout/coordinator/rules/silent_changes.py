@@ -19,7 +19,7 @@ from etcd_agent.rollout.coordinator.rules.acceptance import (
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_fleet.protocol.records import Version
-from etcd_fleet.protocol.subtrees import root_of
+from etcd_fleet.protocol.subtrees import any_overlap, root_of
 from etcd_fleet.protocol.template_names import is_template_name, templates_root, text_hash
 
 
@@ -65,7 +65,7 @@ def _accept_new_subtrees(decision: Decision, unexposed: Iterable[str]) -> None:
         status = observed.statuses[member]
         for subtree_id, version in status.subtrees.items():
             root = root_of(subtree_id)
-            is_new = root not in decision.stored.last_good and root not in on_trial
+            is_new = root not in decision.stored.last_good and not any_overlap([root], on_trial)
             if is_new and status.applied.get(root) == version.name:
                 accept(decision, replace(version, subtree=subtree_id))
 

@@ -86,6 +86,7 @@ def with_counts(decision: Decision, tally: Tally) -> Progress:
     """Return the rollout's record with the numbers and names of the tally, and the number of stages."""
     observed, progress = decision.observed, decision.progress
     stages = len(stages_of(decision.policy))
+    failed = sorted([*tally.failed, *observed.some_hosts(tally.refusing)])
     return replace(
         progress,
         stage=min(progress.stage, stages - 1),  # New settings may have fewer stages.
@@ -97,7 +98,7 @@ def with_counts(decision: Decision, tally: Tally) -> Progress:
         known_hosts=max(progress.known_hosts, observed.living_count),
         exposed=observed.some_hosts(observed.exposures),
         dead=observed.some_hosts(observed.exposed_dead),
-        failed=tuple(sorted([*tally.failed, *observed.some_hosts(tally.refusing)])[:MOST_NAMES]),
+        failed=tuple(failed[:MOST_NAMES]) if observed.statuses else progress.failed,
     )
 
 

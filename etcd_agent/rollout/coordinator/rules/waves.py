@@ -6,7 +6,7 @@ import math
 
 from etcd_fleet.protocol.policy import Rollout, Wave
 
-_EVERY_HOST = Wave(100, is_percent=True)
+EVERY_HOST = Wave(100, is_percent=True)
 
 
 def stages_of(policy: Rollout) -> tuple[Wave, ...]:
@@ -19,7 +19,7 @@ def stages_of(policy: Rollout) -> tuple[Wave, ...]:
     stages += policy.waves
     ends_with_every_host = stages and stages[-1].is_percent and stages[-1].hosts == 100
     if not ends_with_every_host:
-        stages.append(_EVERY_HOST)
+        stages.append(EVERY_HOST)
     return tuple(stages)
 
 

@@ -1,0 +1,91 @@
+"""Works out the settings by which a resource is rolled out: from the group's policy, and the hosts' own.
+
+Hosts disagree while new settings are being deployed, or if someone has forgotten a host. A vote alone would
+let new hosts release a paused change, so the canaries, pauses and bake time of any host hold for all.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+
+from etcd_agent.rollout.coordinator.rules.waves import EVERY_HOST, size_of
+from etcd_fleet.protocol.group_policy import SETTINGS, GroupPolicy, values_of
+from etcd_fleet.protocol.policy import Rollout, Wave
+from etcd_fleet.protocol.records import MOST_NAMES, SettingsInForce
+from etcd_fleet.state.group import Group
+
+
+def settings_in_force(group: Group, resource: str) -> SettingsInForce:
+    """Return the settings for the next decision, and the hosts whose own ones are overruled by others'."""
+    state, statuses = group.resources[resource], group.living(resource)
+    policy = group.policy or GroupPolicy()
+    votes = Counter(status.policy for status in statuses.values())
+    candidates = [own for own, _ in votes.most_common()] or [Rollout()]
+    settings = _most_careful(candidates, len(statuses))
+    if state.progress.is_open and state.settings is not None:
+        settings = _keeping_stages(settings, state.settings.settings, len(statuses))
+    settings = policy.applied_to(settings)
+
+    wishes = {own: _shared_values(policy.applied_to(own)) for own in candidates}
+    if len(set(wishes.values())) == 1:
+        return SettingsInForce(settings)
+    in_force = _shared_values(settings)
+    overruled = {
+        group.members[member].host for member, status in statuses.items() if wishes[status.policy] != in_force
+    }
+    return SettingsInForce(settings, overruled=tuple(sorted(overruled)[:MOST_NAMES]))
+
+
+def _shared_values(settings: Rollout) -> tuple[object, ...]:
+    """Return the values that all hosts of a group should have in common."""
+    return tuple(values_of(settings, setting) for setting in SETTINGS)
+
+
+def _most_careful(candidates: Sequence[Rollout], hosts: int) -> Rollout:
+    """Return the first of the candidates, with the canaries, the waves and the longest bake time of all."""
+    with_canary = next(filter(_has_canary, candidates), candidates[0])
+    return replace(
+        candidates[0],
+        canary=with_canary.canary,
+        canaries=with_canary.canaries,
+        waves=_merged([own.waves for own in candidates], hosts),
+        bake_s=max(own.bake_s for own in candidates),
+        pause_templates=any(own.pause_templates for own in candidates),
+    )
+
+
+def _keeping_stages(settings: Rollout, earlier: Rollout, hosts: int) -> Rollout:
+    """Add the canaries and pauses that an open rollout has had. The hosts that asked for them may be down."""
+    if not _has_canary(settings):
+        settings = replace(settings, canary=earlier.canary, canaries=earlier.canaries)
+    if any(wave.pause for wave in earlier.waves):
+        settings = replace(settings, waves=_merged([settings.waves, earlier.waves], hosts))
+    return settings
+
+
+def _has_canary(settings: Rollout) -> bool:
+    """Whether the settings name canaries, or give their number."""
+    return bool(settings.canary or settings.canaries)
+
+
+def _merged(lists: Sequence[tuple[Wave, ...]], hosts: int) -> tuple[Wave, ...]:
+    """Return the waves of all lists, ordered by their size. Of two of one size, it keeps either's pause."""
+    distinct = list(dict.fromkeys(filter(None, lists)))
+    if len(distinct) == 1:
+        return distinct[0]
+    by_amount: dict[tuple[int, bool], Wave] = {}
+    for waves in distinct:
+        for wave in waves:
+            twin = by_amount.get((wave.hosts, wave.is_percent), wave)
+            bakes_s = [each.bake_s for each in (wave, twin) if each.bake_s is not None]
+            by_amount[wave.hosts, wave.is_percent] = replace(
+                wave, pause=wave.pause or twin.pause, bake_s=max(bakes_s, default=None)
+            )
+
+    def rank(wave: Wave) -> tuple[bool, int, bool, int]:
+        is_last = (wave.hosts, wave.is_percent) == (EVERY_HOST.hosts, EVERY_HOST.is_percent)
+        return is_last, size_of(wave, hosts), wave.is_percent, wave.hosts
+
+    return tuple(sorted(by_amount.values(), key=rank))

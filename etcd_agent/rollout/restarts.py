@@ -1,0 +1,34 @@
+"""Tells a reload from a restart, because a policy can give a reload the shorter bake time.
+
+Settings cannot tell: systemd restarts a unit that has no reload, and plugins choose by the change. So the
+plugins are asked for the services' main processes, before the files are replaced and after their reload.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.results import Applied
+from etcd_agent.model.settings import Resource
+
+logger = logging.getLogger(__name__)
+
+Processes = dict[str, int]
+"""The id of the main process of each service."""
+
+
+def main_processes(plugins: PluginSet, resource: Resource) -> Processes | None:
+    """Return the processes of the resource's services; None if a restart could go unnoticed."""
+    if not resource.reload.observe:
+        return None
+    files = tuple(template.dest for template in resource.templates)
+    try:
+        states = plugins.gather("agent_observe", resource=resource, applied=Applied(0, files, files))
+    except Exception as error:  # any error of a plugin: the pass reports it, and the bake time stays long
+        logger.debug("%s: its services cannot be observed: %s", resource.name, error)
+        return None
+    is_opaque_command = resource.reload.cmd is not None and not states
+    if is_opaque_command or not all(state.is_running and state.pid for state in states):
+        return None
+    return {state.name: state.pid for state in states}
