@@ -259,6 +259,10 @@ export const CHINESE = {
   canary: "金丝雀",
   Canaries: "金丝雀",
   Policy: "策略",
+  "Earlier rollouts": "更早的发布",
+  "The group has no record of the state before this rollout.": "该组没有此次发布之前状态的记录。",
+  "All hosts return at once to the state before #{number}. The keys stay as they are.":
+    "所有主机立即回到 #{number} 之前的状态。键保持不变。",
   "as in agent.toml": "以 agent.toml 为准",
   "not alive": "离线",
   "changed on the host: {files}": "在主机上被修改：{files}",
@@ -283,8 +287,6 @@ export const CHINESE = {
   "It goes on with its next stage.": "发布将进入下一阶段。",
   Undo: "撤销",
   "Undo the rollout of {name}?": "撤销 {name} 的发布？",
-  "All hosts return to the last good state. The keys stay as they are.":
-    "所有主机将回到上一个正常状态，键保持不变。",
   "in progress": "进行中",
   "up to date": "已同步",
   "Hosts that are up to date": "已同步的主机",
@@ -430,6 +432,10 @@ export const CHINESE = {
     "{group} 的主机对 {name} 的发布设置不一致；以下主机的设置被覆盖：{names}",
   "older agents ignore the policy of {group} whenever they coordinate it: {names}":
     "旧版代理在协调 {group} 时会忽略其策略：{names}",
+  "these agents have refused their new configuration or templates: {names}":
+    "这些代理拒绝了新的配置或模板：{names}",
+  "two agents have the same id, and hide each other's reports: {names}":
+    "两个代理的 ID 相同，其报告互相覆盖：{names}",
   "by an operator": "由运维人员中止",
   "the rollout of {name} in {group} is {state}: {reason}": "{group} 中 {name} 的发布{state}：{reason}",
   "its disk has not synced a new entry for {n} s": "其磁盘已有 {n} 秒未同步新日志",
@@ -439,8 +445,11 @@ export const CHINESE = {
   "Not checked: {what}.": "未检查：{what}。",
   "{name} turns new clients away: it has too few file descriptors": "{name} 拒绝新的客户端：文件描述符不足",
   "Latest changes": "最近的变更",
-  "Undo revision {revision}?": "撤销修订号 {revision}？",
-  "Undo only the others": "只撤销其余的键",
+  Revert: "还原",
+  "Revert revision {revision}?": "还原修订号 {revision}？",
+  "Revert only the others": "只还原其余的键",
+  "Hosts get this like any change, through canaries and pauses. To take them back at once, undo the rollout under Fleet.":
+    "主机会像对待其他变更一样，经过金丝雀和暂停后才得到它。要让主机立即回退，请在“主机群”中撤销发布。",
   "Keys were changed since. They stay as they are.": "有些键此后又被修改，将保持不变。",
   "It has a lease, and stays.": "带有租约，保持不变。",
   "It was changed since, and stays.": "此后又被修改，保持不变。",

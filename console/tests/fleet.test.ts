@@ -8,6 +8,7 @@ import {
   canPromote,
   canUndo,
   haltRecord,
+  hasStateBefore,
   promoteRequest,
   resumeDeletions,
   undoRequest,
@@ -31,7 +32,9 @@ function putsOf(action: string, group: Group): Pair[] {
   if (action === "halt") return [haltRecord(group, by, reason, now)];
   if (action === "promote")
     return rollouts.filter(canPromote).map((rollout) => promoteRequest(group, rollout, by));
-  if (action === "undo") return rollouts.filter(canUndo).map((rollout) => undoRequest(group, rollout, by));
+  // The command leaves a completed rollout alone while another one is open.
+  const open = rollouts.filter(({ state }) => state !== "done");
+  if (action === "undo") return open.filter(canUndo).map((rollout) => undoRequest(group, rollout, by));
   return [];
 }
 
@@ -79,4 +82,10 @@ test("a request for plans goes only to the groups that have read the key", () =>
     pairsOf({ [group]: { group, group_plans: true }, [`${group}/app`]: { state, keys: ["/app"] } }),
   );
   expect(planFolders(hostsOf(TOP, reports), ["/app/a"])).toEqual(["group/web"]);
+});
+
+test("a completed rollout can be undone while the state before it is recorded", () => {
+  const [before, ...older] = [8, 7, 6, 5, 4].map((rollout) => ({ name: "v", rollout }));
+  const lastGood = [{ rollout: 9, before, older }, { rollout: 1 }];
+  expect([9, 5, 4, 1].map((number) => hasStateBefore(lastGood, number))).toEqual([true, true, false, false]);
 });

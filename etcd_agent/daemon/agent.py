@@ -517,6 +517,7 @@ class Agent:
     def _publish(self) -> None:
         now = time.monotonic()
         self._services.report_offered()
+        self._services.report_reload(is_refused=bool(self._reload_error))
         self._services.report_plans(self._planner.denial if self._planner else "")
         if self._watch_groups.check_troubles(now):
             self._scheduler.set_unseen(self._watch_groups.unseen, now)

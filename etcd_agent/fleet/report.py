@@ -162,6 +162,13 @@ class StoreReporter:
                 self._about = {**self._about, "plans_error": denial}
                 self._news.notify()
 
+    def reload_refused(self, is_refused: bool) -> None:
+        """Queue whether the agent has refused its new configuration. The error could quote a secret."""
+        with self._news:
+            if is_refused != self._about.get("reload_refused", False):
+                self._about = {**self._about, "reload_refused": is_refused}
+                self._news.notify()
+
     def close(self) -> None:
         """Write the remaining reports and revoke the lease. Takes at most as long as a request."""
         with self._news:

@@ -37,8 +37,6 @@ class Services:
         self._settings = _settings(config)
         self._group = config.rollout.group
         self.gate = open_gate(config, client, wake) if config.rollout.group else None
-        if self.gate is not None:
-            self.gate.join_without_resources()
         self._reporter = StoreReporter(config, client) if config.report.enabled else None
         self._registrar = Registrar(client)
 
@@ -47,6 +45,8 @@ class Services:
         no longer has.
         """
         self._registrar.set_services(config.services)
+        if self.gate is not None:  # Only now has the gate of a former configuration left the group.
+            self.gate.join_without_resources()
 
     def adopt(self, old: Services) -> None:
         """Take over the registered services of ``old``, so that a new configuration does not remove them."""
@@ -93,6 +93,11 @@ class Services:
         """Report why the host may not answer requests for plans, if that has changed."""
         if self._reporter is not None:
             self._reporter.plans_denied(denial)
+
+    def report_reload(self, *, is_refused: bool) -> None:
+        """Report whether the agent has refused its deployed configuration, if that has changed."""
+        if self._reporter is not None:
+            self._reporter.reload_refused(is_refused)
 
     def close(self) -> None:
         """Remove the services, leave the rollout, and report that the agent has stopped."""

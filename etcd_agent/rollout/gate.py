@@ -15,7 +15,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from etcd_agent.errors import StoreError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
 from etcd_agent.model.results import Snapshot
@@ -24,6 +23,7 @@ from etcd_agent.process.backoff import backoff_s
 from etcd_agent.rollout.coordinator.driver import Coordinator
 from etcd_agent.rollout.coordinator.thread import CoordinatorThread
 from etcd_agent.rollout.host.membership import Membership
+from etcd_agent.rollout.host.outcomes import store_error
 from etcd_agent.rollout.host.version_file import StateFile, StateFileOnDisk
 from etcd_agent.rollout.restarts import Processes, main_processes
 from etcd_agent.store.follower import with_remedy
@@ -159,7 +159,7 @@ class FleetGate:
                 self._lock.wait_for(lambda: records.attempt or records.current_grant, _ANSWER_S)
                 return self._member.claim(resource.name, revision)
             except EtcdError as error:
-                raise StoreError(f"rollout: {with_remedy(error)}") from error
+                raise store_error(error, resource) from error
             finally:
                 tracked.is_pass_waiting = False
                 self._tick_needed.set()

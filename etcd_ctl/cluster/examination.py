@@ -336,7 +336,13 @@ def _agents(client: Client, prefix: str) -> dict[str, Agent]:
             if report.get("state") in (State.UNKNOWN, State.NOT_RUNNING)
         ]
         expires = (host.about or {}).get("certificate_expires")
-        agents[host.name] = Agent(host.is_alive, failed, expires if isinstance(expires, int) else 0, unproven)
+        agents[host.name] = Agent(
+            host.is_alive,
+            failed,
+            expires if isinstance(expires, int) else 0,
+            unproven,
+            reload_refused=host.has_refused_reload,
+        )
     return agents
 
 

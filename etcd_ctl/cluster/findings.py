@@ -17,7 +17,13 @@ from etcd_common.member_errors import RUNS_ALONE
 from etcd_ctl.cluster.observed import RETENTIONS_H, Cluster, errors_of, has_lost_writes, is_disk_full
 from etcd_ctl.cluster.survey import Seen, quorum_of
 from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault
-from etcd_fleet.operator.status import lacks_canary, policy_warnings, rollouts_of
+from etcd_fleet.operator.status import (
+    lacks_canary,
+    policy_warnings,
+    rollouts_of,
+    shared_names,
+    template_remarks,
+)
 from etcd_fleet.protocol.codes import RolloutPhase
 
 WARNING, CRITICAL = "warning", "critical"
@@ -439,6 +445,16 @@ def _agents(cluster: Cluster) -> Iterator[Finding]:
     if failed := [f"{name} on {host}" for host, agent in agents if agent.running for name in agent.failed]:
         fix = "etcd-pyctl fleet  # shows the error of each, such as a wrong key or a restored store"
         yield Finding(WARNING, "resources", f"failed or rolled back: {_listed(failed)}", fix)
+    if refusing := [host for host, agent in agents if agent.reload_refused]:
+        text = f"these agents have refused their new configuration or templates: {_listed(refusing)}"
+        yield Finding(
+            WARNING, "agents", text, f"etcd-py-agent check-config  # on {refusing[0]}; then reload it"
+        )
+    if shared := [host for group in cluster.groups for host in shared_names(group, cluster.agents)]:
+        text = f"two agents have the same id, and hide each other's reports: {_listed(shared)}"
+        yield Finding(
+            WARNING, "agents", text, "vi /etc/etcd-py-agent/agent.toml  # give each its own [host] id"
+        )
 
 
 def _agent_certificates(cluster: Cluster) -> Iterator[Finding]:
@@ -497,6 +513,7 @@ def notices(cluster: Cluster) -> Iterator[str]:
         for rollout in rollouts_of(group):
             if rollout.state == RolloutPhase.PAUSED:
                 yield f"the rollout of {rollout.resource} is paused; see etcd-pyctl rollout status {name}"
+        yield from template_remarks(group)
         if lacks_canary(group):
             yield f"the group {name} has no canary; see etcd-pyctl group set {name} --canary 1 --bake 30s"
     running = [(host, agent) for host, agent in sorted(cluster.agents.items()) if agent.running]

@@ -30,6 +30,7 @@ class Agent(NamedTuple):
     certificate_expires: float = 0
     unproven: Sequence[tuple[str, str]] = ()
     """Its resources that are UNKNOWN or NOT_RUNNING, each with that state."""
+    reload_refused: bool = False
 
 
 @dataclass(slots=True)

@@ -293,7 +293,7 @@ def _delete_for_hosts(delivery: Delivery, request: Json, note: str) -> None:
         changes = [KeyChange(kv.key, None) for kv in found.kvs]
         if changes:
             delivery.before(client, changes)
-        has_no_new_key = {name: request[name] for name in ("key", "range_end") if name in request}
+        has_no_new_key: Json = {name: request[name] for name in ("key", "range_end") if name in request}
         has_no_new_key |= {"target": "CREATE", "result": "LESS", "create_revision": str(found.revision + 1)}
         body = {"compare": [has_no_new_key], "success": [{"request_delete_range": request}]}
         response = call(client, "Txn", body, note=note)

@@ -28,6 +28,7 @@ from etcd_ctl.data.selection import EXACT, Selection, with_selection
 from etcd_ctl.fleet.options import Delivery, with_delivery
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import PastTime, revision_for
+from etcd_fleet.protocol.records import REVERT_NOTE
 
 _NAMED = 20
 """Of the keys that are left as they are."""
@@ -112,7 +113,7 @@ def revert(
         if patch:
             show_values(client, changes, f"revision {first - 1}", show_secrets=show_secrets)
         if not note and changelog.records_authors(client):
-            note = f"revert of revision {change}" if change else f"revert to revision {first - 1}"
+            note = REVERT_NOTE + (f"of revision {change}" if change else f"to revision {first - 1}")
         carry_out(client, changes, dry_run=dry_run, yes=yes, note=note, propose=propose, delivery=delivery)
 
 

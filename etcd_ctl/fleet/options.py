@@ -18,6 +18,7 @@ from etcd_client.client import Client
 from etcd_client.internal_keys import AGENTS
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.fleet.delivery_options import DeliveryOptions
 from etcd_ctl.settings import Duration, Settings
 
 if TYPE_CHECKING:
@@ -34,15 +35,8 @@ AGENTS_PREFIX = click.option(
 
 
 @dataclass(frozen=True, slots=True)
-class Delivery:
+class Delivery(DeliveryOptions):
     """What a command does about the hosts, before and after its write. Methods raise Failure."""
-
-    settings: Settings
-    check: bool = False
-    wait: bool = False
-    timeout_s: float = math.inf
-    agents_prefix: str = AGENTS
-    scope: tuple[str, ...] = ()
 
     def covering(self, keys: Iterable[bytes]) -> Delivery:
         """Let --wait cover these keys and folders too: what an earlier run has written may not run yet."""
@@ -52,10 +46,11 @@ class Delivery:
         """Warn of undone values, and refuse the changes if the hosts do, or if they could not be followed."""
         values = _values(changes)
         self.warn_of_undone(client, values)
+        self._warn_of_failed(client, values)
         if self.wait:
-            from etcd_ctl.fleet.wait import check_access
+            from etcd_ctl.fleet.wait import look_before
 
-            check_access(self.settings, client, self.agents_prefix)
+            self.files_before.update(look_before(self.settings, client, self.agents_prefix))
         if self.check:
             from etcd_ctl.fleet.check import check_on_hosts
 
@@ -69,18 +64,30 @@ class Delivery:
         if self.wait and (values or self.scope):
             from etcd_ctl.fleet.wait import Waiter
 
-            waiter = Waiter(self.settings, client, self.agents_prefix, values, self.timeout_s, self.scope)
+            waiter = Waiter(self, client, values)
             waiter.end(waiter.for_proposal(revision) if is_proposal else waiter.for_hosts(revision))
 
     def warn_of_undone(self, client: Client, keys: Iterable[str], revision: int = 0) -> None:
         """Name the undone values that go out with a write of these keys. revision: the one before it."""
         from etcd_fleet.operator.undone import write_warnings
 
-        prefix, user = f"{self.agents_prefix}/rollout", None
-        with suppress(OSError, LookupError, ValueError):  # A certificate from a pipe cannot be read again.
-            user = self.settings.user_name()
-        for warning in write_warnings(client, prefix, user, set(keys), revision):
+        for warning in write_warnings(
+            client, f"{self.agents_prefix}/rollout", self._user, set(keys), revision
+        ):
             echo(warning, err=True)
+
+    def _warn_of_failed(self, client: Client, values: Mapping[str, bytes | None]) -> None:
+        """Name those of the values that have failed in any group."""
+        from etcd_fleet.operator.undone import value_warnings
+
+        for warning in value_warnings(client, f"{self.agents_prefix}/rollout", self._user, values):
+            echo(warning, err=True)
+
+    @property
+    def _user(self) -> str | None:
+        with suppress(OSError, LookupError, ValueError):  # A certificate from a pipe cannot be read again.
+            return self.settings.user_name()
+        return None
 
 
 def _values(changes: Iterable[KeyChange]) -> Mapping[str, bytes | None]:
@@ -93,6 +100,7 @@ def with_delivery(function: Callable[..., None]) -> Callable[..., None]:
     @click.option("--check", is_flag=True, help="Write nothing if a host would refuse it, or none answers.")
     @click.option("--wait", is_flag=True, help="Follow it through approval and rollout; 0: it runs.")
     @click.option("--timeout", "timeout_s", type=Duration(), help="With --wait: wait no longer than this.")
+    @click.option("--require-all", is_flag=True, help="With --wait: fail if an agent is not running.")
     @AGENTS_PREFIX
     @functools.wraps(function)
     def command(
@@ -102,16 +110,21 @@ def with_delivery(function: Callable[..., None]) -> Callable[..., None]:
         check: bool,
         wait: bool,
         timeout_s: float | None,
+        require_all: bool,
         agents_prefix: str,
         **options: Any,
     ) -> None:
         if timeout_s and not wait:
             raise Failure("--timeout needs --wait; the limit of a request is --command-timeout")
+        if require_all and not wait:
+            raise Failure("--require-all needs --wait", ARGUMENTS)
         if wait and options.get("dry_run"):
             raise Failure("--wait and --dry-run exclude each other", ARGUMENTS)
         function(
             settings,
-            delivery=Delivery(settings, check, wait, timeout_s or math.inf, agents_prefix),
+            delivery=Delivery(
+                settings, check, wait, timeout_s or math.inf, agents_prefix, require_all=require_all
+            ),
             **options,
         )
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import asdict
 from functools import partial
 from typing import NoReturn
 
@@ -19,14 +20,17 @@ from etcd_client.proposals import NotOpen, Outdated, Proposals
 from etcd_client.types import to_bytes
 from etcd_common.display.streams import echo
 from etcd_ctl import commandline
+from etcd_ctl.fleet.delivery_options import DeliveryOptions
 from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings
-from etcd_fleet.operator.errors import needing
 from etcd_fleet.operator.following import ChangeFollower, Outcome, Result
 from etcd_fleet.operator.groups import readable_groups
+from etcd_fleet.operator.queries import read_hosts
+from etcd_fleet.operator.reach import FileHashes, Reach, file_hashes
 from etcd_fleet.operator.stored_keys import Values, read_values
 from etcd_fleet.operator.waiting import Patience
-from etcd_fleet.views.rollouts import advice_for
+from etcd_fleet.protocol.records import MOST_NAMES
+from etcd_fleet.views.rollouts import advice_for, change_line
 
 _STATUSES = {
     Result.APPLIED: 0,
@@ -39,32 +43,39 @@ _STATUSES = {
 }
 
 
-def check_access(settings: Settings, client: Client, agents_prefix: str) -> None:
-    """Raise PermissionDenied now, before anything is written, if the user cannot follow a change."""
-    with needing(f"read {agents_prefix}/status/"):
-        client.get_prefix(f"{agents_prefix}/status/", count_only=True)
+def look_before(settings: Settings, client: Client, agents_prefix: str) -> FileHashes:
+    """Return the hashes of the hosts' files. Raises PermissionDenied if the user cannot follow a change."""
+    hosts = read_hosts(client, f"{agents_prefix}/status")
     readable_groups(client, f"{agents_prefix}/rollout", settings.user_name())
+    return file_hashes(hosts)
+
+
+def _reach_line(reach: Reach) -> str:
+    """Return the line that counts the hosts."""
+    parts = [f"{reach.changed} changed", f"{reach.unaffected} not affected"]
+    if reach.behind:
+        parts.append(f"{reach.behind} waiting or failed")
+    if reach.absent:
+        parts.append(f"{len(reach.absent)} without a running agent ({_some(reach.absent)})")
+    is_without_effect = reach.unaffected and not reach.changed and not reach.behind
+    return f"hosts: {', '.join(parts)}" + ("; no file has changed" if is_without_effect else "")
+
+
+def _some(hosts: Sequence[str]) -> str:
+    """Return the first of the hosts as a list for people."""
+    return ", ".join(hosts[:MOST_NAMES]) + (", ..." if len(hosts) > MOST_NAMES else "")
 
 
 class Waiter:
     """Waits for one change. Each new step of it is a line on standard error, for a pipeline's log."""
 
-    def __init__(
-        self,
-        settings: Settings,
-        client: Client,
-        agents_prefix: str,
-        values: Values,
-        timeout_s: float,
-        scope: Collection[str],
-    ) -> None:
-        self._settings = settings
+    def __init__(self, delivery: DeliveryOptions, client: Client, values: Values) -> None:
+        self._delivery = delivery
+        self._settings = delivery.settings
         self._client = client
-        self._agents_prefix = agents_prefix
         self._values = values
-        self._scope = scope
         self._folder = folder_of(list(map(to_bytes, values)))
-        self._ends_at = time.monotonic() + timeout_s
+        self._ends_at = time.monotonic() + delivery.timeout_s
         self._last_progress = ""
 
     def for_proposal(self, number: int) -> Outcome:
@@ -78,9 +89,20 @@ class Waiter:
     def end(self, outcome: Outcome) -> NoReturn:
         """Print the result, and exit with its status."""
         advice = advice_for("etcd-pyctl", outcome.advice)
+        reach = outcome.reach
+        if self._delivery.require_all and outcome.result is Result.APPLIED and reach.absent:
+            reason = f"these hosts read the keys, and have no running agent: {_some(reach.absent)}"
+            outcome = outcome._replace(result=Result.FAILED, reason=reason)
         if self._settings.write_out == "json":
-            write_json({"result": outcome.result.value, "reason": outcome.reason, "next": advice})
+            result = {"result": outcome.result.value, "reason": outcome.reason, "next": advice}
+            write_json(
+                result | {"hosts": reach._asdict(), "other_changes": list(map(asdict, outcome.other_changes))}
+            )
         else:
+            if outcome.other_changes:
+                echo("the rollout also carries:", *map(change_line, outcome.other_changes), err=True)
+            if any(reach):
+                echo(_reach_line(reach), err=True)
             echo(f"{outcome.result}: {outcome.reason}", *([f"next: {advice}"] if advice else []))
         raise click.exceptions.Exit(_STATUSES[outcome.result])
 
@@ -98,10 +120,16 @@ class Waiter:
             patience.sleep()
 
     def _follow(self, revision: int) -> Outcome:
-        prefix = self._agents_prefix
+        prefix = self._delivery.agents_prefix
         groups = readable_groups(self._client, f"{prefix}/rollout", self._settings.user_name())
         follower = ChangeFollower(
-            self._client, groups, f"{prefix}/status", self._values, revision, self._scope
+            self._client,
+            groups,
+            f"{prefix}/status",
+            self._values,
+            revision,
+            self._delivery.scope,
+            self._delivery.files_before,
         )
         return follower.wait(self._ends_at, self._show_progress)
 

@@ -6,6 +6,7 @@ import json
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 
 import click
 
@@ -17,8 +18,10 @@ from etcd_fleet.commands.caller import NOT_WELL, Caller, json_option, redraws, w
 from etcd_fleet.operator import actions
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.groups import readable_groups
-from etcd_fleet.operator.queries import read_group, read_hosts
+from etcd_fleet.operator.queries import read_group, read_hosts, read_overview
+from etcd_fleet.operator.status import shared_names, template_remarks
 from etcd_fleet.protocol.reports import HostReports
+from etcd_fleet.state.group import Group
 from etcd_fleet.views.hosts import fleet_document, rows, summary, table
 
 
@@ -41,9 +44,9 @@ def fleet(caller: Caller, as_json: bool, watch: bool, forget: str | None) -> Non
             _forget(client, caller, forget)
         elif watch:
             for _ in redraws(client, [f"{prefix}/"], as_json):
-                _show(read_reports(client, prefix), prefix, as_json, compact=True)
+                _show(client, caller, as_json, compact=True)
         else:
-            sys.exit(_show(read_reports(client, prefix), prefix, as_json))
+            sys.exit(_show(client, caller, as_json))
 
 
 def _forget(client: Client, caller: Caller, host: str) -> None:
@@ -65,14 +68,34 @@ def read_reports(client: Client, prefix: str) -> list[HostReports]:
         return read_hosts(client, prefix)
 
 
-def _show(hosts: Sequence[HostReports], prefix: str, as_json: bool, *, compact: bool = False) -> int:
+def _groups_of(client: Client, caller: Caller, hosts: Sequence[HostReports]) -> list[Group]:
+    """Read the groups that these hosts are in, as far as the user may."""
+    names = {host.group for host in hosts} - {""}
+    with suppress(PermissionDenied):
+        readable = readable_groups(client, caller.rollout_prefix, caller.user) if names else []
+        return [read_overview(client, paths) for paths in readable if paths.group in names]
+    return []
+
+
+def _show(client: Client, caller: Caller, as_json: bool, *, compact: bool = False) -> int:
     """Print the fleet, and return the exit status."""
+    prefix = caller.report_prefix
+    hosts = read_reports(client, prefix)
+    groups, reporting = _groups_of(client, caller, hosts), {host.name for host in hosts}
+    shared = [name for group in groups for name in shared_names(group, reporting)]
+    warnings = [
+        f"two agents have the id {name}, and only one shows here; give each its own [host] id"
+        for name in shared
+    ]
+    warnings += [remark for group in groups for remark in template_remarks(group)]
     if as_json:
-        document = fleet_document(hosts)
+        document = fleet_document(hosts) | ({"warnings": warnings} if warnings else {})
         click.echo(json.dumps(document, separators=(",", ":")) if compact else json.dumps(document, indent=1))
     elif hosts:
         for line in (*table(list(rows(hosts, time.time()))), "", summary(hosts)):
             echo(line)
+        for warning in warnings:
+            echo(f"warning: {warning}", err=True)
     else:
         echo(f"no host has reported under {prefix}; is report.enabled set on them?", err=True)
-    return 0 if hosts and all(host.well for host in hosts) else NOT_WELL
+    return 0 if hosts and not shared and all(host.well for host in hosts) else NOT_WELL

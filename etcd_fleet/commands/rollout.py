@@ -16,6 +16,7 @@ import click
 from etcd_client import Client, PermissionDenied
 from etcd_client.changeset import KeyChange
 from etcd_common import durations
+from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.questions import is_confirmed, is_interactive
 from etcd_common.display.sizes import counted
@@ -26,14 +27,21 @@ from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.groups import readable_groups
 from etcd_fleet.operator.queries import check_group_exists, read_group, read_history, with_authors
 from etcd_fleet.operator.restore_keys import plan_restore, restore_keys
+from etcd_fleet.operator.review import (
+    changes_of,
+    may_revert,
+    objection_to_undo,
+    other_authors,
+    undone_rollouts,
+)
 from etcd_fleet.operator.status import GroupView
 from etcd_fleet.operator.undo import plan_undo, request_undo
-from etcd_fleet.operator.undone import resume_warnings
+from etcd_fleet.operator.undone import failed_hosts, resume_warnings
 from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.records import Change
 from etcd_fleet.state.group import Group
-from etcd_fleet.state.undo_scope import UndoTargets, undoable_rollouts
+from etcd_fleet.state.undo_scope import UndoTargets
 from etcd_fleet.views.hosts import rows, table
 from etcd_fleet.views.rollouts import (
     advice_for,
@@ -63,6 +71,7 @@ _number = click.option(
     metavar="N",
     help="with --resource: refuse if a newer rollout has begun",
 )
+_yes = click.option("--yes", is_flag=True, help="do not ask if it includes other people's changes")
 
 
 def _check_group(client: Client, caller: Caller, paths: Paths, *, is_refused: bool = False) -> None:
@@ -235,8 +244,11 @@ def rollout_halt(caller: Caller, group: str | None, reason: str) -> None:
 
 @rollout.command("resume")
 @_group
-def rollout_resume(caller: Caller, group: str | None) -> None:
-    """End a halt or an undo. Hosts that rolled back still wait for a new value.
+@click.option("--retry", is_flag=True, help="hosts that have rolled the change back try it again")
+def rollout_resume(caller: Caller, group: str | None, retry: bool) -> None:
+    """End a halt or an undo.
+
+    Hosts that rolled back still wait for a new value. Add --retry if the cause lay outside of the change.
 
     \b
     Example:
@@ -247,6 +259,12 @@ def rollout_resume(caller: Caller, group: str | None) -> None:
         _check_group(client, caller, paths)
         for warning in resume_warnings(client, paths):
             echo(warning, err=True)
+        if retry:
+            actions.resume_and_retry(client, paths, by=caller.signature())
+            echo(f"group {paths.group} goes on, and its hosts try again what they have refused")
+            return
+        if hosts := failed_hosts(client, paths):
+            echo(f"these hosts keep their old files unless you add --retry: {', '.join(hosts)}", err=True)
         halted = actions.resume_group(client, paths)
     echo(f"group {paths.group} goes on" if halted else f"group {paths.group} was not halted")
 
@@ -256,8 +274,9 @@ def rollout_resume(caller: Caller, group: str | None) -> None:
 @_resource
 @_number
 @click.option("--all", "to_all", is_flag=True, help="skip all further stages and pauses, for an emergency")
+@_yes
 def rollout_promote(
-    caller: Caller, group: str | None, resource: str | None, number: int | None, to_all: bool
+    caller: Caller, group: str | None, resource: str | None, number: int | None, to_all: bool, yes: bool
 ) -> None:
     """Let a paused or blocked rollout go on.
 
@@ -272,6 +291,8 @@ def rollout_promote(
         _check_group(client, caller, paths, is_refused=True)
         records = read_group(client, paths, resource)
         _check_number(records, resource, number)
+        changes = changes_of(client, actions.promotable(records, to_all=to_all))
+        _review(caller, changes, "Release", is_sure=yes)
         promoted = actions.promote(client, records, by=caller.signature(), to_all=to_all)
     if not promoted:
         remark = f"; the group is halted, see `rollout status {paths.group}`" if records.halt else ""
@@ -299,6 +320,7 @@ def _check_number(group: Group, resource: str | None, number: int | None) -> Non
     "--to", type=click.IntRange(1), metavar="N", help="go back to the state after rollout N of the history"
 )
 @click.option("--keys/--no-keys", default=None, help="put the last good keys back; by default it asks")
+@_yes
 def rollout_undo(
     caller: Caller,
     group: str | None,
@@ -306,6 +328,7 @@ def rollout_undo(
     number: int | None,
     to: int | None,
     keys: bool | None,
+    yes: bool,
 ) -> None:
     """Return all hosts to the last good state at once.
 
@@ -325,11 +348,23 @@ def rollout_undo(
         records = read_group(client, paths, None if is_whole else resource)
         _check_number(records, resource, number)
         targets = plan_undo(records, to, resource)
+        changes = changes_of(client, undone_rollouts(records, targets))
+        if not (number or to):
+            _refuse_bad_return(client, caller, records, targets, changes)
+        if _review(caller, changes, "Undo", is_sure=yes):
+            for name in targets:  # The request would also take back what has come during the question.
+                actions.check_is_latest(
+                    read_group(client, paths), name, records.resources[name].progress.number
+                )
         request_undo(client, records, targets, by=caller.signature(), is_whole=is_whole)
         for name, kept in targets.items():
             later = "" if kept + 1 >= records.resources[name].progress.number else " and what followed it"
             echo(f"rollout {name} #{kept + 1}{later} is being undone")
-        _show_changes(records, targets)
+        if len(changes) > 1:
+            echo(
+                "the undo covers all changes; `etcd-pyctl revert PREFIX --change REVISION` reverts one",
+                err=True,
+            )
         is_wanted = keys or (keys is None and is_interactive())
         try:
             if is_wanted and _put_back(client, records, targets, is_sure=bool(keys)):
@@ -348,17 +383,33 @@ def rollout_undo(
     echo(f"the keys are still the new ones: {caller.program} rollout undo {same} --keys puts them back")
 
 
-def _show_changes(group: Group, targets: UndoTargets) -> None:
-    """Name the changes of an undo if there are several, because some may be a colleague's."""
-    changes: dict[int, Change] = {}
-    for record in undoable_rollouts(group):
-        if record.resource in targets and record.number > targets[record.resource]:
-            changes.update((change.revision, change) for change in record.changes)
-    if len(changes) > 1:
-        echo(*(change_line(changes[revision]) for revision in sorted(changes)), err=True)
-        echo(
-            "the undo covers all of them; `etcd-pyctl revert PREFIX --change REVISION` reverts one", err=True
-        )
+def _review(caller: Caller, changes: Sequence[Change], verb: str, *, is_sure: bool) -> bool:
+    """List the changes, and ask at a terminal if some are other people's. Returns whether it has asked."""
+    for change in changes:
+        echo(change_line(change), err=True)
+    others = other_authors(changes, caller.user)
+    if is_sure or not others or not is_interactive():
+        return False
+    if not is_confirmed(f"{verb} the changes of {printable(', '.join(others))}?"):
+        raise NotApplicable("nothing was done")
+    return True
+
+
+def _refuse_bad_return(
+    client: Client, caller: Caller, group: Group, targets: UndoTargets, changes: Sequence[Change]
+) -> None:
+    """Raise NotApplicable if an undo of whatever is the latest rollout would bring bad values back."""
+    objection = objection_to_undo(client, group, targets, may_be_revert=may_revert(changes, caller.user))
+    if not objection:
+        return
+    for change in changes:
+        echo(change_line(change), err=True)
+    resource = next(iter(targets))
+    options = ["--resource", resource, "--rollout", str(group.resources[resource].progress.number)]
+    command = shlex.join([caller.program, "rollout", "undo", group.paths.group, *options])
+    raise NotApplicable(
+        f"this undo would return to {objection}, so nothing was done. If you mean it: {command}"
+    )
 
 
 def _put_back(client: Client, group: Group, targets: UndoTargets, *, is_sure: bool) -> bool:

@@ -33,6 +33,13 @@ def resume_group(client: Client, paths: Paths) -> bool:
     return deleted > 0
 
 
+def resume_and_retry(client: Client, paths: Paths, *, by: str) -> None:
+    """Do all of ``resume_group`` in one transaction, and make the hosts try again what they refuse."""
+    deletions = [ops.delete(paths.halt), *map(ops.delete_prefix, (paths.failures, paths.folder("undo")))]
+    with needing(f"resume the group, and write {paths.retry}", "--group", paths.group):
+        client.txn(success=[*deletions, ops.put(paths.retry, dump(RolloutRequest(by=by)))])
+
+
 def check_is_latest(group: Group, resource: str, number: int) -> None:
     """Raise NotApplicable unless the resource's latest rollout is the one that the operator has seen."""
     latest = group.resources[resource].progress
@@ -45,16 +52,20 @@ def check_is_latest(group: Group, resource: str, number: int) -> None:
         )
 
 
+def promotable(group: Group, *, to_all: bool) -> list[Progress]:
+    """Return the rollouts that a promotion would let go on."""
+    return [
+        state.progress for state in group.resources.values() if _can_promote(state.progress, to_all=to_all)
+    ]
+
+
 def promote(client: Client, group: Group, *, by: str, to_all: bool) -> list[Progress]:
     """Ask the coordinator to promote each rollout that allows it, and return those rollouts."""
-    promoted = []
-    for state in group.resources.values():
-        rollout = state.progress
-        if _can_promote(rollout, to_all=to_all):
-            request = RolloutRequest(rollout=rollout.number, stage=rollout.stage, by=by, to_all=to_all)
-            with needing(f"write {group.paths.folder('promote')}", "--group", group.paths.group):
-                client.put(group.paths.promotion(rollout.resource), dump(request))
-            promoted.append(rollout)
+    promoted = promotable(group, to_all=to_all)
+    for rollout in promoted:
+        request = RolloutRequest(rollout=rollout.number, stage=rollout.stage, by=by, to_all=to_all)
+        with needing(f"write {group.paths.folder('promote')}", "--group", group.paths.group):
+            client.put(group.paths.promotion(rollout.resource), dump(request))
     return promoted
 
 

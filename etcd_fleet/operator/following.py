@@ -11,13 +11,15 @@ from typing import NamedTuple
 from etcd_client import Client
 from etcd_fleet.operator.doubts import NO_READER, Doubt, doubt_about_report, find_doubts
 from etcd_fleet.operator.queries import read_group, read_hosts
+from etcd_fleet.operator.reach import FileHashes, Reach, file_hashes, reach_of
+from etcd_fleet.operator.review import changes_of
 from etcd_fleet.operator.status import GroupView, view_of
 from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys, read_entries
 from etcd_fleet.operator.waiting import Patience
-from etcd_fleet.protocol.codes import RolloutPhase
+from etcd_fleet.protocol.codes import Reason, RolloutPhase
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES
+from etcd_fleet.protocol.records import MOST_NAMES, Change
 from etcd_fleet.protocol.reports import HostReports, keys_read, roots_read
 from etcd_fleet.protocol.subtrees import overlap, root_of
 
@@ -40,12 +42,16 @@ class Outcome(NamedTuple):
     result: Result
     reason: str
     advice: str = ""
+    reach: Reach = Reach()
+    other_changes: Sequence[Change] = ()
+    """The other writes in its unfinished rollouts. The advised command moves those too."""
 
 
 class ChangeFollower:
     """Follows ``values``, which the store has had since ``revision``; 0 if it had them already.
 
-    ``scope`` has further keys and subtrees whose readers must be up to date too.
+    ``scope`` has further keys and subtrees whose readers must be up to date too. ``files_before`` are
+    those from before the write; without them, those of the first look are taken.
     """
 
     def __init__(
@@ -56,11 +62,13 @@ class ChangeFollower:
         values: Values,
         revision: int,
         scope: Iterable[str] = (),
+        files_before: FileHashes | None = None,
     ) -> None:
         self._client = client
         self._report_prefix = report_prefix
         self._values = values
         self._revision = revision
+        self._files_before = files_before
         self._scope = {*values, *scope}
         self._stored = {paths: StoredKeys(client, paths) for paths in groups}
         self._written_at = {key: entry.mod_revision for key, entry in read_entries(client, values).items()}
@@ -70,19 +78,35 @@ class ChangeFollower:
         patience = Patience()
         while True:
             hosts = read_hosts(self._client, self._report_prefix)
+            self._files_before = self._files_before or file_hashes(hosts)
             views = list(self._views(hosts))
             doubts = list(self._doubts(views, hosts))
             # Only after the hosts: if the values still stand, the hosts cannot have had newer ones.
             if lost := overwritten_keys(self._client, self._values):
                 return self._lost(views, lost)
             if patience.is_settled(doubts):
-                return _outcome(views, doubts)
+                return self._completed(_outcome(views, doubts), views, hosts)
             if doubts:
                 text = "; ".join(_describe(*pair) for pair in _unfinished(views)) or doubts[0].reason
                 if time.monotonic() >= ends_at:
-                    return Outcome(Result.TIMED_OUT, text)
+                    return self._completed(Outcome(Result.TIMED_OUT, text), views, hosts)
                 on_progress(text)
             patience.sleep()
+
+    def _completed(
+        self, outcome: Outcome, views: Sequence[GroupView], hosts: Sequence[HostReports]
+    ) -> Outcome:
+        """Add to an outcome how many hosts have the change, and which other changes go with it."""
+        groups, before = [view.group for view in views], self._files_before or {}
+        reach = reach_of(groups, hosts, self._is_in_scope, before, self._values, self._revision)
+        own = {self._revision, *self._written_at.values()}
+        carried = changes_of(self._client, (rollout for _, rollout in _unfinished(views)))
+        others = [
+            change
+            for change in carried
+            if change.revision not in own and not self._values.keys() >= set(change.keys)
+        ]
+        return outcome._replace(reach=reach, other_changes=others)
 
     def _is_in_scope(self, roots: Iterable[str]) -> bool:
         """Whether a resource that follows these roots is waited for."""
@@ -156,14 +180,16 @@ def _outcome(views: Sequence[GroupView], doubts: Sequence[Doubt]) -> Outcome:
         return Outcome(Result.FAILED, doubts[0].reason)
     group, rollout = unfinished[0]
     reason = "; ".join(_describe(*pair) for pair in unfinished)
-    advice = rollout.next
+    advice, retry = rollout.next, f"`rollout resume {quote(group)} --retry`"
     if rollout.is_undone:
         result = Result.UNDONE
-        reason += f"; if the stored keys are right after all, `rollout resume {quote(group)}` sends them out"
+        reason += f"; if the stored keys are right after all, {retry} sends them out"
     elif rollout.state == RolloutPhase.PAUSED:
         result = Result.PAUSED
         # An undo covers all resources of a change, but each needs its own promotion.
         advice = " && ".join(paused.next for _, paused in unfinished)
     else:
         result = Result.FAILED
+        if rollout.reason_code == Reason.ROLLED_BACK:
+            reason += f"; if the cause lay elsewhere, {retry} tries it again"
     return Outcome(result, reason, advice)

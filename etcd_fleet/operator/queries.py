@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import chain
 
 from etcd_client import Client, PermissionDenied, ops
 from etcd_fleet.operator.errors import NotApplicable, needing
@@ -33,6 +34,13 @@ def read_group(client: Client, paths: Paths, resource: str | None = None) -> Gro
     for other in group.resources.keys() - {resource}:
         del group.resources[other]
     return group
+
+
+def read_overview(client: Client, paths: Paths) -> Group:
+    """Read a group's members, rollouts and settings, without the larger records of each host."""
+    with needing(f"read {paths.top}"):
+        reads = [ops.get_prefix(paths.folder(kind)) for kind in ("member", "state", "settings")]
+        return Group(paths, chain.from_iterable(read_all(client, reads)))
 
 
 def read_history(client: Client, paths: Paths) -> list[Progress]:

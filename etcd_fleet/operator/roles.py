@@ -22,7 +22,7 @@ def to_steer(agents_prefix: str, groups: Sequence[str]) -> list[Permission]:
     for group in groups:
         paths = Paths(rollouts, group)
         kinds |= dict.fromkeys(
-            (paths.halt, paths.failures, paths.folder("promote"), paths.folder("undo")), "write"
+            (paths.halt, paths.retry, paths.failures, paths.folder("promote"), paths.folder("undo")), "write"
         )
     return _permissions(kinds)
 

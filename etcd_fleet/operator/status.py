@@ -180,6 +180,21 @@ def warnings_of(group: Group, reports: Reports, stopped: Collection[str] = ()) -
     if names := _listed((group.living_hosts() | reporting) - hosts_with_guarantees(group)):
         yield f"the guarantees do not hold for older agents, and those that have not joined: {names}"
     yield from policy_warnings(group)
+    yield from template_remarks(group)
+
+
+def template_remarks(group: Group) -> Iterator[str]:
+    """Yield a line for each resource whose hosts differ in their templates. That can be intended."""
+    for resource, state in sorted(group.resources.items()):
+        if state.settings is not None and state.settings.other_templates and not state.progress.is_open:
+            names = ", ".join(state.settings.other_templates)
+            yield f"in {group.paths.group}, these hosts have other templates for {resource}: {names}"
+
+
+def shared_names(group: Group, reporting: Collection[str]) -> list[str]:
+    """Return those of the reporting hosts that several members claim to be. One hides the other's reports."""
+    agents = Counter(member.host for member in group.members.values())
+    return sorted(host for host, count in agents.items() if count > 1 and host in reporting)
 
 
 def policy_warnings(group: Group) -> Iterator[str]:

@@ -5,21 +5,25 @@ The warnings are advice: without the permission or an answer there are none, and
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from shlex import quote
 from typing import TYPE_CHECKING
+from urllib.parse import unquote
 
 from etcd_client.admin.permissions import Span
 from etcd_client.admin.users import Users
 from etcd_client.client import Client
 from etcd_client.errors import EtcdError, FailedPrecondition, NotFound
 from etcd_client.ops import prefix_of
+from etcd_client.types import KeyValue, to_bytes
 from etcd_fleet.operator.groups import groups_in
 from etcd_fleet.protocol.paths import Paths
 
 if TYPE_CHECKING:
     from etcd_fleet.protocol.progress import Progress
+
+_SHOWN_HOSTS = 10
 
 
 def resume_warnings(client: Client, paths: Paths) -> Iterator[str]:
@@ -28,6 +32,52 @@ def resume_warnings(client: Client, paths: Paths) -> Iterator[str]:
         for rollout in _stopped_rollouts(client, paths, 0):
             if rollout.is_undo_in_force:
                 yield _warning(paths, rollout, rollout.keys)
+
+
+def failed_hosts(client: Client, paths: Paths) -> list[str]:
+    """Return some of the hosts that have rolled a change back."""
+    with suppress(EtcdError):
+        found = client.get_prefix(paths.failures, keys_only=True, limit=_SHOWN_HOSTS).kvs
+        return sorted({unquote(kv.key.rpartition(b"/")[2]) for kv in found})
+    return []
+
+
+def value_warnings(
+    client: Client, prefix: str, user: str | None, values: Mapping[str, bytes | None]
+) -> Iterator[str]:
+    """Yield a line for each of these values that has failed or was undone in a key of the same name.
+
+    That key can be below another prefix, as when a value goes from staging to production.
+    """
+    wanted = {(_last_part(key), value) for key, value in values.items() if value is not None}
+    with suppress(EtcdError):
+        for paths in groups_in(client, prefix, _permitted(client, user, Span(*prefix_of(f"{prefix}/")))):
+            for rollout in _stopped_rollouts(client, paths, 0):
+                fate = "was undone" if rollout.is_undo_in_force else "has failed"
+                for kv in _stored_changes(client, user, rollout):
+                    key = kv.key.decode("utf-8", "surrogateescape")
+                    if (_last_part(key), kv.value) in wanted:
+                        yield (
+                            f"Warning: the same value {fate} in group {paths.group}, as {key}; "
+                            f"see `rollout status {quote(paths.group)}`"
+                        )
+
+
+def _stored_changes(client: Client, user: str | None, rollout: Progress) -> Iterator[KeyValue]:
+    """Yield the keys that a rollout has put, as far as the user may read them. Its own list may be cut."""
+    from etcd_fleet.protocol.subtrees import root_of
+
+    revisions = {rollout.revision, *(change.revision for change in rollout.changes)}
+    for root in map(root_of, rollout.targets):
+        for wanted in (Span(*prefix_of(f"{root}/")), Span(to_bytes(root or "/"))):
+            for span in _permitted(client, user, wanted):
+                found = client.range(span.key, span.range_end or None, min_mod_revision=min(revisions))
+                yield from (kv for kv in found.kvs if kv.mod_revision in revisions)
+
+
+def _last_part(key: str) -> str:
+    """Return a key's name without its folder."""
+    return key.rpartition("/")[2]
 
 
 def write_warnings(

@@ -129,6 +129,11 @@ class Paths:
         """The key of the policy's copy, which the coordinator keeps equal to it."""
         return f"{self.top}policy"
 
+    @property
+    def retry(self) -> str:
+        """The key whose put makes each host try again what it has refused until then."""
+        return f"{self.top}retry"
+
     # --- written by operators; after failures, the first two also by the coordinator ---
 
     @property

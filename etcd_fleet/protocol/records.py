@@ -21,6 +21,8 @@ MOST_NAMES = 10
 """The most hosts or keys in one list of a record. A list of this length may be incomplete."""
 MOST_CHANGES = 50
 """The most changes that a rollout lists; it keeps the newest."""
+REVERT_NOTE = "revert "
+"""The beginning of the note with which ``revert`` and the console mark their writes, unless one is given."""
 UNDO_DEPTH = 5
 """How many versions of a subtree are recorded before its last good one."""
 
@@ -273,6 +275,8 @@ class SettingsInForce:
     """The settings by which the coordinator rolls a resource out."""
 
     settings: Rollout = field(default_factory=Rollout)
+    other_templates: tuple[str, ...] = field(default=(), kw_only=True)
+    """The hosts whose templates are not those of most, as of the last time that no rollout was open."""
     overruled: tuple[str, ...] = ()
     """If the hosts disagree on what the policy leaves to them: those whose own settings are not these."""
 
@@ -299,6 +303,8 @@ class Grant:
     of that state's latest change, so that each such change wakes the host."""
     is_undo: bool = False
     """The host must return to the last good state even if it is exposed."""
+    is_retry: bool = field(default=False, kw_only=True)
+    """The host is to try the version that it refuses once more."""
 
     @property
     def has_slot(self) -> bool:

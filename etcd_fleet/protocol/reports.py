@@ -45,9 +45,14 @@ class HostReports:
         return str((self.about or {}).get("group") or "")
 
     @property
+    def has_refused_reload(self) -> bool:
+        """Whether its agent has refused the configuration on its disk. The next change may then fail."""
+        return (self.about or {}).get("reload_refused") is True
+
+    @property
     def well(self) -> bool:
-        """Whether it is alive and all its resources are well."""
-        return self.is_alive and all(map(is_well, self.resources.values()))
+        """Whether it is alive, has accepted its configuration, and all its resources are well."""
+        return self.is_alive and not self.has_refused_reload and all(map(is_well, self.resources.values()))
 
 
 def hosts_of(prefix: str, kvs: Iterable[KeyValue]) -> list[HostReports]:

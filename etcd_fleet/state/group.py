@@ -162,6 +162,8 @@ class Group:
                 self.changed.update(self.resources)
                 if self.halt is not None:
                     self.changed.add(self.halt.resource)
+            case ["retry"]:
+                self.changed.update(self.resources)
             case ["policy"]:
                 self.policy = _parsed(GroupPolicy, value)
                 self.changed.update(self.resources)

@@ -19,6 +19,7 @@ _COLOURS = {
     State.DRIFTED: "magenta",
     State.NOT_RUNNING: "yellow",
 }
+_REFUSED_RELOAD = "it has refused its new configuration or templates; `check-config` on the host says why"
 
 
 def age(seconds: float) -> str:
@@ -46,8 +47,9 @@ def rows(hosts: Sequence[HostReports], now: float) -> Iterator[tuple[str, ...]]:
     yield ("HOST", "ALIVE", "RESOURCE", "STATE", "FOR", "REVISION", "FILES", "NOTE")
     for host in hosts:
         alive = "yes" if host.is_alive else "no"
+        refusal = _REFUSED_RELOAD if host.has_refused_reload else ""
         if not host.resources:
-            yield (host.name, alive, "", "", "", "", "", "has no resource")
+            yield (host.name, alive, "", "", "", "", "", refusal or "has no resource")
         for name, report in host.resources.items():
             since = report.get("since")
             yield (
@@ -58,7 +60,7 @@ def rows(hosts: Sequence[HostReports], now: float) -> Iterator[tuple[str, ...]]:
                 age(now - since) if isinstance(since, int | float) and 0 < abs(since) < 2**63 else "",
                 str(report.get("revision", "?")),
                 str(report.get("hash", ""))[:8],
-                _note(report),
+                "; ".join(filter(None, [_note(report), refusal])),
             )
 
 

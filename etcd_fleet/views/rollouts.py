@@ -92,8 +92,9 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
 def change_line(change: Change) -> str:
     """Return the line about one of several changes of a rollout."""
     author = f" by {change.author}" if change.author else ""
+    more = ", ..." if len(change.keys) >= MOST_NAMES else ""
     note = f" ({change.note})" if change.note else ""
-    return f"change   revision {change.revision}{author}: {', '.join(change.keys)}{note}"
+    return f"change   revision {change.revision}{author}: {', '.join(change.keys)}{more}{note}"
 
 
 def _authors(rollout: Progress) -> list[str]:
@@ -135,7 +136,12 @@ def _exposed_hosts(rollout: Progress) -> list[str]:
 
 def _changed_inputs(rollout: Progress) -> Sequence[str]:
     """Return the rollout's keys, and a remark if it carries templates."""
-    return (*rollout.keys, "(templates or resource file)") if rollout.templates else rollout.keys
+    keys = (
+        (*rollout.keys, "...")
+        if len(rollout.keys) >= MOST_NAMES and not rollout.has_all_keys
+        else rollout.keys
+    )
+    return (*keys, "(templates or resource file)") if rollout.templates else keys
 
 
 def history_lines(rollouts: Iterable[Progress]) -> Iterator[str]:

@@ -14,6 +14,7 @@ from etcd_client.changeset import KeyChange
 from tests.console.showcase import showcase, tour
 from tests.console.site import Site, assert_accessible, button, confirm, row, type_value
 from tests.integration.fleet_support import AgentFleet
+from tests.waiting import wait_until
 
 FITS = """[...document.querySelectorAll(".scroll, header > *")]
     .every((each) => each.scrollWidth <= each.clientWidth + 1)"""
@@ -135,7 +136,7 @@ def test_a_rollout_is_halted_and_resumed(site: Site, shown: tuple[Site, AgentFle
     expect(page.get_by_text("h00 rolled back revision")).to_be_visible()
     expect(page.get_by_text("Halted by h00")).to_be_visible()
     expect(row(page, "ROLLED_BACK")).to_contain_text("exit status 1")
-    expect(page.get_by_text("etcd-py-agent rollout undo web --resource app")).to_be_visible()
+    expect(page.get_by_text("etcd-pyctl rollout undo web --resource app")).to_be_visible()
     button(page, "Undo").click()
     confirm(page, "Undo")
     reason = "undone by root@console, because h00 rolled it back; all hosts are in the last good state"
@@ -155,3 +156,17 @@ def test_a_rollout_is_halted_and_resumed(site: Site, shown: tuple[Site, AgentFle
     expect(page.get_by_role("dialog")).to_contain_text("10.0.0.12")
     confirm(page, "Restore the keys")
     assert site.values("/app/") == {b"/app/value": b"upstream 10.0.0.12:8080"}
+
+    expect(page.get_by_text("6 of 6 hosts")).to_be_visible()
+    site.put("/app/value", "harmful")
+    wait_until(lambda: all("harmful" in fleet.content(name) for name in fleet.names), "the harmful value")
+    expect(page.get_by_text("up to date", exact=True)).to_be_visible()
+    page.get_by_text("Earlier rollouts").click()
+    button(page, "Undo").nth(1).click()
+    confirm(page, "Undo")
+    wait_until(
+        lambda: (
+            not any(word in fleet.content(name) for name in fleet.names for word in ("harmful", "10.0.0.12"))
+        ),
+        "the state before both rollouts",
+    )

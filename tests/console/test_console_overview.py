@@ -26,7 +26,7 @@ def client(server: LiveServer) -> Iterator[Client]:
 
 def ask_to_undo(site: Site, note: str) -> Page:
     page = site.open("overview")
-    button(row(page, note).last, "Undo").click()
+    button(row(page, note).last, "Revert").click()
     return page
 
 
@@ -38,11 +38,11 @@ def test_a_change_is_undone_and_so_is_that(site: Site, client: Client) -> None:
     after = site.values("/u/")
     page = ask_to_undo(site, "<b>三个键</b>")
     expect(page.locator(".change")).to_have_count(3)
-    confirm(page, "Undo")
+    confirm(page, "Revert")
     assert site.values("/u/") == before
-    button(row(page, f"revert of revision {revision}"), "Undo").click()
+    button(row(page, f"revert of revision {revision}"), "Revert").click()
     expect(page.locator(".change")).to_have_count(3)
-    confirm(page, "Undo", {"Note": "it was right"})
+    confirm(page, "Revert", {"Note": "it was right"})
     assert site.values("/u/") == after and next(log(client, "/u/")).note == "it was right"
 
 
@@ -52,7 +52,7 @@ def test_undo_leaves_leased_keys_and_those_changed_since(site: Site, client: Cli
     client.put("/c/b", "2")
     page = ask_to_undo(site, "with obstacles")
     expect(page.get_by_text("It was changed since, and stays.")).to_be_visible()
-    confirm(page, "Undo only the others")
+    confirm(page, "Revert only the others")
     assert site.values("/c/") == {b"/c/b": b"2", b"/c/leased": b"1"}
 
 
@@ -60,7 +60,7 @@ def test_a_large_change_is_undone_at_once(site: Site, client: Client) -> None:
     client.put("/l/small", "1", note="before the large one")
     client.txn(success=[ops.put(f"/l/{n}", "1") for n in range(300)], note="many keys")
     page = ask_to_undo(site, "many keys")
-    confirm(page, "Undo")
+    confirm(page, "Revert")
     assert site.values("/l/") == {b"/l/small": b"1"} and len(next(log(client, "/l/")).events) == 300
     expect(row(page, "before the large one")).to_be_visible()
 

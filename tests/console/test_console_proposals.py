@@ -81,7 +81,7 @@ def test_a_proposer_proposes_wherever_others_write(site: Site, team: Team) -> No
     assert team.values() == {"a": b"1", "b": b"2"}
 
     page.get_by_role("link", name="Overview").click()
-    button(row(page, "two keys"), "Undo").click()
+    button(row(page, "two keys"), "Revert").click()
     confirm(page, "Propose")
     assert team.values() == {"a": b"1", "b": b"2"}
     button(page, "Review").click()

@@ -194,7 +194,7 @@ def test_views(site: Site, revision: int) -> None:
     with Client(site.urls[0]) as client:
         client.txn(success=[ops.put(*each) for each in values(9).items()], note="to be undone")
     site.open("overview", page=page)
-    button(row(page, "to be undone"), "Undo").click()
+    button(row(page, "to be undone"), "Revert").click()
     assert_dialog_masked(page, len(NOTATIONS))
 
 

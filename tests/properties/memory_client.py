@@ -20,6 +20,7 @@ from etcd_client import (
     RangeResult,
     TxnResult,
     Unreachable,
+    Unsupported,
     WatchBatch,
     ops,
 )
@@ -152,6 +153,10 @@ class MemoryClient:
             self.loses_answer = False
             raise OutcomeUnknown("the connection was lost")
         return done
+
+    def _call(self, *_, **__):
+        """Like etcd, it has no log of authors."""
+        raise Unsupported("not found")
 
     def range(self, start, end=None):
         return self.txn(success=[ops.get(start, end)]).responses[0]

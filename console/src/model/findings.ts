@@ -1,7 +1,7 @@
 /** What is wrong with a cluster: the rules of etcd_ctl/cluster/findings.py. Both run tests/data/findings.json. */
 
 import { t } from "../strings";
-import { listOf, nameOf, numberOf, textOf } from "./fleet";
+import { type Document, listOf, nameOf, numberOf, textOf } from "./fleet";
 import {
   type Cluster,
   errorsOf,
@@ -443,7 +443,17 @@ function* access({ isOpen, agents }: Facts): Findings {
   );
 }
 
-function* hosts({ agents }: Facts): Findings {
+/** The records of each group, by the group's part of their keys. */
+function byGroup(rollouts: Facts["rollouts"]): Map<string, [string, Document][]> {
+  const groups = new Map<string, [string, Document][]>();
+  for (const entry of Object.entries(rollouts)) {
+    const part = entry[0].split("/")[0] ?? "";
+    if (!groups.get(part)?.push(entry)) groups.set(part, [entry]);
+  }
+  return groups;
+}
+
+function* hosts({ agents, rollouts }: Facts): Findings {
   const all = Object.keys(agents).sort();
   const absent = all.filter((host) => !agents[host]?.running);
   if (absent[0] !== undefined) {
@@ -463,6 +473,28 @@ function* hosts({ agents }: Facts): Findings {
   const fix = "etcd-pyctl fleet  # shows the error of each, such as a wrong key or a restored store";
   if (failed.length)
     yield warning("resources", t("failed or rolled back: {names}", { names: listed(failed) }), fix);
+  const refusing = all.filter((host) => agents[host]?.reload_refused);
+  if (refusing.length)
+    yield warning(
+      "agents",
+      t("these agents have refused their new configuration or templates: {names}", {
+        names: listed(refusing),
+      }),
+      `etcd-py-agent check-config  # on ${refusing[0]}; then reload it`,
+    );
+  const shared = [...byGroup(rollouts).values()].flatMap((records) => {
+    const names = records
+      .filter(([key]) => key.split("/")[1] === "member")
+      .map(([, { host }]) => textOf(host));
+    const repeated = names.sort().filter((host, at) => host === names[at + 1] && Object.hasOwn(agents, host));
+    return [...new Set(repeated)];
+  });
+  if (shared.length)
+    yield warning(
+      "agents",
+      t("two agents have the same id, and hide each other's reports: {names}", { names: listed(shared) }),
+      "vi /etc/etcd-py-agent/agent.toml  # give each its own [host] id",
+    );
 }
 
 function* groups({ rollouts }: Facts): Findings {
@@ -497,7 +529,7 @@ const KNOWS_POLICY = 4;
 const MOST_OLDER_AGENTS = 10;
 
 function* policies({ rollouts }: Facts): Findings {
-  for (const [part, records] of Map.groupBy(Object.entries(rollouts), ([key]) => key.split("/")[0] ?? "")) {
+  for (const [part, records] of byGroup(rollouts)) {
     const group = nameOf(part);
     const fix = `etcd-pyctl group show ${quoted(group)}  # \`group set\` settles a disagreement; upgrade older agents`;
     const older = new Set<string>();

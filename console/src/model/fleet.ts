@@ -31,6 +31,7 @@ export interface Host {
   isAlive: boolean;
   group: string;
   isCanary: boolean;
+  hasRefusedReload: boolean;
   answersPlans: boolean;
   /** It follows only the requests for its group. */
   hasGroupPlans: boolean;
@@ -91,6 +92,7 @@ function aboutOf(document: Document) {
   const offers = listOf(document.services).map(objectOf);
   return {
     group: textOf(document.group),
+    hasRefusedReload: document.reload_refused === true,
     isCanary: document.canary === true,
     answersPlans: document.plans === true || document.group_plans === true,
     hasGroupPlans: document.group_plans === true,
@@ -123,7 +125,8 @@ function resourceOf(name: string, document: Document): Resource {
 const isApplied = (resource: Resource) =>
   resource.state === "APPLIED" && !resource.reloadPending && !resource.drift.length;
 
-export const isWell = (host: Host) => host.isAlive && host.resources.every(isApplied);
+export const isWell = (host: Host) =>
+  host.isAlive && !host.hasRefusedReload && host.resources.every(isApplied);
 
 export const isChanging = ({ isAlive, resources }: Host) =>
   isAlive && resources.some(({ state }) => ["PENDING", "WAITING_SLOT", "APPLYING"].includes(state));

@@ -55,7 +55,10 @@ export interface Cluster {
   nowS: number;
   alarms: { alarm: string }[];
   isOpen: boolean;
-  agents: Record<string, { running: boolean; failed?: string[]; certificate_expires?: number }>;
+  agents: Record<
+    string,
+    { running: boolean; failed?: string[]; certificate_expires?: number; reload_refused?: boolean }
+  >;
   rollouts: Record<string, Document>;
   past: Record<string, number>;
 }

@@ -11,14 +11,16 @@ function waveText({ hosts = 1, is_percent, bake_s, pause }: Document): string {
 
 /** The settings that a policy holds, as the options of `etcd-pyctl group set`. */
 export function policyOptions(policy: Document): string {
-  const shown = (value: unknown, text: (value: unknown) => string) => (value == null ? undefined : text(value));
+  const shown = (value: unknown, text: (value: unknown) => string) =>
+    value == null ? undefined : text(value);
   const options = {
     canary: listOf(policy.canary).map(textOf).join(",") || shown(policy.canaries, textOf),
     waves: shown(policy.waves, (waves) => listOf(waves).map(objectOf).map(waveText).join(",") || "none"),
     bake: shown(policy.bake_s, seconds),
     "reload-bake": shown(policy.reload_bake_s, seconds),
     "max-concurrent":
-      shown(policy.concurrent_percent, (share) => `${textOf(share)}%`) ?? shown(policy.max_concurrent, textOf),
+      shown(policy.concurrent_percent, (share) => `${textOf(share)}%`) ??
+      shown(policy.max_concurrent, textOf),
     "max-failures": shown(policy.max_failures, textOf),
     "on-failure": shown(policy.on_failure, textOf),
   };

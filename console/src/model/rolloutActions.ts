@@ -2,6 +2,7 @@
 
 import { type Bytes, fromText } from "./bytes";
 import type { Pair } from "./files";
+import { type Document, listOf, numberOf, objectOf } from "./fleet";
 import type { Group, Progress } from "./rollouts";
 import { below, rangeOf } from "./spans";
 
@@ -12,7 +13,24 @@ function record({ top }: Group, path: string, fields: object): Pair {
 export const canPromote = ({ state, isUndone, lacksCoordinator }: Progress) =>
   !isUndone && !lacksCoordinator && (state === "paused" || state === "blocked");
 
-export const canUndo = ({ state, isUndone }: Progress) => !isUndone && state !== "done";
+/** So many versions are recorded before the last good one. */
+export const UNDO_DEPTH = 5;
+
+export const canUndo = ({ state, isUndone, isCompleted, number }: Progress) =>
+  !isUndone && (state !== "done" || (isCompleted && number > 1));
+
+/** Whether the records `good/RESOURCE/` have the whole state before a completed rollout. */
+export function hasStateBefore(lastGood: Document[], number: number): boolean {
+  const histories = lastGood.map(({ rollout, before, older }) => [
+    numberOf(rollout),
+    ...[before, ...listOf(older)]
+      .map(objectOf)
+      .filter(({ name }) => name)
+      .map((version) => numberOf(version.rollout)),
+  ]);
+  const hasDropped = (numbers: number[]) => numbers.length > UNDO_DEPTH && Math.min(...numbers) >= number;
+  return histories.some((numbers) => numbers.slice(0, -1).includes(number)) && !histories.some(hasDropped);
+}
 
 /** The key that keeps all hosts of the group from starting a change. */
 export const haltRecord = (group: Group, by: string, reason: string, nowS: number) =>
@@ -25,6 +43,10 @@ export const promoteRequest = (group: Group, { part, number, stage }: Progress, 
 /** The key that asks for an undo. It has no `to`, so the coordinator ignores it if a newer rollout has begun. */
 export const undoRequest = (group: Group, { part, number, stage }: Progress, by: string) =>
   record(group, `undo/${part}`, { rollout: number, stage, by });
+
+/** The key that asks for the undo of an earlier rollout, and of all that followed it. */
+export const undoSinceRequest = (group: Group, { part, number }: Progress, first: number, by: string) =>
+  record(group, `undo/${part}`, { rollout: number, to: first - 1, is_whole: true, by });
 
 /** The ranges whose deletion ends a halt and each undo, and forgets the failures. */
 export function resumeDeletions({ top, hasUndoRequest }: Group): { key: Bytes; range_end?: Bytes }[] {

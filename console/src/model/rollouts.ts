@@ -2,7 +2,17 @@
 
 import type { Bytes } from "./bytes";
 import type { Pair } from "./files";
-import { type Document, documentOf, type Host, listOf, nameOf, numberOf, objectOf, partOf, textOf } from "./fleet";
+import {
+  type Document,
+  documentOf,
+  type Host,
+  listOf,
+  nameOf,
+  numberOf,
+  objectOf,
+  partOf,
+  textOf,
+} from "./fleet";
 
 /** A slot, a rollback or a halt. */
 export interface Incident {
@@ -43,6 +53,7 @@ export interface Progress {
   reason: string;
   next: string;
   isUndone: boolean;
+  isCompleted: boolean;
   /** It is blocked only because no agent coordinates the group. */
   lacksCoordinator?: boolean;
   hosts: number;
@@ -69,6 +80,8 @@ export interface Group {
   slots: Incident[];
   failures: Incident[];
   rollouts: Progress[];
+  /** The records of the ended rollouts, for `earlierRollouts`. */
+  history: { part: string; value: Bytes }[];
   hasCoordinator: boolean;
   hasUndoRequest: boolean;
   halt?: Incident;
@@ -102,7 +115,9 @@ function progressOf(part: string, value: Bytes): Progress {
     stage: numberOf(document.stage),
     state: STATES.find((state) => state === document.state) ?? "blocked",
     reason: textOf(document.reason),
-    next: textOf(document.next),
+    // Records name the agent's program, which a person's machine does not have.
+    next: textOf(document.next).replace(/^etcd-py-agent /, "etcd-pyctl "),
+    isCompleted: document.result === "completed",
     isUndone: document.is_undone === true,
     hosts: numberOf(document.hosts),
     done: numberOf(document.done),
@@ -138,6 +153,7 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
       slots: [],
       failures: [],
       rollouts: [],
+      history: [],
       hasCoordinator: false,
       hasUndoRequest: false,
     };
@@ -152,6 +168,7 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
     if (kind === "slot") group(part).slots.push(incidentOf(value));
     if (kind === "failed") group(part).failures.push(incidentOf(value));
     if (kind === "state") group(part).rollouts.push(progressOf(resource, value));
+    if (kind === "history") group(part).history.push({ part: resource, value });
     if (kind === "undo") group(part).hasUndoRequest = true;
     if (kind === "coordinator") group(part).hasCoordinator = true;
   }
@@ -168,8 +185,17 @@ export function asObserved<T extends { state?: unknown }>(rollout: T, hasCoordin
     state: "blocked",
     lacksCoordinator: true,
     reason: "no agent coordinates the group",
-    next: "etcd-py-agent fleet",
+    next: "etcd-pyctl fleet",
   };
+}
+
+/** The completed rollouts of a resource before its latest one, newest first. */
+export function earlierRollouts({ history }: Group, latest: Progress): Progress[] {
+  return history
+    .filter(({ part }) => part === latest.part)
+    .map(({ part, value }) => progressOf(part, value))
+    .filter(({ number, isCompleted }) => isCompleted && number < latest.number)
+    .sort((one, other) => other.number - one.number);
 }
 
 export const isUndoInForce = ({ isUndone, state }: Progress) => isUndone && state !== "done";

@@ -18,7 +18,7 @@ from etcd_agent.store.apis import is_of_v2, is_same_cluster
 from etcd_fleet.protocol.codes import ApplyKind
 from etcd_fleet.protocol.entries import Entries, Entry, in_subtree, revisions_of
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.subtrees import root_of, split_urgent, within
+from etcd_fleet.protocol.subtrees import overlap, root_of, split_urgent, within
 from etcd_fleet.protocol.template_names import templates_root
 from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
@@ -200,8 +200,12 @@ class KnownVersions:
         revision = present.revision
         for subtree in subtrees_of(resource):
             if subtree.root not in state.last_good:
-                source = running if running and subtree.root in running.resource.ranges else present
-                entries.update(subtree.select(source.entries))
+                if running and subtree.root in running.resource.ranges:
+                    entries.update(subtree.select(running.entries))
+                elif (tested := self._present_without_rollout(subtree.root, state.progress)) is not None:
+                    entries.update(subtree.select(tested))
+                else:
+                    return None
                 continue
             version = state.good_version(subtree.root)
             values = self.store.read_entries(version, present.entries, running.entries if running else None)
@@ -211,6 +215,21 @@ class KnownVersions:
             if values != subtree.select(present.entries):
                 revision = min(revision, version.revision)
         return KeysAt(revision, entries)
+
+    def _present_without_rollout(self, root: str, rollout: Progress) -> Entries | None:
+        """Return the present keys, but the last good ones where an open rollout overlaps this new root.
+
+        A resource file can name the same keys by another root. Returns None if the values are gone.
+        """
+        entries = dict(self.present.entries)
+        on_trial = [each for each in map(root_of, rollout.targets) if rollout.is_open and overlap(each, root)]
+        for other_root, versions in self.store.read_records(on_trial).last_good.items():
+            values = self.store.read_entries(versions[0], self.present.entries)
+            if values is None:
+                return None
+            entries = {key: entry for key, entry in entries.items() if not in_subtree(key, other_root)}
+            entries.update(values)
+        return entries
 
     # --- urgent keys ---
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from etcd_agent.errors import AgentError, HealthError, ReloadError, ReplacedStoreError
+from etcd_agent.errors import AgentError, HealthError, ReloadError, ReplacedStoreError, StoreError
 from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, WRITTEN, OutcomeKind, PassOutcome
 from etcd_agent.model.settings import Resource
+from etcd_agent.store.follower import with_remedy
 from etcd_agent.store.public_errors import public_error
+from etcd_client import EtcdError, PermissionDenied
 
 
 def has_kind(result: PassResult, *kinds: OutcomeKind) -> bool:
@@ -48,6 +50,14 @@ def failure_text(result: PassResult, resource: Resource) -> str:
     return public_error(
         error, sensitive=resource.sensitive, is_store_replaced=isinstance(result, ReplacedStoreError)
     )
+
+
+def store_error(error: EtcdError, resource: Resource) -> StoreError:
+    """Return the result of a pass that could not read or write the group's records."""
+    text = f"rollout: {with_remedy(error)}"
+    if isinstance(error, PermissionDenied):
+        text += f"; if the agent was invited, group {resource.rollout.group} must be that of its invitation"
+    return StoreError(text)
 
 
 def result_of_pass(earlier: Sequence[PassResult], last: PassResult) -> PassResult:

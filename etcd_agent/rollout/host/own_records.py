@@ -66,6 +66,8 @@ class OwnRecords:
         self.grant: Grant | None = None
         """The coordinator's latest grant, even if it answers an earlier ticket."""
         self.attempt: GrantInUse | None = None
+        self.is_retry_due = False
+        """An operator wants another attempt with the present version, although it was rolled back."""
         self._passed_attempt: GrantInUse | None = None
         self._wall = wall
         self._last_rendered: HostVersion | None = None
@@ -105,6 +107,12 @@ class OwnRecords:
     def withdraw_request(self, *, new_ticket: bool = False) -> None:
         """Become PENDING, which gives an unused grant back. ``new_ticket`` voids any other grant too."""
         self._move(HostState.PENDING, new_ticket=new_ticket)
+
+    def take_retry(self) -> None:
+        """Stop refusing the present version if the grant asks for that."""
+        if self.current_grant is not None and self.current_grant.is_retry:
+            self.is_retry_due = True
+            self.withdraw_request(new_ticket=True)
 
     def _move(self, state: HostState, request: str = "", *, new_ticket: bool = False) -> None:
         """Set state and request, and take a new ticket, which voids all earlier grants, if that is due.
@@ -207,6 +215,7 @@ class OwnRecords:
         is_store_restored = any(version.revision > present.revision for version in status.subtrees.values())
         if is_same and not is_store_restored:
             return
+        self.is_retry_due = False
         self._name_subtrees(present)
         self.status = replace(self.status, change=change, template=present.template, error="", is_change=True)
         self.withdraw_request(new_ticket=self.attempt is None)
@@ -265,6 +274,8 @@ class OwnRecords:
             error = result.findings.service
             self._move(HostState.DONE)
             self.status = replace(self.status, is_down=bool(error))
+        if self.status.state in (HostState.DONE, HostState.REFUSED):
+            self.is_retry_due = False
         self.status = legacy.with_applied_in_subtrees(replace(self.status, error=error))
 
     # --- single facts ---

@@ -8,18 +8,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
 
-from etcd_agent.errors import AgentError, StoreError
+from etcd_agent.errors import AgentError
 from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, WRITTEN, PassOutcome, Snapshot
 from etcd_agent.model.settings import Resource
 from etcd_agent.rollout.host.base import BaseFinder, BaseVersion
 from etcd_agent.rollout.host.known_versions import KnownVersions
-from etcd_agent.rollout.host.outcomes import failure_text, has_kind, is_healthy, is_postponed, result_of_pass
+from etcd_agent.rollout.host.outcomes import (
+    failure_text,
+    has_kind,
+    is_healthy,
+    is_postponed,
+    result_of_pass,
+    store_error,
+)
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.steps import StepRunner, Steps
 from etcd_agent.rollout.host.version import HostVersion
 from etcd_agent.store.apis import is_of_v2
-from etcd_agent.store.follower import with_remedy
 from etcd_client import EtcdError
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 
@@ -57,7 +63,7 @@ class Reconciler:
             self._records.begin_pass(self._versions.present, is_v2=is_of_v2(snapshot))
             result = yield from self._reconcile(force)
         except EtcdError as error:
-            result = StoreError(f"rollout: {with_remedy(error)}")
+            result = store_error(error, resource)
         except AgentError as error:
             result = error
         else:
@@ -73,6 +79,7 @@ class Reconciler:
         A postponed step ends the pass; the next pass begins again from the top.
         """
         records, versions = self._records, self._versions
+        records.take_retry()
         is_sent_back = records.grant is not None and records.grant.is_undo
         if is_sent_back:
             records.drop_attempt()
@@ -162,6 +169,9 @@ class Reconciler:
         records, present = self._records, self._versions.present
         kind = self._kind_for_present(needs_stage=needs_stage, force=force)
         result = yield from self._apply_after_required(kind, force=force)
+        if records.is_retry_due and has_kind(result, HELD) and not self._versions.files.is_held_by_hand:
+            # Only files that were rolled back are held. They have passed the guards that this skips.
+            result = yield from self._apply_after_required(kind, force=True)
         if self._must_repeat_bake and not is_postponed(result) and is_healthy(result):
             # The files were in place already. Only a forced step asks for a slot and bakes them.
             kind = ApplyKind.CHANGE

@@ -63,7 +63,7 @@ class TrackedResource:
                 self.reconciler.is_bake_interrupted = True
         elif records.may_take_slot and not self.is_pass_waiting:
             self._claim_by = self._clock() + CLAIM_S
-        if _announces_other_base(grant, previous) or self._has_unseen_answer:
+        if _announces_other_base(grant, previous) or grant.is_retry or self._has_unseen_answer:
             self.wake()
 
     @property

@@ -295,7 +295,7 @@ def test_only_a_new_group_gets_the_default_policy_and_only_people_change_it(admi
     assert "fay" in person(person("group show fresh").stdout.rpartition("etcd-pyctl")[2]).stdout
 
 
-def test_invited_hosts_check_a_change_and_other_groups_do_not_see_it(admin, tmp_path):
+def test_an_invited_group_checks_counts_and_undoes_changes(admin, tmp_path, monkeypatch):
     admin("put /app/value old")
     with AgentFleet(tmp_path, 2, []) as fleet:
         for name, group in zip(fleet.names, ("checked --read /app/", "outside"), strict=True):
@@ -310,14 +310,37 @@ def test_invited_hosts_check_a_change_and_other_groups_do_not_see_it(admin, tmp_
         wait_until(
             lambda: all(word in admin("fleet").stdout for word in ("APPLIED", "UNKNOWN")), "the reports"
         )
-        person("join", admin("invite operator gus --write /app/ --plans").stdout)
+        person("join", admin("invite operator gus --write /app/ --group checked --plans").stdout)
         assert "no answer from h01: it has not read" in person("put /app/value old --check").stderr
         fleet.signal("h01", signal.SIGTERM)
         done = person("put /app/value new --check --wait")
         assert (done.returncode, fleet.content("h00")) == (0, "new on h00\n") and "+new on h00" in done.stderr
+        assert "hosts: 1 changed, 0 not affected, 1 without a running agent (h01)\n" in done.stderr
+        assert person("put /app/value new --wait --require-all").returncode == 8
         assert person("del /app/value --check").returncode == 7
         person("put /app/unread 1")
         done = person("del --prefix /app/unr --check --wait")
         assert (done.returncode, done.stdout.split()[:2]) == (0, ["1", "applied:"])
         requests = admin("log /_agents/plan/group/").stdout
         assert "/checked/" in requests and "/outside/" not in requests
+
+        assert person("put /app/value BAD --wait").returncode == 8
+        assert (
+            "same value was undone in group checked, as /app/value"
+            in admin("copy /app/ /production/ --yes").stderr
+        )
+        assert "revision" in person("rollout undo checked --keys").stderr
+        assert admin("put /app/value old --wait").returncode == 0
+        refusal = person("rollout undo checked --keys").stderr
+        assert "were reverted" in refusal and "by root" in refusal
+        monkeypatch.setattr("etcd_fleet.commands.rollout.is_interactive", lambda: True)
+        named = refusal.rpartition("etcd-pyctl")[2] + " --no-keys"
+        assert (
+            "changes of root? [y/N]" in person(named, "n\n").stderr and fleet.content("h00") == "old on h00\n"
+        )
+        assert person(f"{named} --yes").returncode == 0
+        wait_until(lambda: fleet.content("h00") == "new on h00\n", "the undo")
+
+        (fleet.folder / "h00/templates/app.j2").write_text("{{")
+        fleet.signal("h00", signal.SIGHUP)
+        wait_until(lambda: "has refused its new configuration" in admin("fleet").stdout, "the report")

@@ -41,6 +41,7 @@ def test_every_part_of_the_configuration_has_its_permissions(tmp_path: Path) -> 
         ("read [/_schemas, /_schemas0)", "schemas of the values"),
         ("readwrite /services/web/h%201", "registration of web"),
         ("readwrite prefix /_agents/rollout/web/", "rollout of group web"),
+        ("read /_agents/rollout/web", "policy of group web"),
         ("readwrite prefix /_last_good/web/a/%2Fapp%2Fx/", "last good state of /app/x"),
         ("readwrite prefix /_last_good/web/a/%2Fb/", "last good state of /b"),
         ("readwrite prefix /_last_good/web/b/%2Fapp/", "last good state of /app"),

@@ -23,6 +23,8 @@ from tests.properties.fleet_world import URGENT
 from tests.properties.memory_client import MemoryClient
 from tests.unit.agent.test_rollout_rules import PAUSE, changing, group, having, until
 
+NARROWER = ("/app/a", "/app/site", "/app/servers", "/services")
+
 
 def records(world):
     return read_group(world.client, PATHS)
@@ -152,13 +154,24 @@ def test_narrower_keys_release_no_pause(is_canary_first):
     world = group(hosts=3, waves=PAUSE)
     canary = paused(world)
     for host in sorted(world.hosts, key=lambda host: host is canary, reverse=is_canary_first):
-        host.keys = ("/app/a", "/app/site", "/app/servers", "/services")
+        host.keys = NARROWER
         host.configure(URGENT)
         world.run(15)
     assert having(world, "new") == [canary.name]
     world.undo(keys=False)
     world.run(30)
     assert not having(world, "new")
+
+
+def test_a_new_host_with_narrower_keys_gets_the_last_good_ones():
+    world = group(hosts=2, waves=PAUSE)
+    paused(world)
+    world.join(has_layer=False)
+    world.hosts[2].keys = NARROWER
+    world.hosts[2].configure(URGENT)
+    world.run(20)
+    assert "h2" in having(world, "good")
+    world.roll_out()
 
 
 @pytest.mark.parametrize("value", ["bad", "invalid"])

@@ -5,7 +5,16 @@ import { call } from "../../api/gateway";
 import type { KeyValue } from "../../api/generated";
 import { readable, readAll } from "../../api/keys";
 import { type Bytes, fromText, join, toText } from "../../model/bytes";
-import { documentOf, follows, hostsOf, listOf, nameOf, objectOf, planFolders, textOf } from "../../model/fleet";
+import {
+  documentOf,
+  follows,
+  hostsOf,
+  listOf,
+  nameOf,
+  objectOf,
+  planFolders,
+  textOf,
+} from "../../model/fleet";
 import { below } from "../../model/spans";
 import { count, hexId } from "../../model/units";
 import { t } from "../../strings";

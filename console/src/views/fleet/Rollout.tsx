@@ -1,8 +1,9 @@
-/** One group of hosts. Its buttons write the same keys as `etcd-py-agent rollout`. */
+/** One group of hosts. Its buttons write the same keys as `etcd-pyctl rollout`. */
 
+import { useState } from "preact/hooks";
 import { call } from "../../api/gateway";
 import { user } from "../../api/identity";
-import { readKey } from "../../api/keys";
+import { readAll, readKey } from "../../api/keys";
 import type { Bytes } from "../../model/bytes";
 import type { Pair } from "../../model/files";
 import { documentOf, isChanging, isWell, textOf } from "../../model/fleet";
@@ -11,11 +12,15 @@ import {
   canPromote,
   canUndo,
   haltRecord,
+  hasStateBefore,
   promoteRequest,
   resumeDeletions,
+  UNDO_DEPTH,
   undoRequest,
+  undoSinceRequest,
 } from "../../model/rolloutActions";
 import {
+  earlierRollouts,
   type Group,
   type Incident,
   isUndoInForce,
@@ -24,6 +29,7 @@ import {
   stateOf,
   withoutErrors,
 } from "../../model/rollouts";
+import { below } from "../../model/spans";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";
 import { ask, show } from "../../ui/dialogs";
@@ -106,7 +112,30 @@ function Course({ group, rollout, reason }: { group: Group; rollout: Progress; r
       <ChangeList rollout={rollout} />
       {state === "paused" && <RolloutDiff group={group} rollout={rollout} />}
       {next && <p class="literal long">{next}</p>}
+      <Earlier group={group} latest={rollout} />
     </div>
+  );
+}
+
+function Earlier({ group, latest }: { group: Group; latest: Progress }) {
+  const [isOpen, setOpen] = useState(false);
+  if (latest.number < 2) return null;
+  const rollouts = isOpen ? earlierRollouts(group, latest) : [];
+  return (
+    <details onToggle={(event) => setOpen(event.currentTarget.open)}>
+      <summary>{t("Earlier rollouts")}</summary>
+      {rollouts.slice(0, UNDO_DEPTH).map((rollout, at) => (
+        <div class="bar" key={rollout.number}>
+          <strong>#{rollout.number}</strong>
+          <div class="grow">
+            <ChangeList rollout={rollout} />
+          </div>
+          {canUndo(rollout) && (
+            <button onClick={() => askToUndo(group, latest, rollouts.slice(0, at + 1))}>{t("Undo")}</button>
+          )}
+        </div>
+      ))}
+    </details>
   );
 }
 
@@ -221,18 +250,40 @@ function askToPromote(group: Group, rollout: Progress) {
   });
 }
 
-function askToUndo(group: Group, rollout: Progress) {
+/** `earlier`: the completed rollouts that go back with the latest one, newest first. */
+function askToUndo(group: Group, latest: Progress, earlier: Progress[] = []) {
+  const first = earlier.at(-1) ?? latest;
+  async function run() {
+    // The coordinator would drop the request without a word.
+    if (first.isCompleted) {
+      const { kvs } = await readAll([below(`${group.top}good/${first.part}/` as Bytes)]);
+      const lastGood = kvs.map(({ value }) => documentOf(value));
+      if (!hasStateBefore(lastGood, first.number))
+        throw new Error(t("The group has no record of the state before this rollout."));
+    }
+    const request =
+      first === latest
+        ? undoRequest(group, latest, author())
+        : undoSinceRequest(group, latest, first.number, author());
+    await send(group, latest, request);
+  }
   ask({
-    title: t("Undo the rollout of {name}?", { name: rollout.resource }),
+    title: t("Undo the rollout of {name}?", { name: latest.resource }),
     action: t("Undo"),
     children: (
       <>
-        <p>{t("All hosts return to the last good state. The keys stay as they are.")}</p>
+        <p>
+          {t("All hosts return at once to the state before #{number}. The keys stay as they are.", {
+            number: first.number,
+          })}
+        </p>
         <p>{t("Other resources with a part of these changes go back too.")}</p>
-        <ChangeList rollout={rollout} />
+        {[latest, ...earlier].toReversed().map((rollout) => (
+          <ChangeList key={rollout.number} rollout={rollout} />
+        ))}
       </>
     ),
-    run: () => send(group, rollout, undoRequest(group, rollout, author())),
+    run,
   });
 }
 

@@ -23,8 +23,9 @@ interface Props {
 }
 
 function fleetOf({ hosts = [], rollouts = [] }: Props): Pick<Cluster, "agents" | "rollouts"> {
-  const agentOf = ({ isAlive, resources, certificateExpires }: Host) => ({
+  const agentOf = ({ isAlive, resources, certificateExpires, hasRefusedReload }: Host) => ({
     running: isAlive,
+    reload_refused: hasRefusedReload,
     certificate_expires: certificateExpires,
     failed: resources
       .filter(({ state }) => state === "FAILED" || state === "ROLLED_BACK")

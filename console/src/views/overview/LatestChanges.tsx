@@ -44,7 +44,7 @@ export function LatestChanges() {
               change.user,
               <ChangedKeys change={change} />,
               change.note && <bdi class="long">{change.note}</bdi>,
-              user().writable.length > 0 && <button onClick={() => askToUndo(change)}>{t("Undo")}</button>,
+              user().writable.length > 0 && <button onClick={() => askToUndo(change)}>{t("Revert")}</button>,
             ]}
           </Table>
         )}
@@ -97,16 +97,21 @@ function UndoDialog({ spans, revision, onClose }: { spans: Span[]; revision: big
     notify(t("Saved at revision {revision}.", { revision: saved }));
   }
 
-  const undo = hasConflict ? t("Undo only the others") : t("Undo");
+  const undo = hasConflict ? t("Revert only the others") : t("Revert");
   const action = isProposal ? t("Propose") : parts.length ? undo : undefined;
   return (
-    <Dialog title={t("Undo revision {revision}?", { revision })} isWide {...{ action, run, onClose }}>
+    <Dialog title={t("Revert revision {revision}?", { revision })} isWide {...{ action, run, onClose }}>
       <Problem error={hasConflict ? t("Keys were changed since. They stay as they are.") : ""} />
       {kept.length > 0 && (
         <Table label={t("Keys")} heads={[t("Key"), t("Reason")]} items={kept} keyOf={({ key }) => key}>
           {({ key, obstacle }) => [<Literal of={key} />, obstacle && obstacles[obstacle]]}
         </Table>
       )}
+      <p class="quiet">
+        {t(
+          "Hosts get this like any change, through canaries and pauses. To take them back at once, undo the rollout under Fleet.",
+        )}
+      </p>
       <SeveralTransactions parts={parts} />
       <Wait of={planned}>
         {() =>

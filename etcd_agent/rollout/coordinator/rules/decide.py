@@ -28,6 +28,8 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
         failures.update_failures_and_halt(decision)
         if decision.progress.is_open:
             advance(decision)
+        elif decision.observed.statuses:
+            failures.undo_after_late_failures(decision)
         if not decision.has_ended_rollout:
             silent_changes.accept_without_rollout(decision)
         grants.answer_members(decision)

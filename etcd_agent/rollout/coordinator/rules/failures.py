@@ -12,7 +12,7 @@ from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import is_of_present_version
 from etcd_agent.rollout.coordinator.rules.tally import Tally
 from etcd_fleet import legacy
-from etcd_fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitNotice, WaitReason
+from etcd_fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
 from etcd_fleet.protocol.records import (
     Halt,
     HostFailure,
@@ -21,6 +21,7 @@ from etcd_fleet.protocol.records import (
     describe_rollback,
 )
 from etcd_fleet.protocol.template_names import text_hash
+from etcd_fleet.state.undo_scope import is_undoable, undo_request
 
 
 def update_failures_and_halt(decision: Decision) -> None:
@@ -119,6 +120,29 @@ def stop_failed_rollout(decision: Decision, tally: Tally) -> None:
     decision.set_phase(
         RolloutPhase.HALTED, Reason.ROLLED_BACK, f"{text}: {cause.error}", advice=decision.command("undo")
     )
+
+
+def undo_after_late_failures(decision: Decision) -> None:
+    """Request the undo of a completed rollout whose hosts have rolled it back after their bake time.
+
+    If all have, the undo moves no host. It only keeps the version from those that join or return.
+    """
+    progress, observed = decision.progress, decision.observed
+    if progress.result != RolloutResult.COMPLETED or decision.stored.undo or decision.is_halted_by_operator:
+        return
+    blaming = {
+        host
+        for host, failure in decision.failures.items()
+        if failure.rollout == progress.number and not failure.retries
+    }
+    if not blaming or not is_undoable(decision.group, progress):
+        return
+    is_asked_for = decision.policy.on_failure == "undo"
+    have_all_failed = set(map(observed.host_of, observed.statuses)) <= blaming
+    if have_all_failed or (is_asked_for and len(blaming) > decision.policy.max_failures):
+        to = progress.number - 1
+        request = undo_request(decision.group, decision.resource, to, by="on_failure", is_whole=is_asked_for)
+        decision.put(decision.paths.undo(decision.resource), request, is_guarded=True)
 
 
 def obey_halt(decision: Decision, halt: Halt) -> None:

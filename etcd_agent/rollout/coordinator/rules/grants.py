@@ -19,18 +19,20 @@ def answer_members(decision: Decision) -> None:
 
 
 def _grant_for(decision: Decision, member: str, *, is_admitted: bool) -> Grant | None:
-    """Return the grant of a member that asks, or must return to the last good state; otherwise None."""
+    """Return the grant of a member that asks, must go back or must try again; otherwise None."""
     observed, status = decision.observed, decision.observed.statuses[member]
     is_sent_back = member in decision.sent_back
     is_behind = member not in observed.exposures and decision.stored.is_off_last_good(member)
     must_return = is_sent_back or is_behind
     is_asking = status.state == HostState.READY and not observed.is_changing(member)
-    if not must_return and not is_asking:
+    is_retry = observed.must_retry(member)
+    if not must_return and not is_asking and not is_retry:
         return None
     grant = Grant(
         ticket=status.ticket,
         last_good=decision.stored.last_good_revision if must_return else 0,
         is_undo=is_sent_back,
+        is_retry=is_retry,
     )
     if _may_go_back_at_once(decision, member, is_asking=is_asking):
         return replace(grant, verdict=GrantVerdict.BACK, rollout=decision.progress.number)

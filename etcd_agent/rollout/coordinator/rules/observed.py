@@ -20,6 +20,7 @@ class ObservedState:
 
     def __init__(self, group: Group, resource: str) -> None:
         self._group = group
+        self._resource = resource
         self._stored = group.resources[resource]
 
         self.statuses = group.living(resource)
@@ -154,6 +155,13 @@ class ObservedState:
         has_rendered = status.state in (HostState.READY, HostState.REFUSED)
         return member in self.up_to_date and has_rendered and status.request == ApplyKind.CHANGE
 
+    def must_retry(self, member: str) -> bool:
+        """Whether the member has refused its version before an operator last asked for another try."""
+        group, paths = self._group, self._group.paths
+        if self.statuses[member].state != HostState.REFUSED or legacy.ignores_policy(group.members[member]):
+            return False
+        return group.revision_of(paths.status(self._resource, member)) < group.revision_of(paths.retry)
+
     def has_untested_inputs(self, member: str) -> bool:
         """Whether the member follows a changed subtree, or has new templates."""
         return member in self.new_templates or not self.targets.keys().isdisjoint(
@@ -191,6 +199,20 @@ class ObservedState:
     def has_unfinished_bake(self, member: str) -> bool:
         """Whether the member's latest attempt has no result: it still runs, or was cut short."""
         return member in self.exposures and self.exposures[member].is_baking
+
+    def keeps_unhealthy_change(self, member: str) -> bool:
+        """Whether the member's attempt has failed without a rollback, as if it was unhealthy before."""
+        status = self.statuses[member]
+        runs_present = all(
+            status.applied.get(root_of(subtree_id)) == version.name
+            for subtree_id, version in status.subtrees.items()
+        )
+        return (
+            status.state == HostState.REFUSED
+            and self.has_unfinished_bake(member)
+            and runs_present
+            and self.has_tried_present(member)
+        )
 
     def has_tried_present(self, member: str) -> bool:
         """Whether the latest attempt of a living, exposed member was with its present version."""

@@ -118,5 +118,6 @@ def _is_stuck(stage: PresentStage) -> bool:
 def _refusal(observed: ObservedState, refusing: Sequence[str], label: str = "") -> Obstacle:
     """Return the obstacle of members that refuse the change, with the error of the first by id."""
     first = min(refusing)
-    text = f"{label}{observed.host_of(first)} refuses it: {observed.statuses[first].error}"
+    verb = "runs it, but is not well" if observed.keeps_unhealthy_change(first) else "refuses it"
+    text = f"{label}{observed.host_of(first)} {verb}: {observed.statuses[first].error}"
     return Obstacle(Reason.HOST_REFUSES, text, observed.some_hosts(refusing))

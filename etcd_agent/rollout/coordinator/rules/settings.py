@@ -14,6 +14,7 @@ from etcd_agent.rollout.coordinator.rules.waves import EVERY_HOST, size_of
 from etcd_fleet.protocol.group_policy import SETTINGS, GroupPolicy, values_of
 from etcd_fleet.protocol.policy import Rollout, Wave
 from etcd_fleet.protocol.records import MOST_NAMES, SettingsInForce
+from etcd_fleet.protocol.template_names import text_hash
 from etcd_fleet.state.group import Group
 
 
@@ -29,13 +30,33 @@ def settings_in_force(group: Group, resource: str) -> SettingsInForce:
     settings = policy.applied_to(settings)
 
     wishes = {own: _shared_values(policy.applied_to(own)) for own in candidates}
+    other_templates = _other_templates(group, resource)
     if len(set(wishes.values())) == 1:
-        return SettingsInForce(settings)
+        return SettingsInForce(settings, other_templates=other_templates)
     in_force = _shared_values(settings)
     overruled = {
         group.members[member].host for member, status in statuses.items() if wishes[status.policy] != in_force
     }
-    return SettingsInForce(settings, overruled=tuple(sorted(overruled)[:MOST_NAMES]))
+    return SettingsInForce(
+        settings, overruled=tuple(sorted(overruled)[:MOST_NAMES]), other_templates=other_templates
+    )
+
+
+def _other_templates(group: Group, resource: str) -> tuple[str, ...]:
+    """Return some hosts whose templates are not the most common ones. During a rollout that says nothing."""
+    state = group.resources[resource]
+    if state.progress.is_open:
+        return state.settings.other_templates if state.settings else ()
+    texts = {
+        member: text_hash(status.template)
+        for member, status in group.living(resource).items()
+        if status.template
+    }
+    counts = Counter(texts.values())
+    usual = max(sorted(counts), key=counts.__getitem__, default="")
+    return tuple(
+        sorted(group.members[member].host for member, text in texts.items() if text != usual)[:MOST_NAMES]
+    )
 
 
 def _shared_values(settings: Rollout) -> tuple[object, ...]:

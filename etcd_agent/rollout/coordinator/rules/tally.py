@@ -138,7 +138,7 @@ def _list_for(tally: Tally, observed: ObservedState, member: str, awaiting_deplo
     status, exposure = observed.statuses[member], observed.exposures.get(member)
     if observed.is_changing(member):
         return tally.changing
-    if member not in observed.up_to_date:
+    if member not in observed.up_to_date or observed.must_retry(member):
         return tally.pending
     if status.state == HostState.REFUSED or (exposure and status.error):
         return tally.refusing

@@ -1,0 +1,24 @@
+"""What a command that writes keys was told about the hosts."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+
+from etcd_client.internal_keys import AGENTS
+from etcd_ctl.settings import Settings
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryOptions:
+    """The values of `--check`, `--wait` and their options, and what the command has added for them."""
+
+    settings: Settings
+    check: bool = False
+    wait: bool = False
+    timeout_s: float = math.inf
+    agents_prefix: str = AGENTS
+    scope: tuple[str, ...] = ()
+    require_all: bool = False
+    files_before: dict[tuple[str, str], object] = field(default_factory=dict)
+    """The hashes of the hosts' files before the write. `Delivery.before` fills it in."""

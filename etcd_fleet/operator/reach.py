@@ -1,0 +1,86 @@
+"""Counts the hosts that a change has reached, and names those that are absent. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from etcd_fleet.protocol.codes import HostState, State
+from etcd_fleet.protocol.entries import in_subtree
+from etcd_fleet.protocol.records import HostStatus
+from etcd_fleet.protocol.reports import HostReports, roots_read
+from etcd_fleet.protocol.subtrees import is_urgent, subtree_of
+from etcd_fleet.state.group import Group
+
+FileHashes = Mapping[tuple[str, str], object]
+"""The reported hash of the files of each host and resource."""
+
+
+class Reach(NamedTuple):
+    """The hosts that read the keys of a change. Each counts once, however many resources it has."""
+
+    changed: int = 0
+    unaffected: int = 0
+    """They are up to date, and the change has altered none of their files."""
+    behind: int = 0
+    """Their agents run, and wait for the change or have failed."""
+    absent: tuple[str, ...] = ()
+    """The hosts without a running agent."""
+
+
+def file_hashes(hosts: Iterable[HostReports]) -> FileHashes:
+    """Return the hashes in the reports, to compare them after a change."""
+    return {
+        (host.name, name): report.get("hash") for host in hosts for name, report in host.resources.items()
+    }
+
+
+def reach_of(
+    groups: Iterable[Group],
+    hosts: Sequence[HostReports],
+    is_in_scope: Callable[[Iterable[str]], bool],
+    before: FileHashes,
+    keys: Collection[str],
+    revision: int,
+) -> Reach:
+    """Count the readers of the keys that were written at a revision. ``groups`` have only their resources."""
+    changed, behind, living, absent = set[str](), set[str](), set[str](), set[str]()
+    for group in groups:
+        for resource in group.resources:
+            for member, status in group.living(resource).items():
+                host = group.members[member].host
+                if not is_in_scope(subtree_of(subtree_id).root for subtree_id in status.subtrees):
+                    continue
+                living.add(host)
+                if status.state != HostState.DONE or status.error:
+                    behind.add(host)
+                elif _has_changed(status, keys, revision, has_report=(host, resource) in before):
+                    changed.add(host)
+    members = set(living)
+    for reports in hosts:
+        for resource, report in reports.resources.items():
+            if is_in_scope(roots_read(report)):
+                (living if reports.is_alive else absent).add(reports.name)
+                if reports.name not in members and report.get("state") != State.APPLIED:
+                    behind.add(reports.name)
+                elif report.get("hash") != before.get((reports.name, resource)):
+                    changed.add(reports.name)
+    behind &= living
+    changed = (changed & living) - behind
+    return Reach(len(changed), len(living - changed - behind), len(behind), tuple(sorted(absent - living)))
+
+
+def _has_changed(status: HostStatus, keys: Collection[str], revision: int, *, has_report: bool) -> bool:
+    """Whether a write from this revision on has changed a member's files.
+
+    Its status does not show the effect of urgent keys. Without a report's hash they count as a change.
+    """
+    for subtree_id, version in status.subtrees.items():
+        subtree = subtree_of(subtree_id)
+        if 0 < revision <= version.since:
+            return True
+        if not has_report and any(
+            in_subtree(key, subtree.root) and is_urgent(key, subtree.urgent) for key in keys
+        ):
+            return True
+    return False

@@ -1,0 +1,108 @@
+"""What a person should know before a promotion or an undo: whose changes it moves, and where it leads.
+
+Functions with a client raise EtcdError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from etcd_client import Client, PermissionDenied
+from etcd_fleet.operator.queries import read_revision, with_authors
+from etcd_fleet.protocol.entries import Entries, keys_with_other_values
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import REVERT_NOTE, Change, Version
+from etcd_fleet.protocol.subtrees import split_urgent, subtree_of
+from etcd_fleet.protocol.template_names import is_templates_root
+from etcd_fleet.state.group import Group
+from etcd_fleet.state.last_good import LastGoodStore
+from etcd_fleet.state.undo_scope import UndoTargets, undoable_rollouts
+
+
+def changes_of(client: Client, rollouts: Iterable[Progress]) -> list[Change]:
+    """Return the writes that these rollouts carry, oldest first, with the authors that the user may see."""
+    merged = Progress()
+    for rollout in rollouts:
+        merged = merged.with_changes(rollout.changes)
+    return list(with_authors(client, merged).changes)
+
+
+def other_authors(changes: Iterable[Change], user: str | None) -> list[str]:
+    """Return those who have made any of the changes, besides this user."""
+    return sorted({change.author for change in changes if change.author not in ("", user)})
+
+
+def may_revert(changes: Sequence[Change], user: str | None) -> bool:
+    """Whether the changes can be the repair of an outage: a colleague has made one, or ``revert`` has.
+
+    People also switch a value back and forth, and can then undo their own last step as any other.
+    """
+    return bool(other_authors(changes, user)) or any(
+        change.note.startswith(REVERT_NOTE) for change in changes
+    )
+
+
+def undone_rollouts(group: Group, targets: UndoTargets) -> list[Progress]:
+    """Return the rollouts that an undo takes back."""
+    return [
+        rollout
+        for rollout in undoable_rollouts(group)
+        if rollout.resource in targets and rollout.number > targets[rollout.resource]
+    ]
+
+
+def objection_to_undo(client: Client, group: Group, targets: UndoTargets, *, may_be_revert: bool) -> str:
+    """Return why the state after an undo is a bad one: it has failed, or was reverted. "" if neither.
+
+    ``may_be_revert``: see ``may_revert``. The values then decide.
+    """
+    for resource, to in targets.items():
+        state = group.resources[resource]
+        if state.progress.is_undo_in_force:
+            continue  # The hosts are there already.
+        kept = [state.versions_after_undo(root, to) for root in state.last_good]
+        number = max((versions[0].rollout for versions in kept), default=0)
+        for rollout in state.rollouts():
+            if rollout.number == number and rollout.failed:
+                return f"rollout {resource} #{number}, which has failed on {', '.join(rollout.failed)}"
+        if may_be_revert and (keys := _reverted_keys(client, group, resource, kept)):
+            return f"values of {', '.join(keys[:3])} that were reverted after rollout {resource} #{number}"
+    return ""
+
+
+def _reverted_keys(
+    client: Client, group: Group, resource: str, kept: Iterable[Sequence[Version]]
+) -> list[str]:
+    """Return the keys of a subtree whose present values are those from before the state after the undo.
+
+    ``kept`` has the versions of each root from that state on, newest first.
+    """
+    state = group.resources[resource]
+    store = LastGoodStore(client, group.paths, resource, state.progress.copies)
+    latest, revision = group.latest_versions(resource), read_revision(client, group.paths)
+    for target, *earlier in kept:
+        subtree = subtree_of(target.subtree)
+        if (
+            not earlier
+            or is_templates_root(subtree.root)
+            or latest.get(subtree.id, target).name == target.name
+        ):
+            continue
+        with suppress(PermissionDenied):  # Then the listed changes are all that this user can go by.
+            present = store.history([subtree.root], revision) or {}
+            keys = _staged_differences(store, target, present)
+            for version in earlier if keys else ():
+                differing = _staged_differences(store, version, present)
+                if keys and differing is not None and set(differing).isdisjoint(keys):
+                    return keys
+    return []
+
+
+def _staged_differences(store: LastGoodStore, version: Version, present: Entries) -> list[str] | None:
+    """Return the staged keys that have other values in a last good version; None if its values are gone."""
+    entries = store.read_entries(version, present)
+    if entries is None:
+        return None
+    urgent = subtree_of(version.subtree).urgent
+    return keys_with_other_values(split_urgent(entries, urgent).staged, split_urgent(present, urgent).staged)

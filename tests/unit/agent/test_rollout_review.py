@@ -1,0 +1,139 @@
+"""Failures that are remembered or tried again, undos that lead to bad values, and what --wait counts."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+
+import pytest
+
+from etcd_agent.model.settings import Report
+from etcd_fleet.operator.actions import resume_and_retry
+from etcd_fleet.operator.following import ChangeFollower
+from etcd_fleet.operator.reach import Reach, file_hashes, reach_of
+from etcd_fleet.operator.review import may_revert, objection_to_undo
+from etcd_fleet.operator.status import template_remarks
+from etcd_fleet.operator.undo import plan_undo
+from etcd_fleet.operator.waiting import Patience
+from etcd_fleet.protocol.records import Change, HostFailure
+from etcd_fleet.protocol.reports import HostReports
+from tests.properties import fleet_host
+from tests.properties.fleet_host import PATHS
+from tests.unit.agent.test_rollout_rules import PAUSE, group, having
+from tests.unit.agent.test_rollout_settings import records
+
+
+@pytest.mark.parametrize("on_failure", ["halt", "undo"])
+@pytest.mark.parametrize("is_cause_gone", [False, True])
+def test_a_retry_is_one_more_attempt_of_the_canary(on_failure, is_cause_gone, monkeypatch):
+    world, attempts = group(hosts=3, canaries=1, on_failure=on_failure), []
+    world.put("/app/a", "bad")
+    world.settle(6)
+    world.began = attempts.append
+    if is_cause_gone:
+        monkeypatch.setattr(fleet_host, "has", lambda files, word: False)
+        world.ran = lambda *_: None  # The oracle knows no cure.
+    resume_and_retry(world.client, PATHS, by="ann")
+    world.run(60)
+    if is_cause_gone:
+        assert len(having(world, "bad")) == 3 and world.operator.is_applied()
+    else:
+        assert (len(attempts), having(world, "bad"), world.operator.rollout().state) == (1, [], "halted")
+
+
+def crash_late(world, host, earlier):
+    """The service fails after the end of the rollout, and the host restores its earlier files."""
+    disk, own = host.disks["app"], host.member.tracked["app"].records
+    disk.held, disk.current, disk.files = (disk.files, disk.current.keys), earlier, earlier.files
+    own.unwritten_failure = HostFailure(
+        host.name,
+        "app",
+        change=own.status.change,
+        rollout=world.operator.rollout().number,
+        template=own.status.template,
+    )
+    host.wake("app")
+
+
+@pytest.mark.parametrize(
+    ("on_failure", "crashes", "is_dropped"),
+    [("halt", 3, True), ("halt", 2, False), ("undo", 2, True), ("undo", 1, False)],
+)
+def test_a_value_that_crashes_hosts_after_its_rollout_leaves_the_last_good_state(
+    on_failure, crashes, is_dropped
+):
+    world = group(hosts=3, on_failure=on_failure)
+    earlier = [host.disks["app"].current for host in world.hosts]
+    world.put("/app/a", "late")
+    world.roll_out()
+    for host, content in zip(world.hosts[:crashes], earlier, strict=False):
+        crash_late(world, host, content)
+    world.run(15)
+    world.join(has_layer=False)
+    world.run(15)
+    assert ("h3" in having(world, "good")) == is_dropped
+
+
+def objection(world):
+    return objection_to_undo(world.client, records(world), plan_undo(records(world)), may_be_revert=True)
+
+
+@pytest.mark.parametrize("is_revert_paused", [False, True])
+def test_an_undo_of_a_revert_meets_an_objection(is_revert_paused):
+    world = group(hosts=2, waves=PAUSE)
+    good = world.keys["/app/a"]
+    for _ in range(2):
+        world.put("/app/a", "harmful")
+        world.roll_out()
+        assert not objection(world)
+    world.client.put("/app/a", good)
+    world.changed()
+    world.settle(6) if is_revert_paused else world.roll_out()
+    assert objection(world).startswith("values of /app/a that were reverted")
+
+
+def test_only_a_colleagues_change_or_a_revert_can_be_a_repair():
+    own, anonymous = Change(7, author="ann"), Change(7)
+    assert not may_revert([own], "ann") and not may_revert([anonymous], None)
+    assert may_revert([own], "bob") and may_revert([replace(anonymous, note="revert of revision 6")], None)
+
+
+def waited(world, monkeypatch, key, kind):
+    world.put(key, kind)
+    monkeypatch.setattr(Patience, "sleep", lambda _: world.run(2))
+    values = {key: world.keys[key].encode()}
+    follower = ChangeFollower(world.client, [PATHS], Report().prefix, values, world.store.revision)
+    return follower.wait(math.inf, lambda text: None)
+
+
+def test_a_wait_counts_the_hosts_and_names_the_other_changes_of_its_rollout(monkeypatch):
+    world = group(hosts=3, waves=PAUSE)
+    assert waited(world, monkeypatch, "/app/unread", "any").reach == Reach(unaffected=3)
+    first = waited(world, monkeypatch, "/app/a", "new")
+    assert (first.reach, first.other_changes) == (Reach(changed=1, behind=2), [])
+    second = waited(world, monkeypatch, "/app/b", "new")
+    assert [change.keys for change in second.other_changes] == [("/app/a",)]
+
+
+def test_hosts_without_a_group_are_counted_by_their_reports():
+    report = {"state": "APPLIED", "hash": "old", "keys": ["/app"]}
+    before = [HostReports(name, {}, {"app": report}) for name in "abcd"]
+    after = [
+        before[0],
+        replace(before[1], resources={"app": report | {"hash": "new"}}),
+        replace(before[2], resources={"app": report | {"state": "FAILED"}}),
+        replace(before[3], about=None),
+        HostReports("elsewhere", None, {"app": report | {"keys": ["/other"]}}),
+    ]
+    reach = reach_of([], after, lambda roots: "/app" in roots, file_hashes(before), ["/app/a"], 9)
+    assert reach == Reach(changed=1, unaffected=1, behind=1, absent=("d",))
+
+
+def test_a_deployment_that_has_missed_a_host_shows_until_it_is_complete():
+    world = group(hosts=3)
+    world.deploy("template", world.hosts[:2])
+    world.run(40)
+    assert [remark[-4:] for remark in template_remarks(records(world))] == [": h2"]
+    world.hosts[2].deploy(world.template)
+    world.run(10)
+    assert not list(template_remarks(records(world)))
