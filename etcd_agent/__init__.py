@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from etcd_agent.model import syntax
     from etcd_agent.model.access import Access, ServiceAccess, Use
     from etcd_agent.model.omissions import warn
+    from etcd_agent.model.probe import Probe, ProbeResult, Target
     from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged, StagedFile
     from etcd_agent.model.service import Activity, ServiceState
     from etcd_agent.model.settings import Resource, UpstreamCheck
@@ -37,6 +38,8 @@ __all__ = [
     "CheckError",
     "Event",
     "HealthError",
+    "Probe",
+    "ProbeResult",
     "Problem",
     "ReloadError",
     "RenderError",
@@ -47,6 +50,7 @@ __all__ = [
     "Staged",
     "StagedFile",
     "Table",
+    "Target",
     "UpstreamCheck",
     "Use",
     "View",
@@ -85,6 +89,9 @@ _PLACES = {
     "ServiceAccess": "model.access:ServiceAccess",
     "Use": "model.access:Use",
     "warn": "model.omissions:warn",
+    "Probe": "model.probe:Probe",
+    "ProbeResult": "model.probe:ProbeResult",
+    "Target": "model.probe:Target",
     "Applied": "model.results:Applied",
     "Event": "model.results:Event",
     "Problem": "model.results:Problem",

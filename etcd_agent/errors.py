@@ -8,6 +8,7 @@
     |- RenderError              a template or a value cannot be rendered          exit status 3
     |- SchemaError              a value does not match its prefix's JSON Schema   exit status 3
     |- GuardError               a safety guard holds the new files back           exit status 3
+    |  `- ProbeError            what the new files point to does not work yet     exit status 3
     |- CheckError               the staged files did not pass a check             exit status 3
     |- FilesError               a destination cannot be read, written or owned    exit status 1
     |- ReloadError              the reload failed, hung, or did not take          exit status 5 (rolled back)
@@ -82,6 +83,18 @@ class GuardError(AgentError):
 
 class ReplacedStoreError(GuardError):
     """The store is another one than the files come from, or an older copy of it."""
+
+
+class ProbeError(GuardError):
+    """The change waits, because a probe fails. The text is fit for reports, even of a sensitive resource.
+
+    ``targets`` are the public names of what fails, and ``pause_s`` is the time until the next attempt.
+    """
+
+    def __init__(self, message: str = "", targets: tuple[str, ...] = (), pause_s: float = 0.0) -> None:
+        super().__init__(message)
+        self.targets = targets
+        self.pause_s = pause_s
 
 
 class CheckError(AgentError):

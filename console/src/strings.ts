@@ -528,6 +528,7 @@ export const CHINESE = {
   UNKNOWN: "未知",
   PENDING: "待应用",
   WAITING_SLOT: "等待名额",
+  WAITING_PROBE: "等待探测",
   APPLYING: "应用中",
   APPLIED: "已应用",
   FAILED: "失败",

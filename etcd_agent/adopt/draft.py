@@ -31,6 +31,9 @@ _NEW_RESOURCE = """\
 prefix = {prefix}
 keys = []
 
+# A change waits while what it points to does not work.
+[probe]
+
 [plugins.{plugin}]
 
 # After a change of an upstream's servers, its site must answer with a status below 500, or the change is

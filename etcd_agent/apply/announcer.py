@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from etcd_agent.apply.audit import Audit, changes
 from etcd_agent.disk.manifest import Content, Manifest
-from etcd_agent.errors import AgentError
+from etcd_agent.errors import AgentError, ProbeError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import (
@@ -56,7 +56,8 @@ class Announcer:
         """Announce a pass that began with the manifest ``before``, and has tried the keys ``snapshot``."""
         if isinstance(result, AgentError):
             revision = snapshot.revision if snapshot else 0
-            event = Event(_FAILED, resource.name, revision, detail=str(result), duration_s=took_s)
+            kind = WAITING.value if isinstance(result, ProbeError) else _FAILED
+            event = Event(kind, resource.name, revision, detail=str(result), duration_s=took_s)
         elif result.kind is HELD:
             return
         else:

@@ -22,6 +22,8 @@ from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.one_pass import Pass, unchanged
 from etcd_agent.apply.planner import Planner
 from etcd_agent.apply.service.hardening import with_remedy
+from etcd_agent.apply.service.probe_memory import ProbeMemory
+from etcd_agent.apply.service.probes import Decision
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.disk.record import Hold, ServiceRecord
@@ -83,6 +85,7 @@ class ResourceApplier:
     def request_retry(self, resource: Resource) -> None:
         """Allow the resource another attempt after its last one, because a person has asked for it."""
         self._context.memory(resource).is_retry_requested = True
+        self._context.memory(resource).probes.allow_logins()
 
     def start_timeout_s(self, resource: Resource) -> float:
         """How long a pass may wait for the start of the resource's service."""
@@ -128,6 +131,21 @@ class ResourceApplier:
         """Run the checks of an apply for a preview, staged in ``directory``. Raises CheckError."""
         with self._concealed(resource, snapshot):
             self._context.checker.check_plan(resource, plan, snapshot, Stage(self._context.files, directory))
+
+    def probe(
+        self, resource: Resource, plan: Plan, snapshot: Snapshot, *, through_store: ProbeMemory | None = None
+    ) -> Decision:
+        """Whether an apply of the plan would wait for a probe. Nothing is saved.
+
+        ``through_store``: someone has asked through the store, and these are the earlier requests' logins.
+        """
+        prober = self._context.prober(resource)
+        if prober is None:
+            return Decision((), ())
+        if through_store is not None:
+            prober = replace(prober, memory=through_store, is_asked_through_store=True)
+        with self._concealed(resource, snapshot):
+            return prober.preview(prober.compare(plan, snapshot))
 
     def denials(
         self, resource: Resource, plan: Plan | None = None, snapshot: Snapshot | None = None

@@ -18,6 +18,7 @@ from etcd_agent.apply.service.control import ManagedService, NoService, Service
 from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Observer
+from etcd_agent.apply.service.prober import Prober
 from etcd_agent.apply.service.reloads import Reloads
 from etcd_agent.apply.service.service_watch import ServiceWatch
 from etcd_agent.apply.service.startup import Startup
@@ -128,6 +129,7 @@ class ApplyContext:
             swap=Swap(resource, self.files, state),
             inspector=inspector,
             service=self._service(resource, inspector, gate),
+            prober=self.prober(resource),
             reloads=self._reloads,
             service_watch=self.service_watch,
             gate=gate,
@@ -137,6 +139,23 @@ class ApplyContext:
             tidy=partial(self._tidy, resource),
         )
         return Installer(work)
+
+    def prober(self, resource: Resource) -> Prober | None:
+        """Make the prober for one pass or preview; None if the resource's changes are not probed."""
+        if resource.probe is None or not self.has_services:
+            return None
+        state, keeps_logins = self.state(resource), self._safety.sensitive_backups
+        return Prober(
+            resource=resource,
+            plugins=self._plugins,
+            files=self.files,
+            state=state,
+            # Those of each generation, of the files on disk, and of the plan.
+            saved=state.saved_targets(most=self._safety.backups + 2, keeps_logins=keeps_logins),
+            memory=self.memory(resource).probes,
+            gate=self._gate,
+            clock=self._clock,
+        )
 
     def _service(self, resource: Resource, inspector: Inspector, gate: Gate | None) -> Service:
         """Make the resource's service for one pass."""

@@ -46,9 +46,10 @@ class Installer:
 
     def apply(self, plan: Plan, snapshot: Snapshot, timing: Timing, override: Override) -> PassOutcome:
         """Apply a plan that was made from the present manifest and these keys."""
-        outcome = self._run(Seen(plan=plan, timing=timing, override=override), snapshot)
+        seen = Seen(plan=plan, timing=timing, override=override)
+        outcome = self._run(seen, snapshot)
         assert outcome is not None
-        return outcome
+        return outcome.with_findings(warnings=seen.warnings)
 
     def roll_back(self, number: int, plan: Plan, present: Content | None) -> PassOutcome:
         """Restore generation ``number`` as ``plan`` says, and hold the content of the present keys.
@@ -119,6 +120,7 @@ class Installer:
                 work.state.save_record(record)
             case steps.Keep(plan):
                 assert snapshot is not None
+                replacing.probe(work, seen, plan, snapshot)
                 return replacing.keep_files(work, plan, snapshot)
             case steps.Replace():
                 assert snapshot is not None

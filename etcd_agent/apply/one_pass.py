@@ -205,7 +205,7 @@ def _with_findings_of(plan: Plan, outcome: PassOutcome) -> PassOutcome:
     If nothing else has happened, these files are an outcome of their own.
     """
     drift = tuple(sorted(set(plan.drift).difference(plan.changed)))
-    outcome = outcome.with_findings(drift=drift, warnings=plan.warnings)
+    outcome = outcome.with_findings(drift=drift, warnings=(*plan.warnings, *outcome.findings.warnings))
     if outcome.kind is UNCHANGED and drift:
         return replace(outcome, kind=DRIFTED, changed=drift, detail=f"changed externally: {', '.join(drift)}")
     return outcome

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field, replace
 
 from etcd_agent.apply.applier import ResourceApplier, snapshot_with
 from etcd_agent.apply.files.plan import Plan, diff
+from etcd_agent.apply.service.probe_memory import ProbeMemory
+from etcd_agent.apply.service.probes import Decision, describe_wait
 from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import AgentError, ReplacedStoreError, unexpected
 from etcd_agent.masking import redact
@@ -48,6 +50,8 @@ class Preview:
     hidden: redact.Secrets | None = None
     hides_old: bool = False
     denials: Sequence[Denial] = ()
+    waits: str = ""
+    """Why the change would wait for a probe. It is among the warnings of the plan too."""
 
     def diff(self, plan: Plan) -> str:
         """Of the plan, or of a part of it, without secrets."""
@@ -76,9 +80,15 @@ def preview_of(
     change: Change,
     *,
     check: bool = True,
+    probe: bool = True,
     declared: Secrets | None = None,
+    through_store: ProbeMemory | None = None,
 ) -> Preview:
-    """``read`` returns the keys of a resource. ``declared``: what to mask. All errors are in the result."""
+    """``read`` returns the keys of a resource. ``declared``: what to mask. All errors are in the result.
+
+    ``probe`` is false for made-up values, whose addresses may be anyone's. ``through_store``: as
+    for ``ResourceApplier.probe``.
+    """
     preview = Preview(resource)
     try:
         stored = read(resource)
@@ -106,12 +116,23 @@ def preview_of(
         if check and made.actions:
             with tempfile.TemporaryDirectory(prefix="etcd-py-agent-plan-") as directory:
                 applier.check(resource, made, snapshot, f"{directory}/stage")
+            if probe:
+                decision = applier.probe(resource, made, snapshot, through_store=through_store)
+                preview = _with_probes(preview, made, decision)
     except Exception as error:  # an error must not hide the other resources
         known = error if isinstance(error, AgentError) else unexpected(error)
         return replace(
             preview, error=type(known)(preview.hidden.masked(str(known))) if preview.hidden else known
         )
     return preview
+
+
+def _with_probes(preview: Preview, plan: Plan, decision: Decision) -> Preview:
+    """A failing probe is a warning, not an error: a value may be written before it works."""
+    masked = preview.hidden.masked if preview.hidden else str
+    waits = masked(describe_wait(decision.obstacles)) if decision.obstacles else ""
+    warnings = (*plan.warnings, *map(masked, decision.warnings), *filter(None, [waits]))
+    return replace(preview, plan=replace(plan, warnings=warnings), waits=waits)
 
 
 def _with_secrets(

@@ -310,7 +310,7 @@ def _first_plan(
                 f"The store has no keys below {resource.prefix} yet. This is the plan with example keys:", ""
             )
         change = Change({key: value.encode() for key, value in examples.items()})
-        found = preview.previews(config, store, [resource], change)
+        found = preview.previews(config, store, [resource], change, probe=not examples)
     preview.show(found)
     if warning := _warning_of_mapping(applier, resource, stored):
         warn(warning)

@@ -85,12 +85,20 @@ def previews(
     change: Change,
     *,
     check: bool = True,
+    probe: bool = True,
     show_secrets: bool = False,
 ) -> list[Preview]:
     """Preview each resource, with a line of progress. Raises ConfigError; other errors are in the result."""
     with progress("planning"):
         return preview_all(
-            config, store, resources, change, check=check, show_secrets=show_secrets, step=progress
+            config,
+            store,
+            resources,
+            change,
+            check=check,
+            probe=probe,
+            show_secrets=show_secrets,
+            step=progress,
         )
 
 

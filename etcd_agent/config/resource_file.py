@@ -21,11 +21,30 @@ from etcd_agent.config.rollout_table import resource_settings
 from etcd_agent.config.toml_table import Table, read_toml
 from etcd_agent.disk import paths
 from etcd_agent.errors import ConfigError
-from etcd_agent.model.settings import Check, Reload, Resource, Rollback, Rollout, Template, Wait
+from etcd_agent.model.settings import (
+    Check,
+    ProbeSettings,
+    Reload,
+    Resource,
+    Rollback,
+    Rollout,
+    Template,
+    Wait,
+)
 from etcd_agent.process import commands
 from etcd_client.layers import spellings
 
-_RESOURCE_TABLES = ("template", "resource", "check", "reload", "health", "rollback", "rollout", "plugins")
+_RESOURCE_TABLES = (
+    "template",
+    "resource",
+    "check",
+    "probe",
+    "reload",
+    "health",
+    "rollback",
+    "rollout",
+    "plugins",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +168,7 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
         drift=drift,
         allow_no_keys=allow_no_keys,
         check=_check(root.table("check"), defaults),
+        probe=_probe(root.table("probe"), is_present="probe" in root),
         reload=_reload(root.table("reload"), defaults),
         health=health_settings(root.table("health"), root.table("plugins").raw),
         rollback=_rollback(root.table("rollback"), defaults),
@@ -337,6 +357,16 @@ def _check(table: Table, defaults: ResourceDefaults) -> Check:
     )
     table.finish()
     return check
+
+
+def _probe(table: Table, *, is_present: bool) -> ProbeSettings | None:
+    """``[probe]``, which switches probes on even if it is empty."""
+    probe = ProbeSettings(
+        cmd=table.take("cmd", tables.command, None),
+        timeout_s=table.take("timeout", converters.positive_duration, 5.0),
+    )
+    table.finish()
+    return probe if is_present else None
 
 
 def _reload(table: Table, defaults: ResourceDefaults) -> Reload:

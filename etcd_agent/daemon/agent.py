@@ -38,7 +38,7 @@ from etcd_agent.daemon.status import AgentStatus, StatusFile, summary
 from etcd_agent.daemon.systemd import Notifier
 from etcd_agent.disk import paths
 from etcd_agent.disk.locks import DestinationLocks, StateLock, state_lock
-from etcd_agent.errors import AgentError, ConfigError, GuardError, StoppedError
+from etcd_agent.errors import AgentError, ConfigError, GuardError, ProbeError, StoppedError
 from etcd_agent.fleet.plans import PlanResponder
 from etcd_agent.fleet.sharing import Services
 from etcd_agent.hooks.loader import PluginSet
@@ -360,6 +360,8 @@ class Agent:
         if message.went_back and resource in self._config.resources:
             self._scheduler.changed(resource, now)  # only a pass with the keys can tell whether they are held
         self._metrics.passed(resource.name, result, message.duration_s)
+        if isinstance(result, ProbeError):
+            return
         if isinstance(result, GuardError):
             self._watch_groups.relist(resource)
         if isinstance(result, AgentError) and self._config.on_error == "exit" and not self._stopping.is_set():

@@ -12,11 +12,12 @@ from prometheus_client.metrics_core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from etcd_agent.daemon.status import AgentStatus
-from etcd_agent.errors import AgentError
+from etcd_agent.errors import AgentError, ProbeError
 from etcd_agent.model.results import (
     APPLIED,
     RESUMED,
     ROLLED_BACK,
+    WAITING,
     WRITTEN,
     PassOutcome,
     ResourceStatus,
@@ -98,6 +99,9 @@ class Metrics:
         self._drift = Gauge(
             "etcd_agent_drifted_files", "Files changed externally.", ["resource"], registry=registry
         )
+        self._waiting = Gauge(
+            "etcd_agent_waiting_for_probe", "1: a change waits for it.", ["resource"], registry=registry
+        )
         self._store_up = Gauge("etcd_agent_store_up", "1: the store answers.", registry=registry)
         self._store_revision = Gauge("etcd_agent_store_revision", "Newest seen.", registry=registry)
         self._ready = Gauge("etcd_agent_ready", "1: the agent has reported READY.", registry=registry)
@@ -107,6 +111,9 @@ class Metrics:
 
     def passed(self, name: str, result: PassOutcome | AgentError, duration_s: float) -> None:
         """Count a pass that has ended."""
+        if isinstance(result, ProbeError):
+            self._passes.labels(WAITING).inc()
+            return
         if isinstance(result, AgentError):
             self._passes.labels("failed").inc()
             self._failures.labels(name).inc()
@@ -124,6 +131,7 @@ class Metrics:
         self._revision.labels(status.name).set(status.revision)
         self._pending.labels(status.name).set(status.reload_pending)
         self._drift.labels(status.name).set(len(status.drift))
+        self._waiting.labels(status.name).set(status.state is State.WAITING_PROBE)
 
     def forget(self, name: str) -> None:
         """Remove the metrics of a resource that is no longer configured."""
@@ -134,6 +142,7 @@ class Metrics:
             self._revision,
             self._pending,
             self._drift,
+            self._waiting,
         ):
             with contextlib.suppress(KeyError):
                 each.remove(name)

@@ -167,7 +167,7 @@ def answer_of(result: PassOutcome | AgentError) -> Mapping[str, Any]:
 def limit_s(resource: Resource, start_timeout_s: float = LONGEST_START_TIMEOUT_S) -> float:
     """The longest time of a pass with a rollback, in seconds, by the limits of the resource."""
     health = resource.health
-    check_s = resource.check.timeout_s * max(1, len(resource.templates))
+    check_s = resource.check.timeout_s * max(1, len(resource.templates)) + resource.probe_limit_s
     health_s = (1 + health.retries) * (2 * health.timeout_s + health.interval_s)
     health_s += 3 * start_timeout_s  # a start that is under way, then the stop and the start of a restart
     bake_s = resource.rollout.longest_bake_s + health_s if resource.rollout.group else 0.0

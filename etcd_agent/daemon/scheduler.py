@@ -18,7 +18,7 @@ import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 
-from etcd_agent.errors import AgentError, ReplacedStoreError
+from etcd_agent.errors import AgentError, ProbeError, ReplacedStoreError
 from etcd_agent.model.results import (
     DRIFTED,
     HELD,
@@ -173,7 +173,14 @@ class Pacer:
         return ("a change", NEVER) if self.failures else ("", NEVER)
 
 
-_KNOWN = (State.APPLIED, State.DRIFTED, State.FAILED, State.ROLLED_BACK, State.NOT_RUNNING)
+_KNOWN = (
+    State.APPLIED,
+    State.DRIFTED,
+    State.FAILED,
+    State.ROLLED_BACK,
+    State.NOT_RUNNING,
+    State.WAITING_PROBE,
+)
 
 
 class Scheduler:
@@ -365,6 +372,9 @@ class Scheduler:
             pacer.failed(now, pending=pending)
             pacer.in_force = False
             status = replace(status, state=State.FAILED, error=str(result))
+            if isinstance(result, ProbeError):  # It is no failure, so no setting ends its attempts.
+                pacer.retry_at = now + result.pause_s
+                status = replace(status, state=State.WAITING_PROBE)
         else:
             failures = pacer.failures
             pacer.succeeded(now, result, complete=complete)

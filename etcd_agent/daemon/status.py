@@ -58,7 +58,8 @@ class AgentStatus:
     @property
     def degraded(self) -> bool:
         return bool(self.store_error or self.reload_error) or any(
-            each.state in (State.FAILED, State.ROLLED_BACK) or each.reload_pending for each in self.resources
+            each.state in (State.FAILED, State.ROLLED_BACK, State.WAITING_PROBE) or each.reload_pending
+            for each in self.resources
         )
 
 
@@ -66,7 +67,7 @@ def summary(status: AgentStatus) -> str:
     """The line for systemd's STATUS=: "rev 4711, 3/3 applied, watching", with problems first."""
     applied = sum(each.state is State.APPLIED for each in status.resources)
     parts = [f"rev {status.revision}", f"{applied}/{len(status.resources)} applied"]
-    for state in (State.FAILED, State.ROLLED_BACK, State.NOT_RUNNING):
+    for state in (State.FAILED, State.ROLLED_BACK, State.WAITING_PROBE, State.NOT_RUNNING):
         names = [each.name for each in status.resources if each.state is state]
         if names:
             parts.append(f"{state.lower().replace('_', ' ')}: {', '.join(names[:5])}")
@@ -174,6 +175,8 @@ def report(status: AgentStatus, *, alive: bool, now: float) -> Iterable[str]:
             yield f"           warning: {warning}"
         if each.error:
             yield f"           {each.error}"
+        if each.state is State.WAITING_PROBE:
+            yield f"           if that is meant: etcd-py-agent apply --force {printable(each.name)}"
 
 
 def _time(seconds: float) -> str:

@@ -118,6 +118,8 @@ class ServiceRecord:
     attempts: Mapping[str, FailedAttempts] = field(default_factory=dict)
     """The failures since the last successful apply, by the keys that were tried, oldest first."""
     failed_reload: FailedReload | None = None
+    proven_targets: frozenset[str] = frozenset()
+    """The names of the upstreams, databases and so on whose probe has worked on this host."""
 
     @property
     def is_reload_pending(self) -> bool:
@@ -165,6 +167,10 @@ class ServiceRecord:
     def also_loaded_by(self, loaded_by: frozenset[str]) -> ServiceRecord:
         """Return the record after these were found to have the files, or to get them at their start."""
         return replace(self, loaded_by=loaded_by.union(self.loaded_by or ()))
+
+    def with_proven_targets(self, names: frozenset[str]) -> ServiceRecord:
+        """Return the record with the targets whose probe has worked on this host."""
+        return replace(self, proven_targets=names)
 
     # Probation.
 

@@ -87,6 +87,7 @@ def service_text(manifest: Manifest, record: ServiceRecord) -> bytes:
         "hold": hold,
         "attempts": record.attempts or None,
         "failed_reload": record.failed_reload,
+        "proven_targets": sorted(record.proven_targets) or None,
     }
     given = {name: value for name, value in document.items() if value is not None}
     return json.dumps(given, default=fields_of).encode() + b"\n"
@@ -109,6 +110,7 @@ def read_service(document: Document, manifest: Manifest, known: ServiceRecord) -
             hold=known.hold and _hold(document.get("hold", {}), known.hold),
             attempts={name: _attempts(each) for name, each in document.get("attempts", {}).items()},
             failed_reload=_failed_reload(failed_reload) if failed_reload else None,
+            proven_targets=frozenset(map(str, document.get("proven_targets", ()))),
         )
     except (KeyError, TypeError, AttributeError, OverflowError) as error:
         raise ValueError(f"not a record of a service: {error!r}") from error

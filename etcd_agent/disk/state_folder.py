@@ -20,6 +20,7 @@ from etcd_agent.disk.manifest import Manifest
 from etcd_agent.disk.ownership import Owners
 from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.disk.saved_acls import SavedAcls
+from etcd_agent.disk.saved_targets import SavedTargets
 from etcd_agent.disk.stage import Stage
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.service import Owed
@@ -59,6 +60,10 @@ class StateFolder:
         self.destinations = FileCache(files)
         self.generations = Generations(files, f"{path}/generations")
         self.acls = SavedAcls(files, f"{path}/acls")
+
+    def saved_targets(self, *, most: int, keeps_logins: bool) -> SavedTargets:
+        """What the latest ``most`` contents of the files point to."""
+        return SavedTargets(self._files, self._path, most=most, keeps_logins=keeps_logins)
 
     def own(self, files: Mapping[str, _T]) -> Mapping[str, _T]:
         """``files``, by destination, without those that another resource now writes."""

@@ -7,8 +7,8 @@
     <prefix>/answer/<host>/<id>   {resources: [{name, diff, error}]}, with a lease of ``ANSWER_TTL_S``
 
 A host whose resources do not read the key does not answer. No answer has a diff or an error text of a
-resource that shares keys with a sensitive one. Declared secrets are masked. The host reads a proposal with
-its own permissions, because all agents can read a request.
+resource that shares keys with a sensitive one, except that of a probe. Declared secrets are masked. The host
+reads a proposal with its own permissions, because all agents can read a request.
 """
 
 from __future__ import annotations
@@ -19,12 +19,14 @@ import random
 import shlex
 import threading
 from base64 import b64decode
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
+from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, grant_command, read_resource
@@ -106,7 +108,7 @@ def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
     return {
         "name": preview.resource.name,
         "diff": text,
-        "error": SENSITIVE if error and has_secrets else error,
+        "error": (SENSITIVE if error and has_secrets else error) or preview.waits[:MAX_ERROR],
     }
 
 
@@ -132,6 +134,7 @@ class PlanResponder:
         self._config = config
         self._store = store
         self._new_applier = new_applier
+        self._probes: defaultdict[str, ProbeMemory] = defaultdict(ProbeMemory)
         self._closing = threading.Event()
         self._follow = Follow(store.client, requests_prefix(config))
         threading.Thread(target=self._run, name="plans", daemon=True).start()
@@ -211,7 +214,14 @@ class PlanResponder:
         try:
             return [
                 document_of(
-                    preview_of(applier, resource, read, change, declared=declared),
+                    preview_of(
+                        applier,
+                        resource,
+                        read,
+                        change,
+                        declared=declared,
+                        through_store=self._probes[resource.name],
+                    ),
                     has_secrets=applier.has_secrets(resource),
                 )
                 for resource in list(resources.values())[:MAX_RESOURCES]

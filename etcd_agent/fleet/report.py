@@ -4,7 +4,7 @@ The states are those of OpAMP's remote configuration status. Only changes are wr
 ``settle_s`` are written together. A resource that passes through PENDING and APPLYING back to its old state
 causes no report. A new revision alone is reported only if the resource's keys have changed, and waits for
 ``REVISION_S``; so an idle agent writes nothing. A report contains no value from the store, and for a resource
-with a sensitive file not even the text of an error.
+with a sensitive file not even the text of an error. The exception is the address of a probe that fails.
 
 The main loop passes each status on without waiting; a thread writes them. While the store is unreachable,
 the newest status of each resource is kept, and written afterwards.
@@ -22,8 +22,8 @@ from importlib import metadata
 from typing import Any
 
 from etcd_agent.errors import ConfigError
-from etcd_agent.model.results import ResourceStatus
-from etcd_agent.model.settings import AgentConfig, Retry
+from etcd_agent.model.results import ResourceStatus, State
+from etcd_agent.model.settings import AgentConfig, Resource, Retry
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.expiry import expiries
 from etcd_agent.store.follower import with_remedy
@@ -47,16 +47,24 @@ Document = Mapping[str, Any]
 def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
     """Return the report of a resource, without the texts of a sensitive one."""
     warnings = [warning[:MAX_ERROR] for warning in status.warnings[:_MOST_WARNINGS]]
+    hides_error = sensitive and status.state is not State.WAITING_PROBE
     return {
         "state": str(status.state),
         "revision": status.revision,
         "hash": status.hash,
         "since": round(status.since, 3),
-        "error": public_error(status.error, sensitive=sensitive, is_store_replaced=status.is_store_replaced),
+        "error": public_error(
+            status.error, sensitive=hides_error, is_store_replaced=status.is_store_replaced
+        ),
         "reload_pending": status.reload_pending,
         "drift": list(status.drift),
         **({"warnings": [SENSITIVE] if sensitive else warnings} if warnings else {}),
     }
+
+
+def _is_untested(resource: Resource) -> bool:
+    """Whether the resource follows keys, and has neither a probe nor a health check of its own."""
+    return bool(resource.ranges) and resource.probe is None and not resource.health.configured
 
 
 def is_news(written: Document | None, document: Document) -> bool:
@@ -111,6 +119,7 @@ class StoreReporter:
             for resource in config.resources
         }
         self._keys = {resource.name: list(resource.ranges) for resource in config.resources}
+        self._untested = {resource.name for resource in config.resources if _is_untested(resource)}
         self._about: Document = {
             "version": metadata.version("etcd-py"),
             "started": round(time.time(), 3),
@@ -139,6 +148,8 @@ class StoreReporter:
         """Queue a resource's status. It replaces one that is not written yet."""
         document = document_of(status, sensitive=self._sensitive.get(status.name, True))
         document["keys"] = self._keys.get(status.name, [])
+        if status.name in self._untested:
+            document["untested"] = True
         with self._news:
             self._latest[status.name] = document
             self._news.notify()

@@ -23,13 +23,14 @@ import pluggy
 
 from etcd_agent.hooks.adoption import Adoption
 from etcd_agent.model.access import ServiceAccess
+from etcd_agent.model.probe import Probe, Target
 from etcd_agent.model.results import NO_KEYS, Applied, Event, Problem, Snapshot, Staged
 from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Resource
 from etcd_agent.store.keyspace import View
 
 PROJECT = "etcd_py_agent"
-HOOK_API = "1.1"
+HOOK_API = "1.2"
 
 hookspec = pluggy.HookspecMarker(PROJECT)
 hookimpl = pluggy.HookimplMarker(PROJECT)
@@ -101,6 +102,24 @@ class AgentSpecs:
 
         ``staged`` names all files of the resource as they would be, changed or not, and the destinations that
         would be removed. None means no objection.
+        """
+
+    @hookspec
+    def agent_targets(
+        self, resource: Resource, files: Mapping[str, bytes], snapshot: Snapshot
+    ) -> list[Target] | None:
+        """Say what the files point to, such as upstreams or databases. *Observation.* Since 1.2.
+
+        Called in every pass of a resource with ``[probe]``, so it must be quick and use no network. ``files``
+        are the contents by destination. ``snapshot`` has their keys, or none if these are not known.
+        """
+
+    @hookspec
+    def agent_probe(self, resource: Resource, targets: Sequence[Target]) -> list[Probe] | None:
+        """Try those of the targets that this plugin has named, from this host. *Observation.* Since 1.2.
+
+        Called before files are replaced, by ``plan``, and for the targets of earlier files. It must change
+        nothing. A target without an answer cannot be tried. The agent decides whether the change waits.
         """
 
     @hookspec

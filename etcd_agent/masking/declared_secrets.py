@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from etcd_agent.errors import AgentError, StoreError
+from etcd_agent.errors import AgentError, ProbeError, StoreError
 from etcd_agent.masking import redact
 from etcd_agent.model.results import APPLIED, UNCHANGED, Entry, Snapshot
 from etcd_client._tools.secrets import Secrets
@@ -40,6 +40,8 @@ class DeclaredSecrets:
 
         if isinstance(result, StoreError):  # It quotes no file, and another request would fail too.
             return result
+        if isinstance(result, ProbeError):
+            return type(result)(masked(str(result)), result.targets, result.pause_s)
         if isinstance(result, AgentError):
             text = masked(str(result))
             return result if text == str(result) else type(result)(text)

@@ -32,7 +32,7 @@ from types import CodeType
 from typing import Any, TypeVar
 from urllib.parse import quote, quote_plus, unquote_plus
 
-from etcd_agent.errors import AgentError, unexpected
+from etcd_agent.errors import AgentError, ProbeError, unexpected
 from etcd_agent.model.results import PassOutcome
 from etcd_common.display.escapes import readings
 
@@ -269,7 +269,7 @@ def masked(text: str) -> str:
 
 def cleaned(result: Result) -> Result:
     """The error or outcome, without the secrets of the resource that this thread works on."""
-    if current_secrets() is None:
+    if current_secrets() is None or isinstance(result, ProbeError):  # It has addresses, but no secret.
         return result
     if isinstance(result, AgentError):
         return type(result)(masked(str(result)))

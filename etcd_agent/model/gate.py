@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -71,6 +71,12 @@ class Gate(Protocol):
 
     def rendered(self, resource: Resource, files_hash: str) -> None:
         """Note that the step would lead to these files."""
+
+    def await_turn(self, resource: Resource) -> WaitNotice | None:
+        """As ``acquire``, but without taking the slot: the host may now probe, and is not exposed yet."""
+
+    def is_forced(self, resource: Resource, targets: Sequence[str]) -> bool:
+        """Whether an operator has forced the step on the group although these targets fail."""
 
     def acquire(self, resource: Resource, revision: int) -> WaitNotice | None:
         """Ask for a slot, between check and swap.

@@ -94,6 +94,14 @@ class Check:
 
 
 @dataclass(frozen=True, slots=True)
+class ProbeSettings:
+    """``[probe]``: the plugins try what new files point to, and so does ``cmd``."""
+
+    cmd: Command | None = None
+    timeout_s: float = 5.0
+
+
+@dataclass(frozen=True, slots=True)
 class Reload:
     """How the service loads new files: by a command, an action on a systemd unit, or a plugin.
 
@@ -183,6 +191,7 @@ class Resource:
 
     ``sources``: the names and texts of its template files, if they are not to be read from their folder.
     ``allow_no_keys``: without any key, it may still replace a file that the agent has not written.
+    ``probe``: None if its changes are not tried first.
     """
 
     name: str
@@ -207,6 +216,7 @@ class Resource:
     layer_patterns: tuple[str, ...] = ()
     sources: tuple[tuple[str, str], ...] = ()
     allow_no_keys: bool = False
+    probe: ProbeSettings | None = None
 
     @property
     def prefixes(self) -> tuple[str, ...]:
@@ -219,6 +229,11 @@ class Resource:
         output of commands.
         """
         return any(template.sensitive for template in self.templates)
+
+    @property
+    def probe_limit_s(self) -> float:
+        """About the longest time of a pass's probes: the new targets, the old ones, the new ones again."""
+        return 3 * self.probe.timeout_s if self.probe else 0.0
 
     def template_of(self, dest: str) -> Template | None:
         """The template whose ``dest`` this is, or else the closest pattern that it fits; None without either.

@@ -27,6 +27,7 @@ def preview_all(
     change: Change,
     *,
     check: bool,
+    probe: bool,
     show_secrets: bool,
     step: Callable[[str], AbstractContextManager[None]],
 ) -> list[Preview]:
@@ -48,7 +49,7 @@ def preview_all(
     previews = []
     for number, resource in enumerate(resources, start=1):
         with step(f"rendering and checking {resource.name} ({number} of {len(resources)})"):
-            preview = preview_of(applier, resource, read, change, check=check, declared=declared)
+            preview = preview_of(applier, resource, read, change, check=check, probe=probe, declared=declared)
         previews.append(replace(preview, error=None) if _is_accepted(config, preview) else preview)
     return previews
 

@@ -190,9 +190,11 @@ def run(
     timeout_s: float,
     env: Mapping[str, str] | None = None,
     ends_at_stop: bool | Callable[[], bool] = False,
+    stdin: bytes | None = None,
 ) -> Result:
     """Run until the command ends or reaches the limit. Never raises; status 127 means that it could
     not be started. ``ends_at_stop``: the agent's stop counts as the limit too; a function says from when.
+    ``stdin`` is its input.
     """
     argv = ["/bin/sh", "-c", command] if isinstance(command, str) else list(command)
     inherited = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
@@ -200,7 +202,7 @@ def run(
         try:
             process = subprocess.Popen(
                 argv,
-                stdin=subprocess.DEVNULL,
+                stdin=subprocess.DEVNULL if stdin is None else subprocess.PIPE,
                 stdout=output,
                 stderr=subprocess.STDOUT,
                 cwd="/",
@@ -209,6 +211,8 @@ def run(
             )
         except (OSError, ValueError) as error:
             return Result(127, f"cannot be started: {error}")
+        if stdin is not None:
+            threading.Thread(target=_feed, args=(process.stdin, stdin), name="stdin", daemon=True).start()
         with workers.idle():
             ended = _end_of(process)
             timed_out = not (
@@ -218,6 +222,12 @@ def run(
             )
             status = _kill(process, ended) if timed_out else process.wait()
         return Result(status, read_output(output), timed_out)
+
+
+def _feed(pipe: IO[bytes], content: bytes) -> None:
+    """Write a command's input and close it. The command need not read it."""
+    with contextlib.suppress(BrokenPipeError), pipe:
+        pipe.write(content)
 
 
 def _wait_unless_stopping(

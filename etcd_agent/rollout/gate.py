@@ -11,7 +11,7 @@ import math
 import random
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -129,7 +129,7 @@ class FleetGate:
         """Ask for a grant, wait a moment for it, and take the slot. Returns None, or why to wait."""
         records = self._member.tracked[resource.name].records
         has_slot, repeats_bake = records.attempt is not None, records.has_unfinished_bake
-        notice = self._claim(resource, revision)
+        notice = self._ask(resource, partial(self._member.claim, resource.name, revision))
         if not has_slot and (attempt := records.attempt):
             self._begin_attempt(resource, attempt.grant, repeats_bake=repeats_bake)
         return notice
@@ -145,8 +145,18 @@ class FleetGate:
         """Return the main processes of the resource's services, if they are known. Without the lock."""
         return main_processes(self.plugins, resource) if self.plugins else None
 
-    def _claim(self, resource: Resource, revision: int) -> WaitNotice | None:
-        """Do the part of ``acquire`` that needs the lock."""
+    def await_turn(self, resource: Resource) -> WaitNotice | None:
+        """Ask for a grant and wait a moment for it, but do not use it. Returns None, or why to wait."""
+        return self._ask(resource, partial(self._member.notice_for, resource.name))
+
+    def is_forced(self, resource: Resource, targets: Sequence[str]) -> bool:
+        """Whether an operator has forced the running step. Without the store, the change goes on waiting."""
+        with self._lock, suppress(EtcdError):
+            return self._member.is_forced(resource.name, targets)
+        return False
+
+    def _ask(self, resource: Resource, then: Callable[[], WaitNotice | None]) -> WaitNotice | None:
+        """Ask for a grant, wait a moment for it, and return the result of ``then``."""
         with self._lock:
             tracked = self._member.tracked[resource.name]
             records = tracked.records
@@ -157,7 +167,7 @@ class FleetGate:
                 self._start_threads()
                 self._member.ask(resource.name)
                 self._lock.wait_for(lambda: records.attempt or records.current_grant, _ANSWER_S)
-                return self._member.claim(resource.name, revision)
+                return then()
             except EtcdError as error:
                 raise store_error(error, resource) from error
             finally:

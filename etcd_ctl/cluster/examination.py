@@ -336,11 +336,19 @@ def _agents(client: Client, prefix: str) -> dict[str, Agent]:
             if report.get("state") in (State.UNKNOWN, State.NOT_RUNNING)
         ]
         expires = (host.about or {}).get("certificate_expires")
+        waiting = [
+            (name, str(report.get("error")))
+            for name, report in host.resources.items()
+            if report.get("state") == State.WAITING_PROBE
+        ]
+        untested = [name for name, report in host.resources.items() if report.get("untested")]
         agents[host.name] = Agent(
             host.is_alive,
             failed,
             expires if isinstance(expires, int) else 0,
             unproven,
+            waiting=waiting,
+            untested=untested,
             reload_refused=host.has_refused_reload,
         )
     return agents

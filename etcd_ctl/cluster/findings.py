@@ -455,6 +455,10 @@ def _agents(cluster: Cluster) -> Iterator[Finding]:
         yield Finding(
             WARNING, "agents", text, "vi /etc/etcd-py-agent/agent.toml  # give each its own [host] id"
         )
+    if waiting := [(host, *each) for host, agent in agents if agent.running for each in agent.waiting]:
+        names = [f"{name} on {host}" for host, name, _ in waiting]
+        fix = "etcd-pyctl fleet  # correct the key, or start what it names; the change then follows by itself"
+        yield Finding(WARNING, "probe", f"{_listed(names)}: {waiting[0][2]}", fix)
 
 
 def _agent_certificates(cluster: Cluster) -> Iterator[Finding]:
@@ -521,6 +525,8 @@ def notices(cluster: Cluster) -> Iterator[str]:
         f"{name} on {host} is {state}" for host, agent in running for name, state in agent.unproven
     ]:
         yield f"{_listed(unproven)}; see etcd-pyctl fleet"
+    if untested := sorted({name for _, agent in running for name in agent.untested}):
+        yield f"neither a probe nor a health check protects {_listed(untested)}; see docs/reference/probes.md"
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -31,6 +31,10 @@ class Agent(NamedTuple):
     unproven: Sequence[tuple[str, str]] = ()
     """Its resources that are UNKNOWN or NOT_RUNNING, each with that state."""
     reload_refused: bool = False
+    waiting: Sequence[tuple[str, str]] = ()
+    """Its resources whose change waits for a probe, each with the reason."""
+    untested: Sequence[str] = ()
+    """Its resources with neither a probe nor a health check."""
 
 
 @dataclass(slots=True)

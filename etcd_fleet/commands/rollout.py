@@ -303,6 +303,31 @@ def rollout_promote(
         echo(f"rollout {record.resource} #{record.number} goes on" + " to all hosts" * to_all)
 
 
+@rollout.command("force")
+@_group
+@_resource
+@_number
+def rollout_force(caller: Caller, group: str | None, resource: str | None, number: int | None) -> None:
+    """Apply a change that waits for its probe.
+
+    The hosts take it in their usual stages, with checks and health check. A later change is probed again.
+
+    \b
+    Example:
+      PROGRAM rollout force web --resource nginx
+    """
+    paths = paths_of(caller, group)
+    with caller.connect() as client:
+        _check_group(client, caller, paths, is_refused=True)
+        records = read_group(client, paths, resource)
+        _check_number(records, resource, number)
+        forced = actions.force(client, records, by=caller.signature())
+    if not forced:
+        raise NotApplicable(f"no change of group {paths.group} waits for a probe")
+    for name, reason in forced.items():
+        echo(f"{name} is forced on group {paths.group}; it said: {reason}")
+
+
 def _check_number(group: Group, resource: str | None, number: int | None) -> None:
     """Refuse a ``--rollout`` that is not the latest one of its resource."""
     if number is None:

@@ -1,4 +1,4 @@
-"""What an operator can do, besides an undo: halt, resume, promote, and forget a host.
+"""What an operator can do, besides an undo: halt, resume, promote, force, and forget a host.
 
 The console writes the same keys. Every function raises EtcdError. ``by`` names the operator, for people.
 """
@@ -12,7 +12,7 @@ from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.paths import Paths, host_key
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Halt, RolloutRequest
+from etcd_fleet.protocol.records import Force, Halt, RolloutRequest
 from etcd_fleet.state.group import Group
 
 
@@ -76,6 +76,23 @@ def _can_promote(rollout: Progress, *, to_all: bool) -> bool:
     if rollout.state == RolloutPhase.IN_PROGRESS:
         return to_all
     return rollout.state in (RolloutPhase.PAUSED, RolloutPhase.BLOCKED)
+
+
+def force(client: Client, group: Group, *, by: str) -> dict[str, str]:
+    """Let all hosts apply each change that waits for a probe. Returns why each resource has waited."""
+    forced = {}
+    for resource in list(group.resources):
+        statuses = group.living(resource).values()
+        if waiting := [status for status in statuses if status.waits_for]:
+            record = Force(
+                by=by,
+                changes=tuple(sorted({status.change for status in statuses})),
+                targets=tuple(sorted({target for status in waiting for target in status.waits_for})),
+            )
+            with needing(f"write {group.paths.folder('promote')}", "--group", group.paths.group):
+                client.put(group.paths.force(resource), dump(record))
+            forced[resource] = waiting[0].error
+    return forced
 
 
 def forget_host(client: Client, report_prefix: str, host: str) -> int:

@@ -16,6 +16,7 @@ class State(StrEnum):
     UNKNOWN = "UNKNOWN"
     PENDING = "PENDING"
     WAITING_SLOT = "WAITING_SLOT"
+    WAITING_PROBE = "WAITING_PROBE"
     APPLYING = "APPLYING"
     APPLIED = "APPLIED"
     FAILED = "FAILED"
@@ -130,6 +131,7 @@ class Reason(StrEnum):
     # Blocked
     HOST_DIED = "host died"
     HOST_REFUSES = "host refuses"
+    PROBE_FAILS = "probe fails"
     CANARY_DEAD = "canary dead"
     TOO_FEW_HOSTS = "too few hosts"
     STAGE_FULL = "stage full"

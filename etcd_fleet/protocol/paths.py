@@ -148,3 +148,7 @@ class Paths:
     def promotion(self, resource: str) -> str:
         """Return the key of the ``Request`` for a promotion."""
         return self.key("promote", resource)
+
+    def force(self, resource: str) -> str:
+        """Return the key of a ``Force``. It is in this folder because operators may write there."""
+        return self.key("promote", resource, "force")

@@ -122,6 +122,8 @@ class HostStatus(SparseRecord):
     """The roots with a changed key that a later layer overrides, so that this host cannot test it."""
     error: str = ""
     """Why it refuses the present version, or which service is down."""
+    waits_for: tuple[str, ...] = field(default=(), kw_only=True)
+    """It refuses only until the probes of these targets pass. The names are hashes."""
     restore_error: str = field(default="", metadata=stored_as("stuck"))
     """Why it cannot return to the last good state."""
 
@@ -279,6 +281,17 @@ class SettingsInForce:
     """The hosts whose templates are not those of most, as of the last time that no rollout was open."""
     overruled: tuple[str, ...] = ()
     """If the hosts disagree on what the policy leaves to them: those whose own settings are not these."""
+
+
+@dataclass(frozen=True, slots=True)
+class Force:
+    """Lets the hosts apply a change although its probes fail. It stays, for hosts that come later."""
+
+    by: str = ""
+    changes: tuple[str, ...] = ()
+    """The ``change`` of each host's status at that time."""
+    targets: tuple[str, ...] = ()
+    """The ``waits_for`` of those that waited."""
 
 
 @dataclass(frozen=True, slots=True)

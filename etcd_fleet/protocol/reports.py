@@ -3,7 +3,8 @@
     <prefix>/<host>             {version, started, group, labels, canary, plans, services}, with a lease: the
                                 key is there while the agent lives; with TLS it also has certificate_expires
     <prefix>/<host>/<resource>  {state, revision, hash, since, error, reload_pending, drift, keys}, without a
-                                lease: the last report stays readable when the host is gone
+                                lease: the last report stays readable when the host is gone; `untested` is
+                                true for a resource with neither a probe nor a health check
 
 Reports stay plain JSON objects, because ``--json`` passes on the fields of every release. Any field may be
 missing or of another type. etcd_agent/fleet/report.py writes them.

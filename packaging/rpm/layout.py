@@ -27,7 +27,9 @@ PACKAGE_OF = {
     "apsw": "server", "protobuf": "server", "google-crc32c": "server",
     "jinja2": "agent", "markupsafe": "agent", "pluggy": "agent", "tomlkit": "agent",
     "jsonschema": "agent", "jsonschema-specifications": "agent", "referencing": "agent", "rpds-py": "agent",
-    "attrs": "agent", "google-re2": "agent", "apsw-sqlite3mc": "encryption",
+    "attrs": "agent", "google-re2": "agent", "pg8000": "agent", "scramp": "agent", "pymysql": "agent",
+    "redis": "agent", "async-timeout": "agent", "python-dateutil": "agent", "six": "agent",
+    "apsw-sqlite3mc": "encryption",
 }  # fmt: skip
 """Who needs a distribution alone; the others are for both."""
 PART_OF = {

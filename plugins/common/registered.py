@@ -8,6 +8,7 @@ address is left out with a warning. So is any other key in the folder of service
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import re
 from collections.abc import Iterator, Mapping
@@ -38,6 +39,36 @@ class Instance:
         """The fields, with the metadata ``weight`` reduced to ``most``, or the weight 0 if it is drained."""
         weight = 0 if self.is_drained else formats.weight_of(self.metadata or {})
         return dict(self.fields) if weight is None else {**self.fields, "weight": min(weight, most)}
+
+
+@dataclass(frozen=True, slots=True)
+class Registrations:
+    """The absolute key of each registered address, and the addresses that are drained."""
+
+    keys: Mapping[str, str]
+    drained: frozenset[str]
+
+
+def registrations(view: View, plugin: str) -> Registrations:
+    """Find the registered and the drained addresses among all keys, whichever template reads them."""
+    instances = Instances(view, plugin)
+    marks = drain.marks_in(
+        (key, view.get_bytes(key).decode(errors="replace"))
+        for key in filter(drain.is_mark, view.keys())
+        if not key.endswith("/")
+    )
+    keys, drained = {}, set()
+    for key in view.keys():  # noqa: SIM118 (View is no dict)
+        with contextlib.suppress(ValueError, RenderError):  # Most keys name no server.
+            is_registered = instances.is_of_program(key)
+            if not is_registered and not marks:
+                continue
+            address = instances.address_in(key)
+            if drain.is_drained(key, address, marks):
+                drained.add(host_port(address))
+            elif is_registered:
+                keys[host_port(address)] = view.absolute(key)
+    return Registrations(keys, frozenset(drained))
 
 
 def setting(table: Table, resource: Resource) -> str:
@@ -120,6 +151,19 @@ class Instances(Reader):
 
     def is_registration(self, key: str) -> bool:
         return "Addr" in self.fields(key, "address")
+
+    def is_of_program(self, key: str) -> bool:
+        """Whether a key has a lease, lies in the folder of services, or has the form of a registration."""
+        is_shared = bool(self.folder) and key.startswith(f"{self.folder}/")
+        may_be_one = b'"Addr"' in self._view.get_bytes(key)  # That spares parsing all other values.
+        return is_shared or self._view.has_lease(key) or (may_be_one and self.is_registration(key))
+
+    def address_in(self, key: str) -> Any:
+        """The address of a registration or of a server's key. Raises ValueError or RenderError."""
+        try:
+            return registry.parse(key, self._view.getv(key), has_lease=self._view.has_lease(key)).address
+        except ValueError:
+            return self.fields(key, "address").get("address")
 
     def registered(self, key: str) -> Iterator[Instance]:
         """The instance that the key registers; none if it has no usable address."""

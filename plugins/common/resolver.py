@@ -2,7 +2,8 @@
 
 nginx and HAProxy refuse their whole configuration for one name that does not resolve, so the plugins look
 first. A name that does not exist has no addresses. If DNS itself fails, a name keeps the addresses that are
-in the file on disk: an outage of DNS must not take working servers away.
+in the file on disk: an outage of DNS must not take working servers away. In a resource with a probe it
+keeps them in both cases, as the running service would.
 """
 
 from __future__ import annotations
@@ -43,14 +44,19 @@ def contents(files: Mapping[str, str]) -> dict[str, bytes]:
     return {dest: text.encode(errors="surrogateescape") for dest, text in files.items()}
 
 
-def resolve(names: Iterable[str], known: Iterable[tuple[str, str]], timeout_s: float) -> dict[str, Answer]:
-    """An answer for each name. ``known`` are the pairs of name and address on disk."""
+def resolve(
+    names: Iterable[str], known: Iterable[tuple[str, str]], timeout_s: float, *, keeps_missing: bool = False
+) -> dict[str, Answer]:
+    """An answer for each name. ``known`` are the pairs of name and address on disk.
+
+    ``keeps_missing``: a name that no longer exists keeps its addresses too.
+    """
     last: dict[str, dict[str, None]] = {}
     for name, address in known:
         last.setdefault(name, {})[address] = None
     wanted = sorted(set(names))
     found = _all_at_once(wanted, timeout_s)
-    return {name: _answer(found.get(name), tuple(last.get(name, ()))) for name in wanted}
+    return {name: _answer(found.get(name), tuple(last.get(name, ())), keeps_missing) for name in wanted}
 
 
 def warnings(answers: Mapping[str, Answer]) -> Iterator[str]:
@@ -60,13 +66,14 @@ def warnings(answers: Mapping[str, Answer]) -> Iterator[str]:
             yield f"{name} does not resolve ({answer.problem}); {effect}"
 
 
-def _answer(found: tuple[str, ...] | OSError | None, last: tuple[str, ...]) -> Answer:
+def _answer(found: tuple[str, ...] | OSError | None, last: tuple[str, ...], keeps_missing: bool) -> Answer:
     if isinstance(found, tuple):
         return Answer(found)
     if found is None:
         return Answer(last, "no answer in time")
     does_not_exist = found.errno in (socket.EAI_NONAME, socket.EAI_NODATA, socket.EAI_ADDRFAMILY)
-    return Answer(() if does_not_exist else last, found.strerror or str(found), does_not_exist)
+    addresses = () if does_not_exist and not keeps_missing else last
+    return Answer(addresses, found.strerror or str(found), does_not_exist)
 
 
 def _all_at_once(names: Sequence[str], timeout_s: float) -> dict[str, tuple[str, ...] | OSError]:

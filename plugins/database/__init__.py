@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import re
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,10 +18,13 @@ from etcd_agent import (
     Activity,
     Adapted,
     Applied,
+    Probe,
     Problem,
     ReloadError,
     Resource,
     ServiceState,
+    Snapshot,
+    Target,
     View,
     attached,
     hookimpl,
@@ -31,7 +34,7 @@ from etcd_agent import (
 )
 
 from ..common import envfile, extra_lines, processes
-from . import drivers, formats, model, option_file, pool, shared_file, spring
+from . import drivers, formats, model, option_file, pool, probe, shared_file, spring
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -206,6 +209,20 @@ def agent_adapt(
         if (form := shared_file.FORMATS.get(template.src)) and (dest := template.dest) in files
     }
     return Adapted(contents, own_parts={dest: files[dest] for dest in contents})
+
+
+@hookimpl
+def agent_targets(resource: Resource, snapshot: Snapshot) -> list[Target] | None:
+    """Name the databases of the keys."""
+    settings = settings_of(resource)
+    return None if settings is None else list(probe.targets(View(resource, snapshot), settings.name))
+
+
+@hookimpl
+def agent_probe(resource: Resource, targets: Sequence[Target]) -> list[Probe] | None:
+    """Log in to the databases."""
+    own = [target for target in targets if target.plugin == NAME]
+    return probe.probe(own, resource.probe.timeout_s) if own and resource.probe else None
 
 
 @hookimpl

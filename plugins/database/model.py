@@ -7,6 +7,7 @@ name may be any text without control characters; ``formats`` quotes them.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 from collections.abc import Mapping
@@ -28,7 +29,7 @@ FALLBACK = "*"
 DEFAULT_SOCKET = ""
 """The host of a PostgreSQL URL that names none: the socket folder that libpq was built with."""
 _FIELDS = ("engine", "host", "port", "user", "password", "database", "patroni", "role", "url")
-_GROUPS = ("options", "jdbc", "pgbouncer", "go", "dotnet", "rails", "django", "php", "sqlalchemy")
+GROUPS = ("options", "jdbc", "pgbouncer", "go", "dotnet", "rails", "django", "php", "sqlalchemy")
 _SECTIONS = ("users", "peers")
 LEVELS = ("/pgbouncer", "/pgbouncer/users", "/pgbouncer/peers", "/databases")
 # With these settings of pgbouncer a key could write any file of its user, or make that user root.
@@ -158,6 +159,15 @@ def databases(view: View) -> tuple[Database, ...]:
     return tuple(reader.database(name) for name in reader.database_names())
 
 
+def valid_databases(view: View) -> list[Database]:
+    """The databases whose keys are right. A wrong one matters only to the templates that use it."""
+    reader, found = _Reader(view), []
+    for name in view.ls("/databases") if view.resource.covers("/databases") else ():
+        with contextlib.suppress(RenderError):
+            found.append(reader.database(name))
+    return found
+
+
 def database(view: View, name: str) -> Database:
     """The database ``name``; "" for the only one."""
     reader = _Reader(view)
@@ -201,7 +211,7 @@ class _Reader(Reader):
     def database(self, name: str) -> Database:
         top = f"/databases/{name}"
         data = self._object(top, "url") if self.exists(top) else self._tree(top)
-        self.names(top, data, (*_FIELDS, *_GROUPS))
+        self.names(top, data, (*_FIELDS, *GROUPS))
         has_url, has_host_field = "url" in data, "host" in data
         url_options = tuple(self.field(top, data, "url", _url)[0]["options"]) if has_url else ()
         data, notation = self._with_url(top, data) if has_url else (data, urls.Notation())
@@ -226,7 +236,7 @@ class _Reader(Reader):
         servers = self._servers(top, data, None if has_host_field else default_host, default_port)
         if named == MONGODB_SRV and (len(servers) > 1 or "port" in data):
             self.fail(top, f"{MONGODB_SRV} takes one host name and no port")
-        groups: dict[str, Any] = {each: self._options(top, data.get(each, {}), each) for each in _GROUPS}
+        groups: dict[str, Any] = {each: self._options(top, data.get(each, {}), each) for each in GROUPS}
         return Database(
             name,
             engine,
@@ -295,11 +305,11 @@ class _Reader(Reader):
         return self.fields(top, plain if is_url else None)
 
     def _tree(self, top: str) -> Mapping[str, Any]:
-        self.known(top, (*_FIELDS, *_GROUPS))
+        self.known(top, (*_FIELDS, *GROUPS))
         data: dict[str, Any] = {}
         for name in self.children(top):
             key = f"{top}/{name}"
-            if name in _GROUPS:
+            if name in GROUPS:
                 if self.exists(key):
                     self.fail(key, "expected an object of names and values, or a key below it for each")
                 data[name] = self._leaves(key)

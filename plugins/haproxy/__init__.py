@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import signal
 import tempfile
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
@@ -21,6 +21,7 @@ from etcd_agent import (
     Adapted,
     Applied,
     CheckError,
+    Probe,
     Problem,
     ReloadError,
     Resource,
@@ -28,6 +29,7 @@ from etcd_agent import (
     ServiceState,
     Snapshot,
     Staged,
+    Target,
     Use,
     View,
     attached,
@@ -39,9 +41,10 @@ from etcd_agent import (
     templates_beside,
 )
 
-from ..common import certificates, processes, undefined, web_service
+from ..common import certificates, processes, undefined, upstreams, web_service
 from ..common.versions import Program
 from . import access, check, control, fields, inherited, model, references, runtime
+from .targets import targets_in
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
@@ -160,6 +163,20 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     for real, path in {**files, **check.data_files(staged)}.items():
         reason = reason.replace(path, real)
     return Problem(f"haproxy -c: {reason}")
+
+
+@hookimpl
+def agent_targets(resource: Resource, files: Mapping[str, bytes], snapshot: Snapshot) -> list[Target] | None:
+    """Name the backends that the files give servers to."""
+    settings = settings_of(resource)
+    return None if settings is None else list(targets_in(View(resource, snapshot), settings.conf, files))
+
+
+@hookimpl
+def agent_probe(resource: Resource, targets: Sequence[Target]) -> list[Probe] | None:
+    """Connect to the servers of the backends."""
+    own = [target for target in targets if target.plugin == NAME]
+    return upstreams.probe(own, resource.probe.timeout_s) if own and resource.probe else None
 
 
 @hookimpl

@@ -22,11 +22,17 @@ _BACKEND = re.compile(r"^backend (\S+)\n((?: .*\n)*)", re.MULTILINE)
 _SERVER = re.compile(r"^ +server(?:-template)? ", re.MULTILINE)
 
 
-def adapt(files: Mapping[str, bytes], previous: Mapping[str, bytes], timeout_s: float) -> Adapted:
+def adapt(
+    files: Mapping[str, bytes],
+    previous: Mapping[str, bytes],
+    timeout_s: float,
+    *,
+    keeps_missing: bool = False,
+) -> Adapted:
     texts = resolver.texts(files)
     known = [pair for text in resolver.texts(previous).values() for pair in _RESOLVED.findall(text)]
     names = (name for text in texts.values() for name in _NAMED.findall(text))
-    answers = resolver.resolve(names, known, timeout_s)
+    answers = resolver.resolve(names, known, timeout_s, keeps_missing=keeps_missing)
     methods = _methods(answers, dict(known))
     adapted = {dest: _with_methods(text, methods) for dest, text in texts.items() if _NAMED.search(text)}
     empty = (warning for text in texts.values() for warning in _empty(text))

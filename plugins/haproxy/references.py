@@ -53,7 +53,9 @@ def adapt(
 ) -> Adapted:
     """The hook ``agent_adapt``: adds the missing backends, and resolves the names of servers."""
     added = resolver.contents(_with_named_backends(resource, conf, files, previous))
-    adapted = names.adapt({**files, **added}, previous, resource.check.timeout_s)
+    adapted = names.adapt(
+        {**files, **added}, previous, resource.check.timeout_s, keeps_missing=resource.probe is not None
+    )
     return Adapted({**added, **adapted.files}, adapted.warnings)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import http.client
 import os
 import signal
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -21,12 +21,14 @@ from etcd_agent import (
     Adoption,
     Applied,
     CheckError,
+    Probe,
     Problem,
     Resource,
     ServiceAccess,
     ServiceState,
     Snapshot,
     Staged,
+    Target,
     Use,
     View,
     attached,
@@ -37,7 +39,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from ..common import certificates, key_reader, processes, undefined, web_service
+from ..common import certificates, key_reader, processes, undefined, upstreams, web_service
 from . import (
     access,
     adoption,
@@ -54,6 +56,7 @@ from . import (
 )
 from .configuration import Configuration
 from .invocation import Invocation
+from .targets import targets_in
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
@@ -194,6 +197,20 @@ def _invocation(resource: Resource, settings: Settings) -> Invocation:
     running = nginx.invocation(master)
     binary = settings.binary if "binary" in (resource.settings(NAME) or {}) else running.binary
     return replace(running, binary=binary, prefix=settings.prefix or running.prefix)
+
+
+@hookimpl
+def agent_targets(resource: Resource, files: Mapping[str, bytes], snapshot: Snapshot) -> list[Target] | None:
+    """Name the upstreams that the files give servers to."""
+    settings = settings_of(resource)
+    return None if settings is None else list(targets_in(View(resource, snapshot), settings.conf, files))
+
+
+@hookimpl
+def agent_probe(resource: Resource, targets: Sequence[Target]) -> list[Probe] | None:
+    """Connect to the servers of the upstreams."""
+    own = [target for target in targets if target.plugin == NAME]
+    return upstreams.probe(own, resource.probe.timeout_s) if own and resource.probe else None
 
 
 @hookimpl

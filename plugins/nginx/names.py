@@ -21,13 +21,20 @@ _RESOLVED = re.compile(r"^    server \[?([0-9a-f.:]+)\]?:\d+ .*; # (\S+):\d+$", 
 _EMPTY = re.compile(rf"^upstream (\S+) {{.*\n    server {re.escape(NO_SERVER)} down;$", re.MULTILINE)
 
 
-def adapt(files: Mapping[str, bytes], previous: Mapping[str, bytes], timeout_s: float) -> Adapted:
+def adapt(
+    files: Mapping[str, bytes],
+    previous: Mapping[str, bytes],
+    timeout_s: float,
+    *,
+    keeps_missing: bool = False,
+) -> Adapted:
     texts = resolver.texts(files)
     known = (found for text in resolver.texts(previous).values() for found in _RESOLVED.finditer(text))
     answers = resolver.resolve(
         (found[1] for text in texts.values() for found in _NAMED.finditer(text)),
         ((found[2], found[1]) for found in known),
         timeout_s,
+        keeps_missing=keeps_missing,
     )
     empty = [
         f"upstream {name} has no servers; its clients are refused"

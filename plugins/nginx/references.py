@@ -42,7 +42,12 @@ def host_of(target: str) -> str:
 def adapt(view: View, conf: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]) -> Adapted:
     """The hook ``agent_adapt``: completes the upstreams, and resolves the names of servers."""
     completed = resolver.contents(dict(_completed(view, conf, files, previous)))
-    adapted = names.adapt({**files, **completed}, previous, view.resource.check.timeout_s)
+    adapted = names.adapt(
+        {**files, **completed},
+        previous,
+        view.resource.check.timeout_s,
+        keeps_missing=view.resource.probe is not None,
+    )
     return Adapted({**completed, **adapted.files}, adapted.warnings)
 
 

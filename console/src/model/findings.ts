@@ -495,6 +495,15 @@ function* hosts({ agents, rollouts }: Facts): Findings {
       t("two agents have the same id, and hide each other's reports: {names}", { names: listed(shared) }),
       "vi /etc/etcd-py-agent/agent.toml  # give each its own [host] id",
     );
+  const waiting = all
+    .filter((host) => agents[host]?.running)
+    .flatMap((host) => (agents[host]?.waiting ?? []).map(([name, reason]) => ({ name, host, reason })));
+  if (waiting[0])
+    yield warning(
+      "probe",
+      `${listed(waiting.map(({ name, host }) => t("{name} on {host}", { name, host })))}: ${waiting[0].reason}`,
+      "etcd-pyctl fleet  # correct the key, or start what it names; the change then follows by itself",
+    );
 }
 
 function* groups({ rollouts }: Facts): Findings {

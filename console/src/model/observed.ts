@@ -57,7 +57,13 @@ export interface Cluster {
   isOpen: boolean;
   agents: Record<
     string,
-    { running: boolean; failed?: string[]; certificate_expires?: number; reload_refused?: boolean }
+    {
+      running: boolean;
+      failed?: string[];
+      waiting?: [string, string][];
+      certificate_expires?: number;
+      reload_refused?: boolean;
+    }
   >;
   rollouts: Record<string, Document>;
   past: Record<string, number>;

@@ -75,6 +75,8 @@ class Seen:
     """The rollout group permits a change of this host, or there is no group."""
     waiting: PassOutcome | None = None
     """Why the group does not permit it."""
+    warnings: tuple[str, ...] = ()
+    """Those of the probes."""
     has_replaced: bool = False
     failure: Failure | None = None
     reloaded: PassOutcome | None = None

@@ -43,10 +43,13 @@ class Service(Protocol):
     def owed_after_swap(self, record: ServiceRecord) -> Owed:
         """Return what the service is owed once its files are replaced."""
 
-    def record_baseline(self, *, is_urgent: bool = False) -> None:
+    def record_baseline(
+        self, *, is_urgent: bool = False, is_old_value_broken: Callable[[], bool] = lambda: False
+    ) -> None:
         """Store which services run and which checks fail, before the files are replaced.
 
-        A service that is starting gets its time first, unless the change ``is_urgent``.
+        A service that is starting gets its time first, unless the change ``is_urgent`` or replaces a
+        broken value. That question costs a probe, so it is only asked then.
         """
 
     def load_new_files(self, manifest: Manifest) -> str:
@@ -79,7 +82,9 @@ class NoService(Service):
     def owed_after_swap(self, record: ServiceRecord) -> Owed:
         return Owed.RELOAD if record.is_reload_pending else record.owed
 
-    def record_baseline(self, *, is_urgent: bool = False) -> None:
+    def record_baseline(
+        self, *, is_urgent: bool = False, is_old_value_broken: Callable[[], bool] = lambda: False
+    ) -> None:
         pass
 
     def load_new_files(self, manifest: Manifest) -> str:
@@ -141,11 +146,13 @@ class ManagedService(Service):
 
     # Before a change.
 
-    def record_baseline(self, *, is_urgent: bool = False) -> None:
+    def record_baseline(
+        self, *, is_urgent: bool = False, is_old_value_broken: Callable[[], bool] = lambda: False
+    ) -> None:
         may_wait = not self._inspector.is_booting and not is_urgent
         self._reloads.note_result(self._resource)
         while True:
-            baseline = self._baseline(may_wait=may_wait)
+            baseline = self._baseline(is_old_value_broken, may_wait=may_wait)
             is_well = not baseline.stopped and not baseline.failing_checks
             if is_well or not may_wait or not self._await_other_resources():
                 break
@@ -161,7 +168,7 @@ class ManagedService(Service):
             has_waited = True
         return has_waited
 
-    def _baseline(self, *, may_wait: bool) -> Baseline:
+    def _baseline(self, is_old_value_broken: Callable[[], bool], *, may_wait: bool) -> Baseline:
         """Observe the services. One that an earlier change has broken still counts as running."""
         manifest, record = self._state.manifest(), self._state.record()
         states, owed = self._inspector.states(manifest.current), record.services_to_bring_back
@@ -173,6 +180,8 @@ class ManagedService(Service):
         stopped = tuple(state.name for state in states if state.name not in running)
         if not self._resource.rollback.enabled or (states and not any(state.is_running for state in states)):
             return Baseline(running, stopped)
+        if may_wait and self._resource.health.configured and self._checks.rest_of_start(states):
+            may_wait = not is_old_value_broken()
         failing = set(self._failing_before_change(manifest.current, states, may_wait=may_wait))
         if manifest.changed:  # the service may still run with files that were rolled back
             failing.intersection_update(record.baseline.failing_checks)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
 
 
@@ -21,3 +22,5 @@ class Memory:
     """The main processes that have had their time to start."""
     start_timeout_s: float = DEFAULT_START_TIMEOUT_S
     """The longest one that a service of the resource has shown."""
+    probes: ProbeMemory = field(default_factory=ProbeMemory)
+    """The rejected logins, and how long a change has waited."""

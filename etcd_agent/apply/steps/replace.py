@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from dataclasses import replace
+from functools import partial
 
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
@@ -26,18 +27,18 @@ INTERRUPTED = "interrupted while files were swapped"
 def replace_files(
     work: Work, seen: Seen, step: Replace, snapshot: Snapshot, until_the_result: contextlib.ExitStack
 ) -> PassOutcome | None:
-    """Check the plan's files, get a slot, and swap them in. After an AgentError, no file has changed."""
+    """Check and probe the files, get a slot, and swap them in. After an AgentError, no file has changed."""
     plan, revision = step.plan, step.plan.target.revision
     check_and_lock(work, plan, snapshot)
     if work.gate is not None and seen.timing is Timing.LATER:
         return PassOutcome(WAITING, revision, detail="min_interval")
-    if waiting := ask_for_slot(work, revision):
+    if waiting := probe(work, seen, plan, snapshot) or ask_for_slot(work, revision):
         return waiting
     if step.is_retry:
         # A second attempt must not share the service with another resource's, or it proves nothing.
         until_the_result.enter_context(work.reloads.in_turn(work.resource))
     if work.state.manifest().phase is not Phase.WRITTEN:  # otherwise the service still has its older files
-        work.service.record_baseline()
+        work.service.record_baseline(is_old_value_broken=partial(_is_old_value_broken, work, plan))
     hold = work.state.record().hold
     if hold is not None and (hold.is_by_hand or hold.is_of(plan.target)):
         hold = None
@@ -56,6 +57,31 @@ def check_and_lock(work: Work, plan: Plan, snapshot: Snapshot) -> None:
     work.checker.check_plan(work.resource, plan, snapshot, work.state.stage)
     if work.locks is not None:
         work.locks.take(plan.changed)
+
+
+def probe(work: Work, seen: Seen, plan: Plan, snapshot: Snapshot) -> PassOutcome | None:
+    """Try what the plan's files point to. Raises ProbeError if the change must wait for that.
+
+    Returns the outcome of the pass if it is not this host's turn yet.
+    """
+    if work.prober is None:
+        return None
+    comparison = work.prober.compare(plan, snapshot)
+    if work.gate is not None and work.prober.needs_turn(comparison):
+        with workers.idle():
+            notice = work.gate.await_turn(work.resource)
+        if notice is not None:
+            return PassOutcome(WAITING, plan.target.revision, detail=notice.text, wait_reason=notice.reason)
+    seen.warnings = work.prober.admit(comparison, seen.override)
+    return None
+
+
+def _is_old_value_broken(work: Work, plan: Plan) -> bool:
+    """Whether a target fails that the plan replaces. The service then cannot become healthy by waiting."""
+    if work.prober is None:
+        return False
+    current = work.state.manifest().current
+    return bool(work.prober.failures(current, instead_of=plan.target, counts_unproven=True))
 
 
 def ask_for_slot(work: Work, revision: int) -> PassOutcome | None:

@@ -11,6 +11,7 @@ from etcd_agent.apply.rules.seen import Policy
 from etcd_agent.apply.service.control import Service
 from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.memory import Memory
+from etcd_agent.apply.service.prober import Prober
 from etcd_agent.apply.service.reloads import Reloads
 from etcd_agent.apply.service.service_watch import ServiceWatch
 from etcd_agent.disk.files import FileSystem
@@ -37,6 +38,8 @@ class Work:
     swap: Swap
     inspector: Inspector
     service: Service
+    prober: Prober | None
+    """None for a resource without ``[probe]``."""
     reloads: Reloads
     service_watch: ServiceWatch
     gate: Gate | None

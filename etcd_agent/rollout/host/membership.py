@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 import math
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from etcd_agent.model.settings import AgentConfig, Resource
@@ -28,7 +28,7 @@ from etcd_fleet import legacy
 from etcd_fleet.protocol.codec import dump, load
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
 from etcd_fleet.protocol.paths import Paths
-from etcd_fleet.protocol.records import PROTOCOL, Assignment, Exposure, Grant, Member, Slot
+from etcd_fleet.protocol.records import PROTOCOL, Assignment, Exposure, Force, Grant, Member, Slot
 from etcd_fleet.state.batches import batches
 from etcd_fleet.state.last_good import LastGoodStore
 
@@ -148,6 +148,20 @@ class Membership:
         if tracked.records.attempt is None:
             tracked.records.ask(tracked.reconciler.runner.kind)
             self.flush()
+
+    def notice_for(self, name: str) -> WaitNotice | None:
+        """Return why the resource must wait; None if it holds the slot, or may take it."""
+        records = self.tracked[name].records
+        return None if records.attempt or records.may_take_slot else _notice_of(records.current_grant)
+
+    def is_forced(self, name: str, targets: Sequence[str]) -> bool:
+        """Whether an operator has forced the running step although these targets fail. Raises EtcdError."""
+        kv = self._client.get(self.paths.force(name)) if name in self.tracked else None
+        if kv is None:
+            return False
+        return self.tracked[name].reconciler.runner.is_covered_by(
+            load(Force, kv.value), kv.mod_revision, targets
+        )
 
     def claim(self, name: str, revision: int) -> WaitNotice | None:
         """Take the slot if the resource has a grant. Returns None, or why it must wait. Raises EtcdError."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from etcd_agent.errors import AgentError, HealthError, ReloadError, ReplacedStoreError, StoreError
+from etcd_agent.errors import AgentError, HealthError, ProbeError, ReloadError, ReplacedStoreError, StoreError
 from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, WRITTEN, OutcomeKind, PassOutcome
 from etcd_agent.model.settings import Resource
@@ -47,9 +47,8 @@ def failure_text(result: PassResult, resource: Resource) -> str:
         error = result.error or "rolled back"
     else:
         error = result.findings.held
-    return public_error(
-        error, sensitive=resource.sensitive, is_store_replaced=isinstance(result, ReplacedStoreError)
-    )
+    is_hidden = resource.sensitive and not isinstance(result, ProbeError)
+    return public_error(error, sensitive=is_hidden, is_store_replaced=isinstance(result, ReplacedStoreError))
 
 
 def store_error(error: EtcdError, resource: Resource) -> StoreError:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import combinations
 
-from etcd_agent.errors import StoreError
+from etcd_agent.errors import ProbeError, StoreError
 from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import ROLLED_BACK, WAITING, PassOutcome
 from etcd_agent.model.settings import Resource
@@ -125,7 +125,7 @@ class OwnRecords:
         ticket = status.ticket
         if new_ticket or (is_other_request and self.attempt is None):
             ticket += 1
-        self.status = replace(status, state=state, request=request, ticket=ticket)
+        self.status = replace(status, state=state, request=request, ticket=ticket, waits_for=())
 
     # --- attempts ---
 
@@ -270,6 +270,8 @@ class OwnRecords:
             self.withdraw_request()
         elif error:
             self._move(HostState.REFUSED, kind)
+            if isinstance(result, ProbeError):
+                self.status = replace(self.status, waits_for=result.targets)
         elif isinstance(result, PassOutcome) and result.kind != WAITING:
             error = result.findings.service
             self._move(HostState.DONE)

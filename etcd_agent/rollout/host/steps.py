@@ -6,7 +6,7 @@ can release its lock while a step runs, and the simulation can run many hosts in
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
 
 from etcd_agent.errors import AgentError, StoreError
@@ -18,6 +18,8 @@ from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.version import HostVersion
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import revisions_of
+from etcd_fleet.protocol.records import Force
+from etcd_fleet.protocol.subtrees import version_name
 
 _RESTORE_RETRY_S = 30.0
 """A host that could not return to the last good state tries again after this time."""
@@ -87,6 +89,19 @@ class StepRunner:
         """Tell the records which files the step would write, if it is one of the present version."""
         if self._version is not None and self._version is self._versions.present:
             self._records.note_rendered(self._version, files_hash)
+
+    def is_covered_by(self, force: Force, revision: int, targets: Sequence[str]) -> bool:
+        """Whether a force, written at ``revision``, was meant for the step's version and these targets.
+
+        A deletion leaves no revision, and so can bring the forced keys back. The running version then has
+        a later write.
+        """
+        if self._version is None or not set(targets) <= set(force.targets):
+            return False
+        versions = filter(None, (self._version, self._versions.saved.current))
+        entries = (entry for version in versions for entry in version.entries.values())
+        is_written_since = any(entry.mod_revision > revision and not entry.leased for entry in entries)
+        return not is_written_since and version_name(revisions_of(self._version.staged)) in force.changes
 
     def _restores_stopped_service(self, kind: ApplyKind) -> bool:
         """Whether the step brings the last good state to a stopped service, as at a boot.

@@ -81,7 +81,7 @@ class TrackedResource:
         """Take the newest settings, and give the pass time for its checks before it must claim a grant."""
         self.resource = resource
         if self._claim_by < _NEVER:
-            self._claim_by = self._clock() + CLAIM_S + resource.check.timeout_s
+            self._claim_by = self._clock() + CLAIM_S + resource.check.timeout_s + resource.probe_limit_s
         if has_keys:
             self._stale_at = _NEVER
 

@@ -46,6 +46,16 @@ tests:
             exp_annotations: {summary: "Agent bad has rolled a change back."}
   - interval: 1m
     input_series:
+      - {series: 'etcd_agent_waiting_for_probe{job="etcd-py-agent", instance="bad", resource="nginx"}', values: 1x30}
+      - {series: 'etcd_agent_waiting_for_probe{job="etcd-py-agent", instance="good", resource="nginx"}', values: 0x23 1x7}
+    alert_rule_test:
+      - alertname: EtcdPyChangeWaits
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad, resource: nginx}
+            exp_annotations: {summary: "A change of nginx waits for its probe on agent bad."}
+  - interval: 1m
+    input_series:
       - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="bad", state="not_running"}', values: 1x30}
       - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="good", state="not_running"}', values: 0x23 1x7}
     alert_rule_test:

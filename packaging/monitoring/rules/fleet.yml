@@ -30,6 +30,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Agent {{ $labels.instance }} has rolled a change back."
+      - alert: EtcdPyChangeWaits
+        expr: etcd_agent_waiting_for_probe{job="etcd-py-agent"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A change of {{ $labels.resource }} waits for its probe on agent {{ $labels.instance }}."
       - alert: EtcdPyServiceNotRunning
         expr: sum by (cluster, instance, job) (etcd_agent_resources{job="etcd-py-agent", state="not_running"}) > 0
         for: 5m

@@ -137,8 +137,11 @@ def test_a_host_goes_to_keys_and_back_under_traffic(new_host, client: Client, ba
 
     client.delete(KEY)
     client.put(KEY.replace("upstreams", "streams"), backends.address("two"))
+    host.agent.wait_status("nginx", state="WAITING_PROBE")
+    host.wait_for("two", "one")
+    assert host.command("apply", "--force", "nginx")[0] == 0
     host.wait_for("502", "two")
-    host.agent.wait_status("nginx", warnings=("upstream shop has no servers; its clients are refused",))
+    assert "upstream shop has no servers; its clients are refused" in host.command("status")[1]
 
     adopted = host.files()
     status, said = host.adopt()
@@ -347,6 +350,7 @@ def test_registered_instances_reach_an_adopted_address(new_host, client: Client,
     host.agent.start()
     wait_until(lambda: host.command("status")[0] == 0, host.agent.tail)
     client.delete(f"/demo/nginx/upstreams/{name}/servers/1")
+    wait_until(lambda: host.command("rollout", "force")[0] == 0, host.agent.tail)
     host.wait_for("502")
     assert host.command("rollout", "halt")[0] == 0
     client.put(f"/services/{name}/a", json.dumps({"Op": 0, "Addr": backends.address("two")}))

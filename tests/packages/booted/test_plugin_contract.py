@@ -83,15 +83,17 @@ def answers(case, pattern):
     return f"({case.question}) | grep -E {quote(pattern)}"
 
 
-def await_state(host, state):
-    """Wait until the agent's only resource has this state, without a warning."""
+def await_state(host, state, *, has_warning=False):
+    """Wait until the agent's only resource has this state."""
 
     def resources():
         path = host.root / "var/lib/etcd-py-agent/status.json"
         return json.loads(path.read_text())["resources"] if path.exists() else []
 
     wait_until(
-        lambda: [(found["state"], found["warnings"]) for found in resources()] == [(state, [])],
+        lambda: (
+            [(found["state"], bool(found["warnings"])) for found in resources()] == [(state, has_warning)]
+        ),
         lambda: f"{state}: {resources()}",
     )
 
@@ -135,7 +137,8 @@ def test_the_service_follows_its_keys(host, case):
         host.shell(f"set -e\n{examples(case, 'sh')[0]}{put(case, case.value % 1)}")
         use_example(host, case)
     host.shell(case.after_init)
-    serves(case.first_answer or case.answer % 1)
+    await_success(host, answers(case, case.first_answer or case.answer % 1))
+    await_state(host, "APPLIED", has_warning=case.plugin == "database")  # Its example has no server.
 
     # A change, a bad value, and a burst.
     show_processes = f"systemctl show -p MainPID {case.units}"
@@ -159,6 +162,10 @@ def test_the_service_follows_its_keys(host, case):
         await_state(host, "FAILED")
         host.shell(answers(case, case.answer % 9))
     else:
+        if case.first_answer:  # The resource of `init` has a probe.
+            await_state(host, "WAITING_PROBE")
+            host.shell(answers(case, case.answer % 9))
+            host.shell(f"etcd-py-agent apply --force {case.plugin}")
         await_success(host, f"! {answers(case, case.answer % 9)}")
         await_state(host, "APPLIED")
 

@@ -73,7 +73,7 @@ def test_a_broken_file_disables_only_itself(tmp_path: Path) -> None:
     assert "unknown hook 'agent_evnt'" in reasons["d_unknown"]
     assert "evnt" in reasons["e_wrong_argument"]
     assert "it implements no hook" in reasons["f_no_hook"]
-    assert "it needs hook API >=2,<3, this agent has 1.1" in reasons["g_api"]
+    assert "it needs hook API >=2,<3, this agent has 1.2" in reasons["g_api"]
     plugins.notify("agent_event", event=EVENT)
     assert [record.calls for record in plugins.records if record.state == LOADED] == [1, 1]
 
@@ -345,6 +345,23 @@ def test_agent_access_gathers_all_answers_and_hides_no_exception(tmp_path: Path)
     assert set(answers) == {"a", b"c"}
     with pytest.raises(KeyError):
         plugins.gather("agent_access", resource=RESOURCE, files={}, removed=())
+
+
+def test_agent_targets_are_those_of_all_plugins(tmp_path: Path) -> None:
+    source = GOOD.replace("agent_event(event)", "agent_targets(files)")
+    for name, body in (("a", "return ['a']"), ("b", "pass"), ("c", "return list(files)")):
+        (tmp_path / f"{name}.py").write_text(source.replace("pass", body))
+    found = load(tmp_path).gather("agent_targets", resource=RESOURCE, files={"/c": b""}, snapshot=None)
+    assert sorted(found) == ["/c", "a"]
+
+
+def test_agent_probe_hides_no_exception(tmp_path: Path) -> None:
+    source = GOOD.replace("agent_event(event)", "agent_probe(targets)")
+    (tmp_path / "a.py").write_text(source.replace("pass", "return [targets[0]]"))
+    plugins = load(tmp_path)
+    assert plugins.gather("agent_probe", resource=RESOURCE, targets=["a"]) == ["a"]
+    with pytest.raises(IndexError):
+        plugins.gather("agent_probe", resource=RESOURCE, targets=[])
 
 
 def test_agent_event_reaches_the_others(pair: tuple[PluginSet, Answering]) -> None:

@@ -7,6 +7,7 @@ const TONES = new Map<Text, Tone>([
   ["UNKNOWN", "warn"],
   ["PENDING", "warn"],
   ["WAITING_SLOT", "warn"],
+  ["WAITING_PROBE", "warn"],
   ["APPLYING", "plain"],
   ["APPLIED", "good"],
   ["NOT_RUNNING", "warn"],

@@ -30,6 +30,9 @@ function fleetOf({ hosts = [], rollouts = [] }: Props): Pick<Cluster, "agents" |
     failed: resources
       .filter(({ state }) => state === "FAILED" || state === "ROLLED_BACK")
       .map(({ name }) => name),
+    waiting: resources
+      .filter(({ state }) => state === "WAITING_PROBE")
+      .map(({ name, error }): [string, string] => [name, error]),
   });
   const records = rollouts
     .map(({ key, value }) => [key.slice(prefixOf("rollout").length), value] as const)

@@ -166,6 +166,8 @@ def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
         decision.admitted += stage.admitted
     decision.wait_notice = WaitNotice(WaitReason.BLOCKED, f"blocked: {obstacle.text}")
     advice = decision.command("promote" if _would_promotion_help(stage.tally, obstacle) else "undo")
+    if obstacle.reason is Reason.PROBE_FAILS:
+        advice = decision.command("force")
     if abandonment.is_removed(decision):
         advice = ""  # It ends by itself.
     decision.set_phase(

@@ -28,6 +28,7 @@ def find_obstacle(stage: PresentStage) -> Obstacle | None:
     """Return the first obstacle that a check finds, or None."""
     checks = (
         _hosts_died,
+        _probe_fails,
         _canary_refuses,
         _absent_canary_fails,
         _most_hosts_gone,
@@ -55,6 +56,17 @@ def _hosts_died(stage: PresentStage) -> Obstacle | None:
         return None
     hosts = stage.observed.some_hosts(tally.lost)
     return Obstacle(Reason.HOST_DIED, f"{hosts[0]} died while it took the change", hosts)
+
+
+def _probe_fails(stage: PresentStage) -> Obstacle | None:
+    """Block while the first host waits for a probe, so that the others do not send a wrong password too."""
+    observed = stage.observed
+    waiting = [member for member in stage.tally.refusing if observed.statuses[member].waits_for]
+    if not waiting or stage.tally.has_passed:
+        return None
+    first = min(waiting)
+    text = f"{observed.host_of(first)}: {observed.statuses[first].error}"
+    return Obstacle(Reason.PROBE_FAILS, text, observed.some_hosts(waiting))
 
 
 def _canary_refuses(stage: PresentStage) -> Obstacle | None:

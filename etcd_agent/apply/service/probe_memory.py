@@ -1,0 +1,70 @@
+"""What the agent remembers of failed probes while it runs. No I/O; the caller passes the time."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from etcd_agent.apply.service import probes
+from etcd_agent.model.probe import Probe
+
+_FORGOTTEN_S = 600.0
+"""A rejected login is forgotten when it has not been sent again this long after its pause."""
+_MOST_REJECTED_LOGINS = 3
+
+
+@dataclass(frozen=True, slots=True)
+class _Rejection:
+    """How often a login was rejected in a row, and when it may be sent again."""
+
+    probe: Probe
+    count: int
+    until: float
+
+
+class ProbeMemory:
+    """The rejected logins and the waiting changes of one resource, by the digests of their targets."""
+
+    def __init__(self) -> None:
+        self.working: set[str] = set()
+        """The old targets that still worked when their successors were last rejected."""
+        self._rejections: dict[str, _Rejection] = {}
+        self._waits: dict[str, tuple[float, float]] = {}  # the first and the latest failure
+
+    def rejection(self, digest: str, now: float) -> Probe | None:
+        """Return the earlier answer to a login that must not be sent again yet."""
+        known = self._rejections.get(digest)
+        return known.probe if known is not None and now < known.until else None
+
+    def has_many_rejections(self, target: str, now: float) -> bool:
+        """Whether several different logins to this target were rejected lately."""
+        recent = (each for each in self._rejections.values() if now < each.until + _FORGOTTEN_S)
+        return sum(each.probe.target == target for each in recent) >= _MOST_REJECTED_LOGINS
+
+    def note(self, digest: str, probe: Probe, now: float) -> None:
+        """Note the answer to an attempt."""
+        self._rejections = {
+            name: each for name, each in self._rejections.items() if now < each.until + _FORGOTTEN_S
+        }
+        earlier = self._rejections.pop(digest, None)
+        if probe.is_rejected:
+            count = earlier.count + 1 if earlier else 1
+            self._rejections[digest] = _Rejection(probe, count, now + probes.login_pause_s(count))
+
+    def allow_login(self, digest: str) -> None:
+        """Let a rejected login be sent again at once."""
+        self._rejections.pop(digest, None)
+
+    def allow_logins(self) -> None:
+        """Let all rejected logins be sent again at once."""
+        self._rejections = {}
+
+    def is_waiting(self, digest: str, now: float) -> bool:
+        """Whether a change is waiting for this target. A wait ends by not being renewed."""
+        return digest in self._waits and now - self._waits[digest][1] <= 2 * probes.LONGEST_PAUSE_S
+
+    def note_wait(self, digest: str, now: float) -> float:
+        """Note that a change waits for this target, and return for how long it has."""
+        self._waits = {name: times for name, times in self._waits.items() if self.is_waiting(name, now)}
+        since, _ = self._waits.get(digest, (now, now))
+        self._waits[digest] = since, now
+        return now - since

@@ -1,0 +1,273 @@
+"""Tries what a resource's files point to, and lets a change pass or wait by the rules of ``probes.py``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+from etcd_agent.apply.files.plan import Plan
+from etcd_agent.apply.modes import Override
+from etcd_agent.apply.service import probe_command, probes
+from etcd_agent.apply.service.probe_memory import ProbeMemory
+from etcd_agent.disk.files import FileSystem
+from etcd_agent.disk.manifest import Content
+from etcd_agent.disk.saved_targets import SavedTarget, SavedTargets
+from etcd_agent.disk.state_folder import StateFolder
+from etcd_agent.errors import ProbeError
+from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.masking.redact import masked
+from etcd_agent.model.gate import Gate
+from etcd_agent.model.probe import Probe, ProbeResult, Target
+from etcd_agent.model.results import NO_KEYS, Snapshot
+from etcd_agent.model.settings import Resource
+
+_Contents = Callable[[], Mapping[str, bytes]]
+"""Gives files by destination. Only a command needs them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The targets of a plan (``new``) and of the files that it replaces (``old``), by name."""
+
+    plan: Plan
+    standing: Content
+    old: Mapping[str, SavedTarget]
+    new: Mapping[str, SavedTarget]
+    """Each has the latest probe of the old one, unless it is another target."""
+    changed: tuple[str, ...]
+    """Those that the plan must prove."""
+    loss_of_keys: Probe | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Prober:
+    """The probes of one resource with ``[probe]``, for one pass or one preview.
+
+    ``gate`` tells whether an operator has forced a change on the host's group.
+    """
+
+    resource: Resource
+    plugins: PluginSet
+    files: FileSystem
+    state: StateFolder
+    saved: SavedTargets
+    memory: ProbeMemory
+    gate: Gate | None
+    clock: Callable[[], float]
+    is_asked_through_store: bool = False
+    """Whoever asks may know no password, and must not be able to have one sent somewhere."""
+
+    def compare(self, plan: Plan, snapshot: Snapshot) -> Comparison:
+        """Find the targets of the plan and of the files on disk, without trying any."""
+        manifest, leased = self.state.manifest(), self.state.leased()
+        standing = manifest.target or manifest.current
+        old, new, changed = self._targets_of(standing, partial(self._on_disk, standing)), {}, []
+        for target in self._targets(_contents_of(plan), plan.target.hash, snapshot):
+            before = old.get(target.name, SavedTarget(Target(target.plugin, target.name), ""))
+            if target.name == probe_command.NAME:
+                is_no_mistake = probes.have_only_leases_changed(
+                    self.resource, snapshot, standing.keys, leased
+                )
+            else:
+                is_no_mistake = probes.is_change_of_registrations(
+                    before.target, target, self.resource, snapshot
+                )
+            is_same = before.digest == target.digest or is_no_mistake
+            keeps_probe = is_same and bool(target.addresses) == bool(before.target.addresses)
+            new[target.name] = SavedTarget(target, target.digest, before.probe if keeps_probe else None)
+            if plan.actions and not is_same:
+                changed.append(target.name)
+        registrations = {
+            *leased,
+            *(key for each in old.values() for key in each.target.registrations.values()),
+        }
+        loss = probes.loss_of_all_keys(self.resource, snapshot, standing.keys, registrations)
+        return Comparison(plan, standing, old, new, tuple(changed), loss if plan.actions else None)
+
+    def needs_turn(self, comparison: Comparison) -> bool:
+        """Whether a host of a group must wait for its turn before it probes, so that only the first does."""
+        digests = [comparison.new[name].digest for name in comparison.changed]
+        return bool(digests) and not any(self.memory.is_waiting(digest, self.clock()) for digest in digests)
+
+    def admit(self, comparison: Comparison, override: Override) -> tuple[str, ...]:
+        """Probe, and return the warnings of a plan that may be applied. Raises ProbeError if it must wait."""
+        if override.is_forced:
+            self.memory.allow_logins()
+        found, worked = self._probe(comparison)
+        self.state.save_record(self.state.record().with_proven_targets(frozenset(worked)))
+        if override is not Override.NONE:  # Keys that a group has accepted are no mistake.
+            comparison = replace(comparison, loss_of_keys=None)
+        decision = _decide(comparison, found, worked, is_forced=override is Override.ALL)
+        if decision.obstacles:
+            error = self._wait(comparison, decision.obstacles)
+            if self.gate is None or not self.gate.is_forced(self.resource, error.targets):
+                raise error
+            decision = _decide(comparison, found, worked, is_forced=True)
+        new = {name: replace(each, probe=found.get(name)) for name, each in comparison.new.items()}
+        self.saved.save(comparison.plan.target.hash, new, keep=comparison.standing.hash)
+        return decision.warnings
+
+    def preview(self, comparison: Comparison) -> probes.Decision:
+        """Return what ``admit`` would decide about the changed targets, and save nothing."""
+        only_changed = replace(comparison, new={name: comparison.new[name] for name in comparison.changed})
+        return _decide(only_changed, *self._probe(only_changed), is_forced=False)
+
+    def failures(
+        self,
+        content: Content,
+        contents: _Contents | None = None,
+        *,
+        instead_of: Content | None = None,
+        counts_unproven: bool = False,
+    ) -> list[Probe]:
+        """Probe earlier files, and return what fails although it has worked on this host.
+
+        ``contents``: those of a generation; None for the files on disk. ``instead_of``: leave out the targets
+        that these files have too, because a return would not change them. ``counts_unproven``: also those
+        that have never worked.
+        """
+        contents = contents or partial(self._on_disk, content)
+        others = (self.saved.of(instead_of.hash) if instead_of else None) or {}
+        same, worked = {each.digest for each in others.values()}, self.state.record().proven_targets
+        targets = self._targets_of(content, contents)
+        wanted = [
+            each
+            for name, each in targets.items()
+            if (counts_unproven or name in worked) and each.digest not in same
+        ]
+        found = self._try(wanted, contents, content.revision).values()
+        return [probe for probe in found if probe.result is ProbeResult.FAILS]
+
+    # --- finding targets ---
+
+    def _targets(self, contents: Mapping[str, bytes], files_hash: str, snapshot: Snapshot) -> list[Target]:
+        """Ask the plugins for the targets of files, and add that of the command."""
+        found = self.plugins.gather(
+            "agent_targets", resource=self.resource, files=contents, snapshot=snapshot
+        )
+        if self.resource.probe is not None and self.resource.probe.cmd is not None and contents:
+            found.append(probe_command.target_of(files_hash))
+        return found
+
+    def _targets_of(self, content: Content, contents: _Contents) -> dict[str, SavedTarget]:
+        """Return the saved targets of files, or else those that show without their keys."""
+        saved = self.saved.of(content.hash)
+        if saved is not None or not content.hash:
+            return saved or {}
+        return {
+            each.name: SavedTarget(each, each.digest)
+            for each in self._targets(contents(), content.hash, NO_KEYS)
+        }
+
+    def _on_disk(self, content: Content) -> dict[str, bytes]:
+        """Return those of the content's files that exist."""
+        states = {dest: self.files.read(dest) for dest in content.files}
+        return {dest: state.content for dest, state in states.items() if state is not None}
+
+    # --- trying them ---
+
+    def _probe(self, comparison: Comparison) -> tuple[dict[str, Probe], set[str]]:
+        """Return the probes of the new targets by name, and the names of those that have worked here."""
+        new, plan = comparison.new, comparison.plan
+        if self.is_asked_through_store:
+            new = {name: self._made_harmless(each, comparison.old.get(name)) for name, each in new.items()}
+        try_new = partial(self._try, contents=partial(_contents_of, plan), revision=plan.target.revision)
+        found = {name: each.probe for name, each in new.items() if each.probe and not _is_open(each)}
+        found |= try_new(each for name, each in new.items() if name in comparison.changed or _is_open(each))
+        worked = {
+            name for name in self.state.record().proven_targets if name in new or name in comparison.old
+        }
+
+        # An old target that works now has worked here. One that stops working shows that a rejected
+        # password may just have become the right one, without any further rejection.
+        failing = [name for name in comparison.changed if found[name].result is ProbeResult.FAILS]
+        doubtful = [name for name in failing if name not in worked or found[name].is_rejected]
+        old = [comparison.old[name] for name in doubtful if name in comparison.old]
+        on_disk = partial(self._on_disk, comparison.standing)
+        for name, probe in self._try(old, on_disk, comparison.standing.revision).items():
+            digest = comparison.old[name].digest
+            if probe.result is ProbeResult.WORKS:
+                worked.add(name)
+                self.memory.working.add(digest)
+            elif digest in self.memory.working:
+                self.memory.working.remove(digest)
+                self.memory.allow_login(new[name].digest)
+                found |= try_new([new[name]])
+        return found, worked | {name for name, probe in found.items() if probe.result is ProbeResult.WORKS}
+
+    def _made_harmless(self, new: SavedTarget, old: SavedTarget | None) -> SavedTarget:
+        """Return a target of someone else's plan, without its login unless that may be sent."""
+        is_allowed = probes.may_send_login(old.target if old else None, new.target)
+        is_known = self.memory.rejection(new.digest, self.clock()) is not None
+        if is_allowed and (is_known or not self.memory.has_many_rejections(new.target.name, self.clock())):
+            return new
+        target = replace(new.target, login=None)
+        return SavedTarget(target, target.digest)
+
+    def _try(self, wanted: Iterable[SavedTarget], contents: _Contents, revision: int) -> dict[str, Probe]:
+        """Return a probe for each target by name. A login that was rejected lately is not sent again."""
+        found, due = {}, []
+        for each in wanted:
+            if rejection := self.memory.rejection(each.digest, self.clock()):
+                found[each.target.name] = rejection
+            else:
+                due.append(each)
+        answers = self._ask([each.target for each in due], contents, revision)
+        for each in due:
+            name = each.target.name
+            found[name] = answers.get(name) or Probe(
+                name, ProbeResult.CANNOT_BE_TRIED, cause="nothing tries it here"
+            )
+            self.memory.note(each.digest, found[name], self.clock())
+        return found
+
+    def _ask(self, targets: Sequence[Target], contents: _Contents, revision: int) -> dict[str, Probe]:
+        """Have the plugins and the command try their targets."""
+        of_plugins = [target for target in targets if target.plugin]
+        answers = (
+            self.plugins.gather("agent_probe", resource=self.resource, targets=of_plugins)
+            if of_plugins
+            else []
+        )
+        # The command would get the stored passwords together with any address.
+        if len(of_plugins) < len(targets) and not self.is_asked_through_store:
+            probe = probe_command.probe(self.resource, contents(), revision, self.files)
+            answers.append(replace(probe, cause=masked(probe.cause)))
+        return {probe.target: probe for probe in answers}
+
+    def _wait(self, comparison: Comparison, obstacles: Sequence[Probe]) -> ProbeError:
+        """Note that the change waits, and return the error that says so."""
+        names, waited_s = [], []
+        for probe in obstacles:
+            each = comparison.new.get(probe.target) or SavedTarget(Target("", probe.target), probe.target)
+            names.append(probes.public_name(each.target))
+            waited_s.append(self.memory.note_wait(each.digest, self.clock()))
+        return ProbeError(probes.describe_wait(obstacles), tuple(names), probes.pause_s(min(waited_s)))
+
+
+def _is_open(saved: SavedTarget) -> bool:
+    """Whether an unchanged target is to be tried: it has not been yet, or not all of it has worked."""
+    target, probe = saved.target, saved.probe
+    if target.plugin and not target.addresses:  # Its plugin warns of that.
+        return False
+    return probe is None or (probe.result is not ProbeResult.CANNOT_BE_TRIED and bool(probe.cause))
+
+
+def _decide(
+    comparison: Comparison, found: Mapping[str, Probe], worked: Collection[str], *, is_forced: bool
+) -> probes.Decision:
+    """Apply the rule to the probes. A loss of all keys counts as a changed target that has worked."""
+    lost = [comparison.loss_of_keys] if comparison.loss_of_keys else []
+    names = [probe.target for probe in lost]
+    return probes.decide(
+        [*lost, *found.values()],
+        changed=[*names, *comparison.changed],
+        worked=[*names, *worked],
+        is_forced=is_forced,
+    )
+
+
+def _contents_of(plan: Plan) -> dict[str, bytes]:
+    """Return the plan's files by destination."""
+    return {file.dest: file.content for file in plan.files}

@@ -1,0 +1,119 @@
+"""The rules of probes: which targets a change must prove, and whether it is applied or waits.
+
+No I/O and no clock; ``prober.py`` does the trying.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from etcd_agent.model.probe import Probe, ProbeResult, Target
+from etcd_agent.model.results import Snapshot
+from etcd_agent.model.settings import Resource
+from etcd_client._discovery import drain
+from etcd_fleet.protocol.entries import in_subtree
+
+LONGEST_PAUSE_S = 30.0
+_SHORTEST_PAUSE_S = 2.0
+_FIRST_LOGIN_PAUSE_S = 10.0
+_LONGEST_LOGIN_PAUSE_S = 3600.0
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """The change waits for ``obstacles``. If there is none, it is applied with ``warnings``."""
+
+    obstacles: tuple[Probe, ...]
+    warnings: tuple[str, ...]
+
+
+def decide(
+    probes: Sequence[Probe], *, changed: Collection[str], worked: Collection[str], is_forced: bool
+) -> Decision:
+    """Decide by the probes of the new files. ``changed`` and ``worked`` are names of targets.
+
+    Only a target that has worked on this host can stop a change: any other failure may be the probe's own.
+    One that the change leaves as it is cannot, or a dead upstream would freeze all others.
+    """
+    obstacles, warnings = [], []
+    for probe in probes:
+        is_broken_by_change = probe.target in changed and probe.target in worked
+        if probe.result is ProbeResult.FAILS and is_broken_by_change and not is_forced:
+            obstacles.append(probe)
+        elif probe.result is ProbeResult.FAILS:
+            warnings.append(f"the probe fails: {probe}")
+        elif probe.result is ProbeResult.CANNOT_BE_TRIED:
+            warnings.append(f"cannot be tried: {probe}")
+        elif probe.cause:
+            warnings.append(str(probe))
+    return Decision(tuple(obstacles), tuple(warnings))
+
+
+def describe_wait(obstacles: Sequence[Probe]) -> str:
+    """Return the line that tells people why a change waits."""
+    return f"the change waits for its probe: {'; '.join(map(str, obstacles))}"
+
+
+def is_change_of_registrations(old: Target, new: Target, resource: Resource, snapshot: Snapshot) -> bool:
+    """Whether the addresses differ, and only because instances have registered, ended, or been drained."""
+    lost, added = set(old.addresses) - set(new.addresses), set(new.addresses) - set(old.addresses)
+    ended = {address for address, key in old.registrations.items() if _is_deleted(key, resource, snapshot)}
+    return bool(lost or added) and lost <= ended.union(new.drained) and added <= new.registrations.keys()
+
+
+def have_only_leases_changed(
+    resource: Resource, snapshot: Snapshot, applied: Mapping[str, int], leased: Collection[str]
+) -> bool:
+    """Whether the keys differ from the ``applied`` ones, and only in leased keys and marks of drains."""
+    written = [key for key, entry in snapshot.entries.items() if applied.get(key) != entry.mod_revision]
+    gone = applied.keys() - snapshot.entries.keys()
+    by_programs = {key for key in written if snapshot.entries[key].leased and key not in applied}
+    by_programs |= {key for key in gone if key in leased and _is_deleted(key, resource, snapshot)}
+    differing = gone.union(written)
+    return bool(applied and differing) and all(map(drain.is_mark, differing - by_programs))
+
+
+def loss_of_all_keys(
+    resource: Resource, snapshot: Snapshot, applied: Iterable[str], registrations: Collection[str]
+) -> Probe | None:
+    """Return a failed probe if no key is left of the ``applied`` ones, unless all were ``registrations``."""
+    if resource.allow_no_keys or not resource.ranges or not all(map(drain.is_mark, snapshot.entries)):
+        return None
+    for key in applied:
+        has_ended = key in registrations and _is_deleted(key, resource, snapshot)
+        if not has_ended and not drain.is_mark(key):
+            tops = ", ".join(top or "/" for top in resource.ranges)
+            return Probe("keys", ProbeResult.FAILS, cause=f"there is none below {tops}")
+    return None
+
+
+def _is_deleted(key: str, resource: Resource, snapshot: Snapshot) -> bool:
+    """Whether the key is known to be gone. After a typo in the prefix it is only out of sight."""
+    return key not in snapshot.entries and any(in_subtree(key, top) for top in resource.ranges)
+
+
+def may_send_login(applied: Target | None, proposed: Target) -> bool:
+    """Whether a plan that comes through the store may log in: only where and as the host does already."""
+    return (
+        applied is not None
+        and set(proposed.addresses) <= set(applied.addresses)
+        and proposed.settings == applied.settings
+    )
+
+
+def pause_s(waited_s: float) -> float:
+    """Return the time until a waiting change is probed again: a tenth of the time that it has waited."""
+    return min(LONGEST_PAUSE_S, max(_SHORTEST_PAUSE_S, waited_s / 10))
+
+
+def login_pause_s(rejections: int) -> float:
+    """Return the time until a rejected login is sent again. The first minute has three attempts."""
+    return min(_LONGEST_LOGIN_PAUSE_S, _FIRST_LOGIN_PAUSE_S * 2.0 ** min(rejections - 1, 30))
+
+
+def public_name(target: Target) -> str:
+    """Return a name for the target with its fixed addresses, by which an operator forces it on a group."""
+    fixed = sorted(set(target.addresses) - target.registrations.keys())
+    return hashlib.sha256(repr((target.name, fixed)).encode()).hexdigest()[:12]

@@ -1,0 +1,78 @@
+"""``targets.json`` of a resource: what its latest files point to, by the hash of those files.
+
+Keys are not saved, and a plugin cannot read every format back, so only this file lets the agent probe old
+files. It is not synced: without it, the present targets are probed once more.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, replace
+from typing import Any
+
+from etcd_agent.disk.files import FileSystem
+from etcd_agent.model.probe import Probe, ProbeResult, Target
+
+
+@dataclass(frozen=True, slots=True)
+class SavedTarget:
+    """A target with its latest probe, if it has had one. ``digest`` covers a login that was not saved."""
+
+    target: Target
+    digest: str
+    probe: Probe | None = None
+
+
+class SavedTargets:
+    """The file in the folder of one resource. It keeps the targets of ``most`` contents."""
+
+    def __init__(self, files: FileSystem, folder: str, *, most: int, keeps_logins: bool) -> None:
+        self._files = files
+        self._folder = folder
+        self._path = f"{folder}/targets.json"
+        self._most = most
+        self._keeps_logins = keeps_logins
+
+    def of(self, files_hash: str) -> dict[str, SavedTarget] | None:
+        """Return the targets of these files by name; None if they are not known."""
+        return self._read().get(files_hash)
+
+    def save(self, files_hash: str, targets: Mapping[str, SavedTarget], *, keep: str) -> None:
+        """Record the targets of these files. Those of the files ``keep`` stay. Raises FilesError."""
+        if not self._keeps_logins:
+            targets = {
+                name: replace(each, target=replace(each.target, login=None)) for name, each in targets.items()
+            }
+        contents = self._read()
+        if contents.get(files_hash) == targets:
+            return
+        if keep in contents:
+            contents[keep] = contents.pop(keep)
+        contents.pop(files_hash, None)
+        newest = [*contents.items(), (files_hash, targets)][-self._most :]
+        document = {name: list(map(asdict, saved.values())) for name, saved in newest}
+        self._files.make_directory(self._folder)
+        self._files.write_unsynced(self._path, json.dumps(document).encode())
+
+    def _read(self) -> dict[str, dict[str, SavedTarget]]:
+        """Return all contents, the oldest first; none if the file is missing or damaged."""
+        state = self._files.read(self._path)
+        try:
+            return {
+                name: {each["target"]["name"]: _parsed(each) for each in saved}
+                for name, saved in (json.loads(state.content) if state else {}).items()
+            }
+        except (ValueError, TypeError, KeyError, AttributeError):
+            return {}
+
+
+def _parsed(saved: Mapping[str, Any]) -> SavedTarget:
+    """Return the value of one JSON object of the file."""
+    target, probe = saved["target"], saved["probe"]
+    lists = {name: tuple(target[name]) for name in ("addresses", "drained")}
+    return SavedTarget(
+        Target(**{**target, **lists}),
+        saved["digest"],
+        probe and Probe(**{**probe, "result": ProbeResult(probe["result"])}),
+    )

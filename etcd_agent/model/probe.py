@@ -1,0 +1,64 @@
+"""What a resource's files point to, and the answer to trying it: the values of the hooks for probes. Pure."""
+
+from __future__ import annotations
+
+import enum
+import hashlib
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """An upstream, a database or the like. The agent saves it, so ``plugin`` can try it again later.
+
+    Its name and addresses are shown in messages and reports, also those of a sensitive resource.
+    """
+
+    plugin: str
+    name: str
+    """Such as "upstream app". It stays the same when the addresses change."""
+    addresses: tuple[str, ...] = ()
+    settings: Mapping[str, str] = field(default_factory=dict)
+    """How the addresses are reached, such as the settings of TLS."""
+    login: Mapping[str, str] | None = field(default=None, repr=False)
+    """The secrets to send. None: only test whether an address answers."""
+    registrations: Mapping[str, str] = field(default_factory=dict)
+    """The absolute key of each address that a program has registered."""
+    drained: tuple[str, ...] = ()
+    """Addresses that are left out because they are drained."""
+
+    @property
+    def digest(self) -> str:
+        """Differs whenever a probe would do something else."""
+        login = self.login and dict(self.login)
+        parts = [self.plugin, self.name, self.addresses, dict(self.settings), login]
+        return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()
+
+
+class ProbeResult(enum.StrEnum):
+    """Whether a target works from this host."""
+
+    WORKS = "works"
+    FAILS = "fails"
+    CANNOT_BE_TRIED = "cannot be tried"
+
+
+@dataclass(frozen=True, slots=True)
+class Probe:
+    """The answer about the target of the name ``target``.
+
+    ``address`` and ``cause`` say what is wrong; for a target that works, they are a warning. Everyone who can
+    read the hosts' reports sees them, so they must not quote a server, which may repeat the login.
+    """
+
+    target: str
+    result: ProbeResult
+    address: str = ""
+    cause: str = ""
+    is_rejected: bool = False
+    """The server may count this attempt against the account or the host, so it is repeated rarely."""
+
+    def __str__(self) -> str:
+        return ": ".join(filter(None, (self.target, self.address, self.cause)))

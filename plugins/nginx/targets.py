@@ -1,0 +1,69 @@
+"""Finds the upstreams that get servers from a resource's files. Reads nginx's files."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+
+from etcd_agent import CheckError, Target, View
+
+from ..common import registered, upstreams
+from . import fields
+from .blocks import NO_SERVER
+from .configuration import Configuration, Directive
+
+# ``names.py`` writes it after a server whose name it has replaced.
+_NAME_COMMENT = re.compile(r" # (\S+:\d+)(?: does not resolve)?$", re.MULTILINE)
+
+
+def targets_in(view: View, conf: str, files: Mapping[str, bytes]) -> Iterator[Target]:
+    """Yield a target for each upstream with a line in ``files``. Those for UDP accept no connections."""
+    try:
+        directives = list(Configuration(conf, files).directives())
+    except CheckError:  # The check reports it.
+        return
+    own = set(map(os.path.realpath, files))
+    bodies: dict[Directive, list[Directive]] = defaultdict(list)
+    for directive in directives:
+        if directive.blocks and directive.arguments:
+            bodies[directive.blocks[-1]].append(directive)
+    for_udp = {name for body in bodies.values() for name in _passed_by_udp(body)}
+    known = registered.registrations(view, fields.PLUGIN)
+    for block in (directive for directive in directives if directive.is_upstream):
+        name, is_http = block.arguments[0], block.context == "http"
+        if _has_part_in(own, block, bodies[block]) and (is_http or name not in for_udp):
+            title = f"upstream {name}" if is_http else f"{block.context} upstream {name}"
+            yield upstreams.target_of(fields.PLUGIN, title, _servers(bodies[block]), known, is_http=is_http)
+
+
+def _has_part_in(paths: set[str], block: Directive, body: Sequence[Directive]) -> bool:
+    """Whether the block is in one of these files or includes one, even an empty one."""
+    included = (file for line in body for file in line.file.includes.get(line.statement, ()))
+    return any(file.real in paths for file in (block.file, *included))
+
+
+def _passed_by_udp(body: Sequence[Directive]) -> list[str]:
+    """Return the upstreams of a ``server`` block that listens only for UDP."""
+    listens = [line for line in body if line.name == "listen"]
+    if not listens or not all("udp" in line.arguments for line in listens):
+        return []
+    return [line.arguments[0] for line in body if line.name == "proxy_pass"]
+
+
+def _servers(body: Sequence[Directive]) -> dict[str, list[str]]:
+    """Return the servers that are meant to get clients, each with the addresses that nginx has for it."""
+    servers: dict[str, list[str]] = {}
+    for line in (line for line in body if line.name == "server"):
+        address, *options = line.arguments
+        comment = _NAME_COMMENT.match(line.file.text, line.statement.end) if line.file.is_of_plugin else None
+        if comment and address == NO_SERVER:
+            if options.count("down") == 1:  # A second one is the key's.
+                servers.setdefault(comment[1], [])
+        elif "down" not in options:
+            has_port = address.startswith("unix:") or re.search(r":\d+\Z", address)
+            servers.setdefault(comment[1] if comment else address, []).append(
+                address if has_port else f"{address}:80"
+            )
+    return servers

@@ -1,0 +1,74 @@
+"""Three real agents, and a change whose probe fails: it waits at the first host, and can be forced."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+from etcd_client import Client
+from etcd_fleet.operator.queries import read_group
+from etcd_fleet.protocol.paths import Paths
+from tests.ctl import run_ctl
+from tests.integration.fleet_support import AgentFleet
+from tests.servers import start_server
+from tests.waiting import wait_until
+
+PATHS = Paths("/_agents/rollout", "web")
+TEMPLATE = "{{ getv('/app/value') }} {{ ls('/app/servers') | join }}"
+PROBE = """
+[rollout]
+urgent = ["/app/servers"]
+[probe]
+cmd = "echo $(cat {{{{src}}}}) on {name} >>{folder}/probes; ! grep -f {folder}/down {{{{src}}}}"
+"""
+
+
+def test_a_change_waits_at_the_first_host(tmp_path):
+    with ExitStack() as stack:
+        (tmp_path / "hosts").mkdir()
+        server = stack.enter_context(start_server("etcd-py", tmp_path))
+        fleet = stack.enter_context(AgentFleet(tmp_path / "hosts", 3, [server.url]))
+        client = stack.enter_context(Client(server.url))
+        for name in fleet.names:
+            settings = fleet.config(name).read_text().replace('canary = ["h00"]', "")
+            fleet.config(name).write_text(settings.replace("max_concurrent = 2", "max_concurrent = 1"))
+            (fleet.folder / name / "templates/app.j2").write_text(TEMPLATE)
+            with (fleet.folder / name / "conf.d/app.toml").open("a") as file:
+                file.write(PROBE.format(name=name, folder=tmp_path))
+
+        def ctl(*arguments):
+            return run_ctl(server.url, *arguments)
+
+        def reach(state, content):
+            def look():
+                progress = read_group(client, PATHS).resources["app"].progress
+                return progress.state, set(map(fleet.content, fleet.names))
+
+            wait_until(lambda: look() == (state, {content}), lambda: f"{look()}\n{fleet.log('h00')}")
+
+        (tmp_path / "down").write_text("early\nmeant\nlater\n")
+        client.put("/app/value", "one")
+        client.put("/app/servers/a", "")
+        fleet.start(*fleet.names)
+        reach("done", "one a")
+        assert "no change of group web waits" in ctl("rollout", "force", "web").stderr
+
+        waited = ctl("put", "/app/value", "early", "--wait")
+        assert waited.returncode and "waits for its probe: command" in waited.stdout
+        assert "next: etcd-pyctl rollout force web --resource app" in waited.stdout
+        wait_until(lambda: ctl("fleet").stdout.count("WAITING_PROBE  ") == 1, "the report")
+        assert "the change waits for its probe" in ctl("doctor").stdout
+        probes = (tmp_path / "probes").read_text().splitlines()
+        assert len({line for line in probes if line.startswith("early")}) == 1
+        client.put("/app/servers/b", "")
+        reach("blocked", "one ab")
+        (tmp_path / "down").write_text("meant\nlater\n")
+        reach("done", "early ab")
+
+        client.put("/app/value", "meant")
+        reach("blocked", "early ab")
+        wait_until(lambda: ctl("rollout", "force", "web").returncode == 0, "a host waits")
+        reach("done", "meant ab")
+        client.put("/app/value", "later")
+        reach("blocked", "meant ab")
+        group = read_group(client, PATHS)
+        assert group.halt is None and not group.resources["app"].failures

@@ -1,0 +1,203 @@
+"""The probe of the plugin database logs in to real servers of PostgreSQL, MariaDB and Redis."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from etcd_agent import Probe, ProbeResult, Target
+from etcd_agent.config.agent_file import load
+from etcd_agent.daemon.passes import applier_of
+from etcd_agent.errors import ProbeError
+from etcd_agent.model.settings import ProbeSettings
+from tests import mariadb
+from tests.integration.plugins import test_database_logins as logins
+from tests.integration.plugins.test_database_logins import PASSWORD, SERVERS, Site
+from tests.limits import REQUEST_S, with_agent_limits
+from tests.plugin_support import ended, plugin_module, resource_of, snapshot_of
+from tests.servers import free_ports
+from tests.tls import Issuer
+from tests.unit.agent.support import write_tree
+from tests.waiting import wait_until
+
+maria, postgresql = logins.maria, logins.postgresql
+WORKS, FAILS, CANNOT_BE_TRIED = ProbeResult
+RESOURCE = replace(resource_of("database"), probe=ProbeSettings(timeout_s=REQUEST_S))
+
+
+def probes(databases: Mapping[Any, Mapping[str, Any]], *, logs_in: bool = True) -> dict[Any, Probe]:
+    """The probe of each database, from one run of the helper."""
+    keys = {
+        f"/databases/n{number:02}": json.dumps({"database": "app", **fields})
+        for number, fields in enumerate(databases.values())
+    }
+    plugin = plugin_module("database")
+    targets = plugin.agent_targets(RESOURCE, snapshot_of(keys))
+    targets = [target if logs_in else replace(target, login=None) for target in targets]
+    found = dict(zip(databases, plugin.agent_probe(RESOURCE, targets), strict=True))
+    assert not [probe for probe in found.values() if "secret" in str(probe) or PASSWORD in str(probe)]
+    return found
+
+
+@pytest.fixture(params=["maria", "postgresql"])
+def site(request: pytest.FixtureRequest) -> Site:
+    return request.getfixturevalue(request.param)
+
+
+def test_each_mistake_has_its_cause(site: Site) -> None:
+    cases = {
+        "right": ({}, WORKS, ""),
+        "password": ({"password": "wrong-secret"}, FAILS, "the user or the password is wrong"),
+        "user": ({"user": "secret"}, FAILS, "the user or the password is wrong"),
+        "database": ({"database": "secret"}, FAILS, "the database does not exist"),
+        "port": ({"port": free_ports(1)[0]}, FAILS, "connection refused"),
+        "host": ({"host": "typo.invalid"}, FAILS, "the name does not resolve"),
+    }
+    databases = {name: site.fields("good", {}, **case[0]) for name, case in cases.items()}
+    found = probes(databases)
+    assert {name: (each.result, each.cause) for name, each in found.items()} == {
+        name: case[1:] for name, case in cases.items()
+    }
+    assert [name for name in found if found[name].is_rejected] == ["password", "user", "database"]
+    results = [each.result for each in probes(databases, logs_in=False).values()]
+    assert results == [CANNOT_BE_TRIED] * 4 + [FAILS] * 2
+
+
+def test_each_tls_mode(site: Site) -> None:
+    """The table is that of the applications' drivers."""
+    modes = logins.MYSQL_MODES if site.engine == "mariadb" else logins.POSTGRESQL_MODES
+    found = probes({(mode, name): site.fields(name, modes[mode][0]) for mode in modes for name in SERVERS})
+    for mode, (_, results) in modes.items():
+        for name, expected in zip(SERVERS, results, strict=True):
+            if expected != logins.MAY_FAIL:
+                assert (found[mode, name].result is WORKS) == (expected != logins.FAILED), (mode, name)
+
+
+def test_no_login_is_sent_with_less_protection_than_the_keys_ask_for(site: Site) -> None:
+    name = "ssl-crl" if site.engine == "mariadb" else "sslcrl"
+    databases = {
+        "option": site.fields("good", {name: "/etc/list.pem"}),
+        "of a format": site.fields("no TLS", {}, jdbc={"useSSL": "true"}),
+    }
+    assert {probe.result for probe in probes(databases).values()} == {CANNOT_BE_TRIED}
+
+
+def test_a_client_certificate(maria: Site) -> None:
+    certificate, key = maria.issuer.issue("probe")
+    options = {"ssl-mode": "REQUIRED", "ssl-cert": certificate, "ssl-key": key}
+    databases = {bool(given): maria.fields("good", given, user="certified") for given in (options, {})}
+    assert {has: probe.result for has, probe in probes(databases).items()} == {True: WORKS, False: FAILS}
+
+
+def test_several_hosts(postgresql: Site) -> None:
+    """The server without TLS takes only reads."""
+    writer, reader, (down,) = postgresql.places["good"][1], postgresql.places["no TLS"][1], free_ports(1)
+    options = {"target_session_attrs": "read-write"}
+    found = probes(
+        {
+            ports: postgresql.fields("good", options, host="127.0.0.1,127.0.0.1", port="{},{}".format(*ports))
+            for ports in ((reader, writer), (down, writer), (down, reader))
+        }
+    )
+    assert [(probe.result, probe.address.count(":")) for probe in found.values()] == [
+        (WORKS, 0),
+        (WORKS, 1),
+        (FAILS, 2),
+    ]
+
+
+def test_mariadb_sees_no_unfinished_handshake(tmp_path: Path) -> None:
+    """It would block the host for those. A probe of an upstream of TCP may meet it too."""
+    if not mariadb.available():
+        pytest.skip("MariaDB is not installed")
+    server = mariadb.MariaDB(tmp_path / "data")
+    server.start()
+    try:
+        server.execute("CREATE USER app IDENTIFIED BY 'x'")
+        address = f"{mariadb.ADDRESS}:{server.port}"
+        fields = {"engine": "mariadb", "host": mariadb.ADDRESS, "port": server.port, "user": "app"}
+        assert probes({1: fields}, logs_in=False)[1].result is CANNOT_BE_TRIED
+        upstream = Target("nginx", "stream upstream db", (address,), {"protocol": "tcp"})
+        assert plugin_module("common.upstreams").probe([upstream], REQUEST_S)[0].result is WORKS
+        # The server denies access only after a whole handshake.
+        count = "SELECT VARIABLE_VALUE FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = '{}'"
+        assert server._run(count.format("Access_denied_errors")).stdout.split()[-1] == "2"
+    finally:
+        server.stop()
+
+
+@pytest.fixture
+def redis(tmp_path: Path) -> Iterator[tuple[int, int, Issuer]]:
+    """The plain port of a server, its port of TLS, and its CA."""
+    if not shutil.which("redis-server"):
+        pytest.skip("Redis is not installed")
+    (plain, secure), issuer = free_ports(2), Issuer(tmp_path)
+    certificate, key = issuer.issue("server", hosts=("127.0.0.1",))
+    flags = f"--bind 127.0.0.1 --port {plain} --tls-port {secure} --tls-auth-clients no --requirepass right"
+    flags += f" --tls-cert-file {certificate} --tls-key-file {key} --user reader on >other +get"
+    process = subprocess.Popen(["redis-server", *flags.split()], cwd=tmp_path, stdout=subprocess.DEVNULL)
+
+    def answers() -> bool:
+        with socket.socket() as client:
+            return client.connect_ex(("127.0.0.1", plain)) == 0
+
+    try:
+        wait_until(answers, "Redis answers")
+        yield plain, secure, issuer
+    finally:
+        ended([process])
+
+
+def test_redis(redis: tuple[int, int, Issuer], tmp_path: Path) -> None:
+    plain, secure, issuer = redis
+    right = {"engine": "redis", "host": "127.0.0.1", "port": plain, "password": "right", "database": 1}
+    other_ca = Issuer(tmp_path, "other").ca
+    cases = [
+        ({}, WORKS),
+        ({"user": "reader", "password": "other", "database": 0}, WORKS),
+        ({"password": "wrong-secret"}, FAILS),
+        ({"password": ""}, FAILS),
+        ({"password": "", "database": 0}, FAILS),
+        ({"database": 99}, FAILS),
+        ({"port": free_ports(1)[0]}, FAILS),
+        ({"port": secure}, FAILS),
+        ({"port": secure, "options": {"ssl": True, "ssl_ca_certs": issuer.ca}}, WORKS),
+        ({"port": secure, "options": {"ssl": True, "ssl_ca_certs": other_ca}}, FAILS),
+        ({"port": secure, "options": {"ssl": True}}, CANNOT_BE_TRIED),
+    ]
+    found = probes({number: right | fields for number, (fields, _) in enumerate(cases)})
+    assert [probe.result for probe in found.values()] == [result for _, result in cases]
+    assert probes({1: right}, logs_in=False)[1].result is CANNOT_BE_TRIED
+
+
+def test_a_wrong_password_restarts_nothing(postgresql: Site, tmp_path: Path) -> None:
+    resource = f"""[resource]\nkeys = ["/databases"]\n[probe]\ntimeout = "{REQUEST_S:g}s"\n[plugins.database]
+[[template]]\nsrc = "database:json.j2"\ndest = "{tmp_path}/db.json"\nsensitive = true\nmode = "0600"
+[reload]\ncmd = "echo restart >>{tmp_path}/restarts"\n"""
+    settings = with_agent_limits(f'state_dir = "{tmp_path}/state"\nruntime_dir = "{tmp_path}/run"\n')
+    write_tree(tmp_path, {"agent.toml": settings, "conf.d/db.toml": resource})
+    config = load(str(tmp_path / "agent.toml"))
+    applier, loaded = applier_of(config), set(sys.modules)
+
+    def apply(**fields: str) -> None:
+        keys = {"/databases/app": json.dumps(postgresql.fields("good", {}, **fields))}
+        applier.run(config.resources[0], snapshot_of(keys))
+
+    try:
+        apply()
+        with pytest.raises(ProbeError, match=r"database app: 127\.0\.0\.1:\d+: the user or the password"):
+            apply(password="wrong-secret")
+    finally:
+        applier.stop()
+    assert "wrong-secret" not in (tmp_path / "db.json").read_text()
+    assert (tmp_path / "restarts").read_text() == "restart\n"
+    assert "pg8000" not in set(sys.modules) - loaded
