@@ -268,7 +268,9 @@ def _for_missed_reload(situation: Situation, at_rest: AtRest) -> Step | None:
 def _bring_record_up_to_date(situation: Situation, at_rest: AtRest) -> Step | None:
     """Record that no service needs a reload, and let the probation begin if they have started."""
     loaded_by = loaded.loaded_by(situation.policy.resource, at_rest.services)
-    record = situation.record.without_failed_reload().also_loaded_by(loaded_by)
+    record = situation.record.without_failed_reload()
+    if situation.manifest.current.hash:  # before the first files no service is observed
+        record = record.also_loaded_by(loaded_by)
     record = probation.timed(record, situation.manifest.current, at_rest, situation.now)
     return None if record == situation.record else steps.Save(record)
 
