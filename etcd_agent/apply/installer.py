@@ -113,6 +113,8 @@ class Installer:
                 self._observe(step, seen)
             case steps.ObserveAtRest():
                 follow_up.observe_at_rest(work, seen)
+            case steps.ProbeOldFiles():
+                seen.old_failures = roll_back.probe_old_files(work)
             case steps.AskForSlot():
                 seen.waiting = replacing.ask_for_slot(work, work.state.manifest().on_disk.revision)
                 seen.has_slot = seen.waiting is None
@@ -148,7 +150,7 @@ class Installer:
             case steps.Watch():
                 return follow_up.watch(work, seen, step)
             case steps.AwaitSlot(outcome):
-                follow_up.watch_unfinished_apply(work, partial(self._would_roll_back, outcome))
+                follow_up.watch_unfinished_apply(work, partial(self._is_broken, outcome))
                 return outcome
             case steps.Fail(error):
                 raise error
@@ -166,12 +168,12 @@ class Installer:
         else:
             seen.failing = self.work.inspector.failing(on_disk)
 
-    def _would_roll_back(self, waiting: PassOutcome) -> bool:
-        """Whether the rules would now roll back an apply that waits for its slot. Safe from any thread."""
+    def _is_broken(self, waiting: PassOutcome) -> bool:
+        """Whether the service fails while its apply waits for a slot. Safe from any thread."""
         seen = Seen(waiting=waiting)
         while isinstance(step := self._next_step(seen), steps.Observe | steps.TryHealth):
             self._observe(step, seen)
-        return isinstance(step, steps.RollBack)
+        return isinstance(step, steps.RollBack | steps.ProbeOldFiles)
 
 
 def _with_follow_up(outcome: PassOutcome, found: PassOutcome) -> PassOutcome:

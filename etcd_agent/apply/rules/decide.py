@@ -139,7 +139,7 @@ def _without_slot(situation: Situation, waiting: PassOutcome) -> Step:
     if seen.services is None:
         return steps.Observe()
     error = ReloadError("the service has failed with the files of an interrupted apply")
-    roll_back = steps.RollBack(Failure(error, is_late=True))
+    roll_back = _roll_back(situation, Failure(error, is_late=True), lambda _: steps.End(waiting))
     if record.baseline.crashing(seen.services):
         return roll_back
     have_started = bool(seen.services) and all(each.has_started for each in seen.services)
@@ -155,7 +155,8 @@ def _after_failure(situation: Situation, failure: Failure) -> Step:
     """Decide what becomes of the newest files, with which the service has failed."""
     error, at_rest = failure.error, situation.seen.at_rest
     if situation.manifest.phase is Phase.IDLE:
-        return steps.RollBack(failure) if at_rest is not None and at_rest.has_way_back else steps.Fail(error)
+        has_way_back = at_rest is not None and at_rest.has_way_back
+        return _roll_back(situation, failure, steps.Fail) if has_way_back else steps.Fail(error)
     if isinstance(error, BusyError):
         return steps.Fail(error)  # it has not tried the files, so their reload stays pending
     if not situation.policy.resource.rollback.enabled:
@@ -165,6 +166,18 @@ def _after_failure(situation: Situation, failure: Failure) -> Step:
         and not situation.record.is_held_by_hand
     ):
         return steps.KeepFailedFiles(_with_reason(error, "the service fails with the old ones too"))
+    return _roll_back(situation, failure, steps.KeepFailedFiles)
+
+
+def _roll_back(situation: Situation, failure: Failure, stay: Callable[[AgentError], Step]) -> Step:
+    """Go back to the old files, unless a probe shows that they point to something that fails now."""
+    old_failures = situation.seen.old_failures
+    if situation.policy.resource.probe is None or situation.record.is_held_by_hand:
+        return steps.RollBack(failure)
+    if old_failures is None:
+        return steps.ProbeOldFiles()
+    if old_failures:
+        return stay(_with_reason(failure.error, f"the old ones fail their probe: {old_failures[0]}"))
     return steps.RollBack(failure)
 
 
@@ -224,7 +237,8 @@ def _after_crash(situation: Situation, at_rest: AtRest) -> Step | None:
     if not at_rest.has_way_back:
         return _after_crash_without_way_back(record, on_probation, crashed)
     if broken := [unit for unit in crashed if unit.stays_broken]:
-        return steps.RollBack(Failure(_crash_error(broken[0]), is_late=True))
+        failure = Failure(_crash_error(broken[0]), is_late=True)
+        return _roll_back(situation, failure, partial(_stay_with_crash, broken[0], situation.now))
     if not on_probation.crashes:
         return steps.Save(record.after_crash(current, Owed.HEALTH_CHECK))  # systemd gives it another start
     return None
@@ -241,6 +255,13 @@ def _after_crash_without_way_back(
     if is_repeated and (cleared := record.after_old_files_failed()) != record:
         return steps.Save(cleared)
     return steps.FailReload(_crash_error(down[0]), ReloadFailure.CRASH) if down else None
+
+
+def _stay_with_crash(unit: ServiceState, now: float, error: AgentError) -> Step:
+    """Leave the next start of a crashed unit to systemd, or have a later pass make it."""
+    if unit.activity is Activity.FAILED and not unit.awaits_restart:
+        return steps.FailReload(error, ReloadFailure.CRASH)
+    return steps.Watch(str(error), until=now + unit.start_timeout_s)
 
 
 def _crash_error(unit: ServiceState) -> ReloadError:

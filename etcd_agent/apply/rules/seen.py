@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.errors import AgentError
+from etcd_agent.model.probe import Probe
 from etcd_agent.model.results import PassOutcome
 from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Resource, Retry
@@ -71,6 +72,8 @@ class Seen:
     failing: Mapping[str, str] | None = None
     """The message of each health check that fails."""
     at_rest: AtRest | None = None
+    old_failures: Sequence[Probe] | None = None
+    """The probes that fail with the files that a rollback would restore."""
     has_slot: bool = False
     """The rollout group permits a change of this host, or there is no group."""
     waiting: PassOutcome | None = None

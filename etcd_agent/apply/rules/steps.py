@@ -30,6 +30,11 @@ class TryHealth:
 
 
 @dataclass(frozen=True)
+class ProbeOldFiles:
+    """Try what the files point to that a rollback would restore."""
+
+
+@dataclass(frozen=True)
 class AskForSlot:
     """Ask the rollout group whether this host may change now."""
 
@@ -166,6 +171,7 @@ Step = (
     Observe
     | ObserveAtRest
     | TryHealth
+    | ProbeOldFiles
     | AskForSlot
     | Save
     | Keep

@@ -16,6 +16,7 @@ from etcd_agent.disk.record import FailedAttempts, Hold
 from etcd_agent.errors import CheckError, FilesError, HealthError, NoEffectError, ReloadError
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.blame import RollbackFacts, Verdict, judge
+from etcd_agent.model.probe import Probe
 from etcd_agent.model.results import ROLLED_BACK, PassOutcome
 from etcd_agent.model.service import Owed
 
@@ -31,6 +32,18 @@ def way_back(work: Work) -> Generation | None:
         if any(previous.states.values()):  # the service may need its first files
             return previous
     return None
+
+
+def probe_old_files(work: Work) -> list[Probe]:
+    """Probe the files that a rollback would restore. Returns what fails although it has worked here."""
+    manifest = work.state.manifest()
+    previous = (
+        way_back(work) if manifest.phase is Phase.IDLE else work.state.generations.read(manifest.generation)
+    )
+    if work.prober is None or previous is None:
+        return []
+    contents = {dest: state.content for dest, state in previous.states.items() if state is not None}
+    return work.prober.failures(previous.content, lambda: contents, instead_of=manifest.on_disk)
 
 
 def reopen(work: Work) -> bool:

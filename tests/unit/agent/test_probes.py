@@ -13,7 +13,7 @@ from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.preview import Change, preview_of
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.apply.service.probes import decide
-from etcd_agent.errors import ProbeError
+from etcd_agent.errors import ProbeError, ReloadError
 from etcd_agent.fleet.plans import document_of
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
@@ -284,3 +284,22 @@ def test_the_running_agent_applies_a_waiting_change_by_itself(tmp_path, monkeypa
         host.database.addresses.add("db3")
         agent.wait(state=State.APPLIED)
     assert "db3" in host.file
+
+
+@pytest.mark.parametrize("is_old_one_dead", [False, True])
+def test_no_rollback_goes_to_a_value_that_fails_its_probe(host, is_old_one_dead):
+    refuses = host.folder / "refuses"
+    host.restart(f'[probe]\n[reload]\ncmd = "! (grep -q db2 {host.folder}/app.conf && test -e {refuses})"')
+    host.put()
+    refuses.touch()
+    if not is_old_one_dead:
+        assert host.put(host="db2").kind == "rolled_back" and "db1" in host.file
+        return
+    host.database.addresses.remove("db1")
+    with pytest.raises(
+        ReloadError, match="the new files stay, because the old ones fail their probe: database"
+    ):
+        host.put(host="db2")
+    refuses.unlink()
+    host.now += 60
+    assert host.put().kind == "resumed" and "db2" in host.file
