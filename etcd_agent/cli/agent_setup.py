@@ -135,3 +135,14 @@ def start(place: AgentPlace) -> None:
     except SetupError as error:
         raise ConfigError(str(error)) from error
     echo(f"Started {place.unit}.service; `{place.command} status` shows its resources.")
+
+
+def restart(place: AgentPlace) -> None:
+    """Restart the agent's unit with its new drop-ins, if it runs. Raises ConfigError."""
+    try:
+        with progress(f"restarting {place.unit}.service"):
+            host.run("systemctl", "daemon-reload")
+            host.run("systemctl", "try-restart", place.unit)
+    except SetupError as error:
+        raise ConfigError(str(error)) from error
+    echo(f"Restarted {place.unit}.service, if it was running.")

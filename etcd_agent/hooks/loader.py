@@ -33,6 +33,7 @@ from etcd_agent.model.omissions import collected
 from etcd_agent.model.results import NO_KEYS, Applied, FileState, Problem, RenderedFile, Snapshot
 from etcd_agent.model.settings import PluginsConfig, Resource
 from etcd_agent.model.syntax import PluginTemplates, Syntax
+from etcd_agent.systemd import hidden_paths
 
 logger = logging.getLogger(__name__)
 
@@ -174,8 +175,10 @@ class PluginSet:
 
     def veto(self, hook: str, **arguments: Any) -> list[Problem]:
         """Veto: every plugin is called; an exception counts as a refusal, and so does a broken plugin."""
-        lost = self._lost_vetoes(arguments.get("resource")) if hook == "agent_validate" else []
-        return list(map(Problem, lost)) + self._refusals(hook, self._each(hook, arguments))
+        if hook != "agent_validate":
+            return self._refusals(hook, self._each(hook, arguments))
+        lost = self._lost_vetoes(arguments.get("resource"))
+        return [*map(Problem, lost), *map(_explained, self._refusals(hook, self._each(hook, arguments)))]
 
     def failing_checks(self, resource: Resource, applied: Applied, *, before_apply: bool) -> dict[str, str]:
         """The refusals of ``agent_health`` by check; ``before_apply``, only of plugins that allow that."""
@@ -386,6 +389,12 @@ def _may_veto(record: PluginRecord) -> bool:
             return _MAY_VETO.search(file.read().replace(b"\0", b"")) is not None  # also in UTF-16
     except OSError:
         return True
+
+
+def _explained(refusal: Problem) -> Problem:
+    """The refusal of a check, with its cause if that is the agent's sandbox."""
+    text = hidden_paths.explained(str(refusal))
+    return refusal if text == str(refusal) else Problem(text)
 
 
 def _allows_early_health(record: PluginRecord) -> bool:

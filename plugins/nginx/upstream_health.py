@@ -6,6 +6,7 @@ Any answer below 500 passes, because a login, a redirect and a missing page all 
 from __future__ import annotations
 
 import http.client
+import random
 import re
 import ssl
 import time
@@ -21,9 +22,11 @@ from . import fields, inclusion
 _SERVER = re.compile(r"^\s*server ([^;]*);", re.MULTILINE)
 _WEIGHT = re.compile(r"\bweight=([0-9]{1,9})")
 # Other clients take turns too, so one round could miss a server.
-_ROUNDS = 4
-_MOST_REQUESTS = 32
-_REPEAT_S = 1.0
+_ROUNDS = 8
+_MOST_REQUESTS = 48
+_LONGEST_PAUSE_S = 0.005
+# The part of the check's time limit after which no further round is begun.
+_PART_FOR_ROUNDS = 0.2
 _BODY_S = 0.1
 _MOST_THREADS = 8
 _MOST_CANDIDATES = 3
@@ -50,8 +53,8 @@ class _Connection(http.client.HTTPConnection):
 def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
     """Check the upstreams whose files have changed, or before a change all. Each is a check of its own.
 
-    An upstream without servers is left out, since its last instance may have been drained. So is one whose
-    site is switched off.
+    An upstream without servers passes after a change, since its last instance may have been drained. Before a
+    change it fails, so that no rollback leads back to it. One whose site is switched off always passes.
     """
     if not resource.health.upstreams:
         return []
@@ -64,6 +67,8 @@ def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
     }
     servers = {check: _SERVER.findall(files[dest].decode(errors="replace")) for check, dest in due.items()}
     failed = _failures(servers, resource.health.timeout_s)
+    if not applied.changed:
+        failed |= {check: "it has no server" for check, lines in servers.items() if not _request_count(lines)}
     return [
         Problem(f"{check}: {reason}", f"upstream {check.upstream}", check=check.upstream)
         for check, reason in failed.items()
@@ -114,11 +119,12 @@ def _failure(check: UpstreamCheck, count: int, timeout_s: float) -> str:
     url = urlsplit(check.http)
     target = quote(f"{url.path or '/'}{'?' * bool(url.query)}{url.query}", safe="/?&=%:@+,;")
     headers = {"User-Agent": "etcd-py-agent", **({"Host": check.host} if check.host else {})}
-    end_s = time.monotonic() + _REPEAT_S
+    end_s = time.monotonic() + _PART_FOR_ROUNDS * timeout_s
     try:
         # One connection, because each worker of nginx has its own turn of servers.
         with closing(_Connection(check, timeout_s)) as connection:
             for number in range(1, count + 1):
+                began_s = time.monotonic()
                 connection.request("GET", target, headers=headers)
                 with connection.getresponse() as answer:
                     if answer.status >= 500 and answer.status not in check.ignore:
@@ -126,6 +132,8 @@ def _failure(check: UpstreamCheck, count: int, timeout_s: float) -> str:
                     if number == count or (number >= count // _ROUNDS and time.monotonic() > end_s):
                         break
                     _skip_body(connection, answer)
+                # In step with another client, all requests would reach the same server.
+                time.sleep(random.uniform(0, min(2 * (time.monotonic() - began_s), _LONGEST_PAUSE_S)))
     except (OSError, http.client.HTTPException) as error:
         return f"no answer: {type(error).__name__}"
     return ""

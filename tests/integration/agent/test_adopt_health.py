@@ -13,6 +13,7 @@ import requests
 
 from etcd_agent.hooks.builtin import http_problem
 from etcd_client import Client
+from tests.limits import REQUEST_S
 from tests.plugin_load import NGINX, TEMPORARY, HttpLoad
 from tests.plugin_support import AgentProcess, ended
 from tests.servers import free_ports, start_server
@@ -69,9 +70,9 @@ class Web:
 
     def hurry(self) -> None:
         """Let the first failure of a check count."""
-        text = self.resource.read_text()
+        text, settings = self.resource.read_text(), f'retries = 0\ntimeout = "{REQUEST_S:g}s"\n'
         self.resource.write_text(
-            text.replace("[health.upstreams]", "[health]\nretries = 0\n[health.upstreams]")
+            text.replace("[health.upstreams]", f"[health]\n{settings}[health.upstreams]")
         )
 
     def put(self, site: str, status: int, server: int = 1) -> tuple[int, str]:
@@ -138,6 +139,8 @@ def test_only_harmful_changes_fail(web: Web) -> None:
 
     web.client.delete_prefix("/demo/nginx/upstreams/shop/")
     assert (web.command("apply", "--force", "nginx")[0], web.status_of("shop")) == (0, 502)
+    web.put("shop", 500)  # it may be starting, and no server at all is no better
+    assert (web.status_of("shop"), web.put("shop", 200)[0]) == (500, 0)
     (web.folder / "sites/tls").unlink()
     assert web.put("tls", 201)[0] == 0
 
