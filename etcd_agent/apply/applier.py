@@ -179,9 +179,11 @@ class ResourceApplier:
         return bool(self.manifest(resource).current.hash) and not self._planner.drifted(resource)
 
     def manifest(self, resource: Resource) -> Manifest:
+        """What is on disk of the resource's files."""
         return self._context.manifest(resource)
 
     def record(self, resource: Resource) -> ServiceRecord:
+        """What the resource's service has loaded, is owed, and has failed with."""
         return self._context.record(resource)
 
     def hold_of(self, resource: Resource, plan: Plan) -> Hold | None:
@@ -253,6 +255,7 @@ class ResourceApplier:
     def _pass(
         self, resource: Resource, snapshot: Snapshot | None, timing: Timing, override: Override
     ) -> Pass:
+        """Make one pass over the resource, with an installer of its own."""
         return Pass(resource, snapshot, self._planner, self._context.begin(resource), timing, override)
 
     def _announced(self, one_pass: Pass, run: Callable[[Pass, Manifest], PassOutcome]) -> PassResult:
@@ -282,6 +285,7 @@ class ResourceApplier:
     def _concealed(
         self, resource: Resource, snapshot: Snapshot | None
     ) -> contextlib.AbstractContextManager[None]:
+        """Return a context in which messages mask the resource's secrets."""
         return concealed(self._sensitive.secrets(resource, snapshot))
 
     # In a rollout group the gate chooses the version, in one or more steps.
@@ -299,6 +303,7 @@ class ResourceApplier:
         return gate.reconcile(resource, snapshot, observe, apply, force=wanted.override is Override.ALL)
 
     def _run_step(self, gate: Gate, timing: Timing, step: ApplyStep) -> PassResult:
+        """Run a pass with the version that the gate has chosen. First files and urgent keys need no slot."""
         resource, kind = step.resource, step.kind
         is_idle = (
             kind is ApplyKind.REPAIR and step.snapshot and not step.is_present and not resource.interval_s
@@ -315,6 +320,7 @@ class ResourceApplier:
         )
 
     def _host_files(self, resource: Resource, snapshot: Snapshot | None, is_stopped: bool) -> HostFiles:
+        """Return what the gate must know of the files on disk."""
         manifest = self.manifest(resource)
         current, hold = manifest.current, self.record(resource).hold
         is_repaired = resource.drift == "repair" and manifest.target is None
@@ -332,6 +338,7 @@ class ResourceApplier:
 
 
 def _override_of(step: ApplyStep) -> Override:
+    """Return the precautions that a step of the rollout group leaves out."""
     if step.force:
         return Override.BAKE if step.only_bakes else Override.ALL
     return Override.GUARDS if step.skips_guards else Override.NONE

@@ -90,6 +90,7 @@ class ApplyContext:
         self.owners = Owners(resources, lambda resource: self.state(resource).stored_manifest().owned)
 
     def state(self, resource: Resource) -> StateFolder:
+        """Return the resource's state folder; that of its former name, until a pass has renamed it."""
         name = resource.name
         if (folder := self.renames.folder_of(name)) != name:
             return StateFolder(self.files, self._state_dir, name, self.owners, folder)
@@ -178,6 +179,7 @@ class ApplyContext:
         self._reloads.note_result(resource)
 
     def _tidy(self, resource: Resource) -> None:
+        """Remove the stage and the generations that the settings do not keep."""
         state = self.state(resource)
         is_worth_keeping = self._keep_stage or len(state.stored_manifest().current.files) > stage.MANY_FILES
         has_backups = not resource.sensitive or self._safety.sensitive_backups
@@ -188,6 +190,8 @@ class ApplyContext:
 
 
 def _idly(sleep: Callable[[float], None]) -> Callable[[float], None]:
+    """Return a sleep during which the thread does not count as a busy worker."""
+
     def sleep_idly(seconds: float) -> None:
         with workers.idle():
             sleep(seconds)

@@ -62,10 +62,12 @@ class Planner:
         self._isolated = Isolated(partial(_render, self._renderers, self._plugins), limits)
 
     def stop(self) -> None:
+        """End the processes that render."""
         if self._isolated is not None:
             self._isolated.close()
 
     def accept(self, cluster_id: int) -> None:
+        """Let each resource take the keys of this cluster once, even if they are older than its files."""
         self._accepted = {resource.name: cluster_id for resource in self._config.resources}
 
     def use_acceptance(self, resource: Resource, snapshot: Snapshot, before: Content) -> None:
@@ -76,6 +78,7 @@ class Planner:
             self._accepted.pop(resource.name, None)
 
     def render(self, resource: Resource, snapshot: Snapshot) -> tuple[RenderedFile, ...]:
+        """Return the resource's files for these keys. Raises SchemaError or RenderError."""
         render = self._isolated or partial(_render, self._renderers, self._plugins)
         return self._cache.render(resource, snapshot, render)
 
@@ -172,6 +175,7 @@ class Planner:
         return {dest: self._context.files.read(dest) for dest in destinations}
 
     def _safety(self, resource: Resource, snapshot: Snapshot, known: Content, accepts_any: bool) -> Safety:
+        """Return the guards for this plan, without those about the store if that was accepted."""
         accepted = self._accepted.get(resource.name)
         is_accepted = accepts_any or (
             accepted is not None and apis.is_same_cluster(snapshot.cluster_id, accepted)
@@ -204,5 +208,6 @@ def _goes_back(snapshot: Snapshot, before: Content) -> bool:
 def _render(
     renderers: _Renderers, plugins: PluginSet, resource: Resource, snapshot: Snapshot, offers: Sequence[Offer]
 ) -> list[Rendered]:
+    """Check the values against their schemas, and render the files that the cache does not offer."""
     schema.check(snapshot)
     return renderers(resource.sources).render_changes(resource, snapshot, plugins.functions(resource), offers)

@@ -1,8 +1,9 @@
-"""Agents of an earlier release and of this one in one rollout group."""
+"""Agents of an earlier release and of this one in one rollout group, and on one host in turn."""
 
 from __future__ import annotations
 
 import subprocess
+import sys
 from contextlib import ExitStack
 from itertools import accumulate
 from pathlib import Path
@@ -12,6 +13,9 @@ import pytest
 from etcd_client import Client
 from tests.integration.fleet_support import AgentFleet
 from tests.live import LiveServer
+from tests.stored import holds
+from tests.stored.agent import Agent
+from tests.stored.content import Api
 from tests.waiting import WAIT_S, wait_until
 
 
@@ -50,3 +54,25 @@ def test_a_mixed_group_keeps_its_limits(earlier: list[str], tmp_path: Path, cana
             assert fleet.events[before] == ("start", fleet.canary)
         steps = [1 if kind == "start" else -1 for kind, _ in fleet.events[first_reloads:]]
         assert max(accumulate(steps)) <= 2
+
+
+def test_holds_and_a_pending_reload_survive_going_back_and_forth(earlier: list[str], tmp_path: Path) -> None:
+    def once(agent: Agent) -> list[str]:
+        agent.call("once")
+        return [(agent.folder / f"{name}.conf").read_text().strip() for name in (*holds.RESOURCES, "pending")]
+
+    with LiveServer(tmp_path) as server:
+        (tmp_path / "agent").mkdir()
+        new = holds.agent_of(Path(sys.executable).parent, tmp_path, server.url)
+        old, api = holds.agent_of(Path(earlier[0]).parent, tmp_path, server.url), Api(server.url)
+        holds.write(new, api)
+        new.add_resource("pending", "[rollback]\nenabled = false\n")
+        api.call("kv/put", key=b"/pending/value", value=b"bad")
+        assert once(new) == ["good", "good", "bad"]
+        for agent in (old, new):
+            agent.write("reloads", "")
+            assert once(agent) == ["good", "good", "bad"]
+            assert (agent.folder / "reloads").read_text() == "pending\n"
+        api.call("kv/put", key=b"/failed/value", value=b"better")
+        assert once(old) == once(new) == ["better", "good", "bad"]
+    assert not list(tmp_path.rglob("*.damaged"))

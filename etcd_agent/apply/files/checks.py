@@ -39,6 +39,7 @@ class Checker:
 
     @cached_property
     def _vetoes(self) -> str:
+        """Names the plugins that can refuse files, with their versions."""
         return repr(self._plugins.implementing("agent_validate")) if self._plugins else ""
 
     def identity(self, resource: Resource) -> str:
@@ -115,6 +116,7 @@ class Checker:
             yield tree
 
     def _check_overlay(self, resource: Resource, staged: Staged, revision: int) -> None:
+        """Run the check command with the staged files mounted over their destinations."""
         command = resource.check.cmd
         assert command is not None
         layers = f"{os.path.dirname(staged.directory)}/overlay"
@@ -144,6 +146,7 @@ class Checker:
         variables: Mapping[str, str],
         tree: Tree | None = None,
     ) -> None:
+        """Run the check command once. Raises CheckError with its output, masked."""
         self._files.step("before command", "check")
         result = commands.run(command, timeout_s=resource.check.timeout_s, env=variables)
         if result.ok:

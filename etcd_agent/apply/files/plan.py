@@ -215,6 +215,7 @@ def guard_no_keys(resource: Resource, snapshot: Snapshot, plan: Plan, manifest: 
 
 
 def guard_empty(dest: str, before: FileState | None, after: FileState) -> None:
+    """Refuse to empty a file that has content."""
     if before is not None and before.content.strip() and not after.content.strip():
         raise GuardError(f"{dest} would become empty (safety.refuse_empty)")
 
@@ -303,6 +304,7 @@ def sha256(content: bytes) -> str:
 
 
 def record_of(state: FileState, template: int) -> FileRecord:
+    """Return the manifest's entry for a file. ``template`` is the mark of its template."""
     return FileRecord(sha256(state.content), state.mode, state.uid, state.gid, template)
 
 

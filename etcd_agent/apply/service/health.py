@@ -111,9 +111,11 @@ class HealthChecks:
 
 
 def _may_restart(command: Command) -> bool:
+    """Whether a reload command may restart its service, as far as its words tell."""
     text = command if isinstance(command, str) else " ".join(command)
     return "start" in text or not _RELOAD_ARGUMENT.search(text)
 
 
 def unhealthy(failing: Failing) -> HealthError:
+    """Return the error for these failing checks."""
     return HealthError("unhealthy: " + "; ".join(failing.values()))

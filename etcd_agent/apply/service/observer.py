@@ -100,6 +100,7 @@ class Reloading:
     after: States | None = None
 
     def look_before(self) -> None:
+        """Observe the services as the state before the reload. Raises ReloadError."""
         self.before, self.after = self.observer.look(self.resource, self.applied), None
 
     def confirm(self) -> None:
@@ -175,6 +176,7 @@ class Reloading:
         return command is not None and not Unit.within(command, self.resource)
 
     def _has_stopped_or_restarted(self, states: States) -> bool:
+        """Whether a service was stopped or restarted since the reload's end, or else since its start."""
         now = {each.name: each for each in states}
         return any(
             each.name in now and was_stopped_or_restarted(each, now[each.name])

@@ -115,6 +115,7 @@ class Reloads:
             self._arrive(resource)
 
     def _arrive(self, resource: Resource) -> None:
+        """Stop a named reload from waiting for the resource. The caller holds the lock."""
         if self._expected.pop(resource.name, None):
             self._arrived.notify_all()
 
@@ -157,6 +158,7 @@ class Reloads:
                 return coming.detail
 
     def _gather(self, name: str) -> None:
+        """Wait until the other passes of a named reload have written their files, or have ended."""
         if name:
             with workers.idle(), self._lock:
                 self._arrived.wait_for(lambda: name not in self._expected.values(), _GATHER_S)
@@ -168,6 +170,7 @@ class Reloads:
         mine: _Round,
         reload: Callable[[Applied], str | None],
     ) -> str | None:
+        """Run the reload of a round in its turn, and wake the resources that share it."""
         try:
             with self._held(names):
                 with self._lock:  # files written from here on may be too late for this reload

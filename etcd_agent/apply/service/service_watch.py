@@ -72,6 +72,7 @@ class ServiceWatch:
             ]
 
     def _has_changed(self, seen: _Seen, alive: set[int]) -> bool:
+        """Whether the resource needs a pass. While its processes are ``alive``, no plugin is asked."""
         is_quiet = all(state.is_running and (not state.pid or state.pid in alive) for state in seen.states)
         is_quiet = is_quiet and seen.needs_pass is None
         # A master outlives the workers that serve, as long as old connections last.

@@ -24,6 +24,7 @@ class Startup:
 
     @property
     def is_over(self) -> bool:
+        """Whether reloads no longer have to wait for the agent's readiness."""
         return self._on_wait is None or self._ended.is_set()
 
     def wait(self, name: str) -> None:
@@ -34,4 +35,5 @@ class Startup:
                 self._ended.wait()
 
     def end(self) -> None:
+        """Let the waiting passes go on, because the agent is ready or stops."""
         self._ended.set()
