@@ -137,3 +137,13 @@ def test_a_deployment_that_has_missed_a_host_shows_until_it_is_complete():
     world.hosts[2].deploy(world.template)
     world.run(10)
     assert not list(template_remarks(records(world)))
+
+
+@pytest.mark.parametrize(("value", "words"), [("new", "keeps the new files"), ("invalid", "refuses it")])
+def test_only_a_host_with_its_old_files_is_said_to_refuse_a_change(value, words):
+    world = group(hosts=2, canaries=1)
+    for host in world.hosts:
+        host.is_service_running = False
+    world.put("/app/a", value)
+    world.run(15)
+    assert words in world.operator.rollout().reason

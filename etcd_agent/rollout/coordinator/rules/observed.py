@@ -11,7 +11,7 @@ from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import in_subtree
 from etcd_fleet.protocol.records import MOST_NAMES, Exposure, HostFailure, HostStatus, Version
 from etcd_fleet.protocol.subtrees import root_of
-from etcd_fleet.protocol.template_names import may_render_differently, text_hash
+from etcd_fleet.protocol.template_names import may_render_differently, templates_root, text_hash
 from etcd_fleet.state.group import Group
 
 
@@ -200,19 +200,11 @@ class ObservedState:
         """Whether the member's latest attempt has no result: it still runs, or was cut short."""
         return member in self.exposures and self.exposures[member].is_baking
 
-    def keeps_unhealthy_change(self, member: str) -> bool:
-        """Whether the member's attempt has failed without a rollback, as if it was unhealthy before."""
+    def runs_present(self, member: str) -> bool:
+        """Whether the member's files are those of its present version, be its service well or not."""
         status = self.statuses[member]
-        runs_present = all(
-            status.applied.get(root_of(subtree_id)) == version.name
-            for subtree_id, version in status.subtrees.items()
-        )
-        return (
-            status.state == HostState.REFUSED
-            and self.has_unfinished_bake(member)
-            and runs_present
-            and self.has_tried_present(member)
-        )
+        names = {root_of(subtree_id): version.name for subtree_id, version in status.subtrees.items()}
+        return status.applied == {**names, templates_root(member): status.template}
 
     def has_tried_present(self, member: str) -> bool:
         """Whether the latest attempt of a living, exposed member was with its present version."""

@@ -130,6 +130,6 @@ def _is_stuck(stage: PresentStage) -> bool:
 def _refusal(observed: ObservedState, refusing: Sequence[str], label: str = "") -> Obstacle:
     """Return the obstacle of members that refuse the change, with the error of the first by id."""
     first = min(refusing)
-    verb = "runs it, but is not well" if observed.keeps_unhealthy_change(first) else "refuses it"
+    verb = "keeps the new files, but is not well" if observed.runs_present(first) else "refuses it"
     text = f"{label}{observed.host_of(first)} {verb}: {observed.statuses[first].error}"
     return Obstacle(Reason.HOST_REFUSES, text, observed.some_hosts(refusing))
