@@ -259,7 +259,7 @@ class ResourceApplier:
         return Pass(resource, snapshot, self._planner, self._context.begin(resource), timing, override)
 
     def _announced(self, one_pass: Pass, run: Callable[[Pass, Manifest], PassOutcome]) -> PassResult:
-        """The outcome of the pass, or the error that ended it. Plugins and the audit log are told."""
+        """Run and end the pass. Returns its outcome or error without secrets, and tells plugins and logs."""
         started_s, resource = time.monotonic(), one_pass.resource
         with self._concealed(resource, one_pass.snapshot):
             before = self.manifest(resource)

@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.files.checks import Checker
 from etcd_agent.apply.files.swap import Swap
 from etcd_agent.apply.installer import Installer
@@ -22,7 +23,6 @@ from etcd_agent.apply.service.prober import Prober
 from etcd_agent.apply.service.reloads import Reloads
 from etcd_agent.apply.service.service_watch import ServiceWatch
 from etcd_agent.apply.service.startup import Startup
-from etcd_agent.apply.steps.work import Work
 from etcd_agent.disk import stage
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import DestinationLocks

@@ -40,8 +40,16 @@ class Holds:
         inputs = self._inputs(target, resource, own_templates)
         if hold.is_of(target):
             return replace(hold, inputs=inputs)
-        if not hold.is_by_hand and target.keys == state.manifest().current.keys:
-            return hold  # no key has caused the failure, but perhaps a file or a name that the template reads
+        manifest = state.manifest()
+        has_new_keys = target.keys != manifest.current.keys
+        if not (
+            hold.is_by_hand
+            or has_new_keys
+            or self._was_edited_since(manifest.applied_at, resource, own_templates)
+        ):
+            return (
+                hold  # no person has caused the failure, but perhaps a file or a name that a template reads
+            )
         if hold.inputs is None:
             is_same = not self._was_edited_since(state.saved_at(), resource, own_templates)
         else:

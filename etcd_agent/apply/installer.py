@@ -7,14 +7,14 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import assert_never
 
+from etcd_agent.apply.carry_out import follow_up, load, roll_back
+from etcd_agent.apply.carry_out import replace as replacing
+from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.rules import steps
 from etcd_agent.apply.rules.decide import Situation, next_step
 from etcd_agent.apply.rules.seen import Seen
-from etcd_agent.apply.steps import follow_up, load, roll_back
-from etcd_agent.apply.steps import replace as replacing
-from etcd_agent.apply.steps.work import Work
 from etcd_agent.disk.manifest import Content, Phase
 from etcd_agent.disk.record import Hold
 from etcd_agent.model.results import (
@@ -27,6 +27,9 @@ from etcd_agent.model.results import (
     PassOutcome,
     Snapshot,
 )
+
+# A run takes a dozen at most. A mistake in the rules must not keep a service restarting.
+_MOST_STEPS = 50
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,12 +90,13 @@ class Installer:
     def _run(self, seen: Seen, snapshot: Snapshot | None = None) -> PassOutcome | None:
         """Carry out steps until one has an outcome. ``snapshot`` has the keys of the plan in ``seen``."""
         with contextlib.ExitStack() as locks:
-            while True:
+            for _ in range(_MOST_STEPS):
                 step = self._next_step(seen)
                 if isinstance(step, steps.End):
                     return step.outcome
                 if outcome := self._carry_out(step, seen, snapshot, locks):
                     return outcome
+        raise AssertionError(f"the rules have not ended the pass after {_MOST_STEPS} steps")
 
     def _next_step(self, seen: Seen) -> steps.Step:
         """Ask the rules, with the stored state and the time as they are now."""

@@ -26,5 +26,5 @@ class Override(enum.Enum):
 
     @property
     def is_forced(self) -> bool:
-        """Whether the pass applies even what is held, or awaits a trigger."""
+        """Whether it is ALL or BAKE: the pass applies even what is held, or awaits a trigger."""
         return self in (Override.ALL, Override.BAKE)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
@@ -13,6 +14,7 @@ from etcd_agent.apply.planner import Planner
 from etcd_agent.disk.manifest import Content, Manifest, Phase
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import AgentError, CheckError, ConfigError, HealthError, ReloadError, RenderError
+from etcd_agent.masking.redact import masked
 from etcd_agent.model.results import (
     APPLIED,
     DRIFTED,
@@ -26,6 +28,8 @@ from etcd_agent.model.results import (
     Snapshot,
 )
 from etcd_agent.model.settings import Resource
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
@@ -127,7 +131,14 @@ class Pass:
             manifest, record = self._state.manifest(), self._state.record()
             if record.is_reload_pending or manifest.current.hash in record.probations:
                 with contextlib.suppress(AgentError):  # refused keys must not keep the service down
-                    self.installer.follow_up(unchanged(manifest))
+                    late = self.installer.follow_up(unchanged(manifest))
+                    if late.kind is ROLLED_BACK:  # the pass itself ends with the error of the keys
+                        logger.error(
+                            "%s: rolled back at revision %d: %s",
+                            self.resource.name,
+                            late.revision,
+                            masked(late.error),
+                        )
             raise
         if finished is not None and outcome.kind in (UNCHANGED, HELD):
             outcome = finished.with_findings(held=outcome.error)

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING
 
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.service import service_watch
-from etcd_agent.apply.service.reloads import Reloads, targets
+from etcd_agent.apply.service.reloads import Reloads, services_of
 from etcd_agent.apply.service.startup import Startup
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon import passes
@@ -574,11 +574,11 @@ class Agent:
         render_s = self._config.render.timeout_s
         reloads_s: Counter[str] = Counter()  # a pass may wait for all other reloads of its service
         for each in self._config.resources:
-            reloads_s.update(dict.fromkeys(targets(each), 2 * math.ceil(each.reload.timeout_s)))
+            reloads_s.update(dict.fromkeys(services_of(each), 2 * math.ceil(each.reload.timeout_s)))
         limits = {
             each.name: render_s
             + passes.limit_s(each, self._applier.start_timeout_s(each))
-            + sum(reloads_s[name] for name in targets(each))
+            + sum(reloads_s[name] for name in services_of(each))
             + self._services.granted_bake_s(each.name)
             for each in self._config.resources
         }

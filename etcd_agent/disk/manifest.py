@@ -138,8 +138,8 @@ class Manifest:
             self.resource, before, self.current, Phase.RELOADING, generation, (), changed, applied_at
         )
 
-    def with_unloaded(self, changed: tuple[str, ...]) -> Manifest:
-        """Return the manifest with these as the files that the service has yet to load."""
+    def with_changed(self, changed: tuple[str, ...]) -> Manifest:
+        """Return the manifest with these as ``changed``, the files that the service has yet to load."""
         return replace(self, changed=changed)
 
 

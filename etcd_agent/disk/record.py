@@ -67,7 +67,7 @@ class FailedAttempts:
     """The service has failed after the rollback too, and has not been seen to work since."""
 
 
-class ReloadFailure(enum.StrEnum):
+class ReloadFailureKind(enum.StrEnum):
     """What has gone wrong with the files on disk. The values are stored."""
 
     RELOAD = "reload"
@@ -82,7 +82,7 @@ class ReloadFailure(enum.StrEnum):
 class FailedReload:
     """The service could not load the files on disk. ``count`` is the number of failures of this kind."""
 
-    kind: ReloadFailure
+    kind: ReloadFailureKind
     count: int
     error: str
     at: float
@@ -225,9 +225,9 @@ class ServiceRecord:
     def after_failed_reload(self, failure: FailedReload) -> ServiceRecord:
         """Return the record after the files on disk could not be loaded. Restarts in a row add up."""
         earlier = self.failed_reload
-        if earlier is None or ReloadFailure.RELOAD in (earlier.kind, failure.kind):
+        if earlier is None or ReloadFailureKind.RELOAD in (earlier.kind, failure.kind):
             return replace(self, failed_reload=failure)
-        kind = ReloadFailure.CRASH if earlier.kind is ReloadFailure.CRASH else failure.kind
+        kind = ReloadFailureKind.CRASH if earlier.kind is ReloadFailureKind.CRASH else failure.kind
         count = max(failure.count, earlier.count + 1)
         return replace(self, failed_reload=replace(failure, kind=kind, count=count))
 

@@ -20,7 +20,7 @@ from etcd_agent.disk.record import (
     Hold,
     HoldCause,
     Probation,
-    ReloadFailure,
+    ReloadFailureKind,
     ServiceRecord,
 )
 from etcd_agent.model.blame import Baseline
@@ -147,5 +147,5 @@ def _attempts(stored: Document) -> FailedAttempts:
 
 
 def _failed_reload(stored: Document) -> FailedReload:
-    kind, was_down = ReloadFailure(stored["kind"]), bool(stored.get("was_down"))
+    kind, was_down = ReloadFailureKind(stored["kind"]), bool(stored.get("was_down"))
     return FailedReload(kind, int(stored["count"]), str(stored["error"]), float(stored["at"]), was_down)

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from etcd_agent.disk.manifest import Manifest
-from etcd_agent.disk.record import ReloadFailure
+from etcd_agent.disk.record import ReloadFailureKind
 from etcd_agent.model.service import Owed
 
 NAMES = ("attempts", "baseline", "checks", "due", "hold", "probations", "reloaded")
@@ -41,7 +41,7 @@ def _fields_of(name: str, text: str, manifest: Manifest) -> dict[str, Any]:
         case "attempts":
             attempts = json.loads(text or "{}")
             if reload := attempts.pop(_PENDING_RELOAD, None):
-                reload["kind"] = ReloadFailure.RESTART if reload["count"] else ReloadFailure.RELOAD
+                reload["kind"] = ReloadFailureKind.RESTART if reload["count"] else ReloadFailureKind.RELOAD
             return {"attempts": attempts, "failed_reload": reload}
         case _:
             return {name: json.loads(text or "{}")}

@@ -73,8 +73,8 @@ class RollbackFacts:
     """It has neither loaded the files nor refused them."""
     may_have_other_cause: bool = False
     """Another resource's files failed at the same time."""
-    is_repeated: bool = False
-    """An earlier attempt with the same content has failed too."""
+    is_final: bool = False
+    """No retry could show more: one has failed already, or the failure came too late to show in one."""
 
 
 def judge(facts: RollbackFacts) -> Verdict:
@@ -83,6 +83,6 @@ def judge(facts: RollbackFacts) -> Verdict:
     if facts.was_interrupted or (facts.failed_before and not speaks_against_content):
         return Verdict.SERVICE
     is_doubtful = facts.failed_before or facts.old_files_work is False or facts.may_have_other_cause
-    if speaks_against_content and (facts.is_repeated or not is_doubtful):
+    if speaks_against_content and (facts.is_final or not is_doubtful):
         return Verdict.CONTENT
     return Verdict.SUSPECT

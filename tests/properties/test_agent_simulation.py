@@ -17,12 +17,12 @@ from typing import Any
 
 import pytest
 
+from etcd_agent.apply.carry_out import roll_back
 from etcd_agent.apply.files import plan
 from etcd_agent.apply.files.swap import Swap
 from etcd_agent.apply.service import observer
 from etcd_agent.apply.service.observer import Reloading
 from etcd_agent.apply.service.service_watch import ServiceWatch
-from etcd_agent.apply.steps import roll_back
 from etcd_agent.cli.main import _status_of
 from etcd_agent.daemon.metrics import Metrics
 from etcd_agent.daemon.scheduler import Pacer, Scheduler

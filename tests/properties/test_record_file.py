@@ -60,8 +60,8 @@ def states(draw):
     """A manifest and a record that fit: an idle one lists unloaded files only while a reload is owed."""
     manifest, record = draw(MANIFESTS), draw(RECORDS)
     if record.owed is Owed.WITHHELD_RELOAD:
-        return manifest.idle().with_unloaded(("/file",)), record
-    return (manifest if record.is_reload_pending else manifest.with_unloaded(())), record
+        return manifest.idle().with_changed(("/file",)), record
+    return (manifest if record.is_reload_pending else manifest.with_changed(())), record
 
 
 def opened(files):

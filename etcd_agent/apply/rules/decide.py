@@ -25,7 +25,7 @@ from etcd_agent.apply.rules.retries import (
 from etcd_agent.apply.rules.seen import AtRest, Failure, Policy, Seen
 from etcd_agent.apply.rules.steps import Step
 from etcd_agent.disk.manifest import Manifest, Phase
-from etcd_agent.disk.record import Probation, ReloadFailure, ServiceRecord
+from etcd_agent.disk.record import Probation, ReloadFailureKind, ServiceRecord
 from etcd_agent.errors import AgentError, BusyError, HealthError, ReloadError
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.results import APPLIED, HELD, RESUMED, PassOutcome
@@ -70,11 +70,9 @@ def next_step(situation: Situation) -> Step:
 def _for_plan(situation: Situation, plan: Plan) -> Step:
     """Decide whether the planned files replace those on disk."""
     record, seen, now = situation.record, situation.seen, situation.now
+    if plan.actions and (step := _note_recovery(situation, plan)):
+        return step
     attempts = earlier_attempts(record, plan.target, now, is_retry_requested=seen.is_retry_requested)
-    if attempts is not None and attempts.old_files_fail and plan.actions:
-        has_recovered = steps.Save(record.with_attempts(plan.target, replace(attempts, old_files_fail=False)))
-        if step := _if_healthy(seen, has_recovered):
-            return step
     swap = steps.Replace(plan, is_retry=attempts is not None)
     if seen.override.is_forced:
         return swap
@@ -91,6 +89,15 @@ def _for_plan(situation: Situation, plan: Plan) -> Step:
             return _held(situation, plan, reason, None)
 
 
+def _note_recovery(situation: Situation, plan: Plan) -> Step | None:
+    """If the service has failed with the old files too, see whether it works with them by now."""
+    attempts = situation.record.attempts_with_keys_of(plan.target)
+    if attempts is None or not attempts.old_files_fail:
+        return None
+    recovered = situation.record.with_attempts(plan.target, replace(attempts, old_files_fail=False))
+    return _if_healthy(situation.seen, steps.Save(recovered))
+
+
 def _for_same_files(situation: Situation, plan: Plan) -> Step:
     """Decide about keys whose files are on disk already."""
     manifest, record = situation.manifest, situation.record
@@ -104,7 +111,7 @@ def _for_same_files(situation: Situation, plan: Plan) -> Step:
 
 
 def _held(situation: Situation, plan: Plan, reason: str, verdict: Verdict | None) -> Step:
-    """Leave the files as they are. With a verdict, the scheduler asks again later."""
+    """Leave the files as they are. A verdict means that they only wait, so the scheduler asks again."""
     on_disk = situation.manifest.current.hash
     return steps.End(PassOutcome(HELD, plan.target.revision, error=reason, hash=on_disk, verdict=verdict))
 
@@ -254,13 +261,13 @@ def _after_crash_without_way_back(
     )
     if is_repeated and (cleared := record.after_old_files_failed()) != record:
         return steps.Save(cleared)
-    return steps.FailReload(_crash_error(down[0]), ReloadFailure.CRASH) if down else None
+    return steps.FailReload(_crash_error(down[0]), ReloadFailureKind.CRASH) if down else None
 
 
 def _stay_with_crash(unit: ServiceState, now: float, error: AgentError) -> Step:
     """Leave the next start of a crashed unit to systemd, or have a later pass make it."""
     if unit.activity is Activity.FAILED and not unit.awaits_restart:
-        return steps.FailReload(error, ReloadFailure.CRASH)
+        return steps.FailReload(error, ReloadFailureKind.CRASH)
     return steps.Watch(str(error), until=now + unit.start_timeout_s)
 
 

@@ -22,20 +22,19 @@ def after_new_files(
     ``record`` says what is still owed after the reload. ``until``: if that has restarted a unit, the end of
     its time to start.
     """
-    target = manifest.on_disk
-    was_stopped_meanwhile = record.owed is Owed.HEALTH_CHECK and bool(record.baseline.running)
-    is_unproven = until is not None or was_stopped_meanwhile or record.owed is Owed.RELOAD_AFTER_START
-    if (
-        not is_unproven
-        or record.after_acceptance(target).is_held_by_hand
-        or not policy.resource.rollback.enabled
-    ):
+    target, earlier = manifest.on_disk, record.probations.get(manifest.current.hash)
+    if record.after_acceptance(target).is_held_by_hand or not policy.resource.rollback.enabled:
         return record.without_probations()
-    if target.hash == manifest.current.hash:
-        return record.with_probation_until(target, until)
-    return record.on_probation(
-        target, None if record.do_old_files_fail(target) else manifest.generation, until
-    )
+    was_stopped_meanwhile = record.owed is Owed.HEALTH_CHECK and bool(record.baseline.running)
+    if until is not None or was_stopped_meanwhile or record.owed is Owed.RELOAD_AFTER_START:
+        if target.hash == manifest.current.hash:
+            return record.with_probation_until(target, until)
+        way_back = None if record.do_old_files_fail(target) else manifest.generation
+        return record.on_probation(target, way_back, until)
+    if earlier is not None and earlier.until is not None:
+        # Nothing was restarted, so the process of the earlier change has yet to prove itself.
+        return record.on_probation(target, earlier.generation, earlier.until)
+    return record.without_probations()
 
 
 def after_same_files(record: ServiceRecord, content: Content, until: float | None) -> ServiceRecord:

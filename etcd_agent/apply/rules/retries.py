@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from etcd_agent.apply.rules.seen import Policy, Seen
 from etcd_agent.disk.manifest import Content
-from etcd_agent.disk.record import FailedAttempts, FailedReload, ReloadFailure, ServiceRecord
+from etcd_agent.disk.record import FailedAttempts, FailedReload, ReloadFailureKind, ServiceRecord
 from etcd_agent.model.blame import MOST_ATTEMPTS
 from etcd_agent.model.service import ServiceState, are_left_alone
 
@@ -79,7 +79,7 @@ def next_try(record: ServiceRecord, target: Content, seen: Seen, policy: Policy,
     if not seen.is_retry_requested:
         if attempts.count >= MOST_ATTEMPTS:
             return _given_up(attempts.error, policy)
-        if failed_reload is not None and failed_reload.kind is ReloadFailure.RELOAD:
+        if failed_reload is not None and failed_reload.kind is ReloadFailureKind.RELOAD:
             return Later(_postponed(attempts.error, "a reload succeeds", policy))
         if failed_reload is not None and _age_s(failed_reload, now) < _pause_s(policy):
             return Later(attempts.error)
@@ -99,13 +99,13 @@ def next_reload(
         return Now(is_loaded=True)
     if policy.retry.is_explicit or seen.is_retry_requested:
         return Now()
-    if failed.kind is ReloadFailure.RELOAD or are_left_alone(services, record.services_to_bring_back):
+    if failed.kind is ReloadFailureKind.RELOAD or are_left_alone(services, record.services_to_bring_back):
         return Now()  # it restarts nothing
     if record.baseline.has_one_failed(services):
         # The agent's restart has ended it. A start disturbs nobody, so it is tried until it works.
         is_too_early = _age_s(failed, now) < _pause_before_start_s(failed, policy)
         return Later(failed.error) if is_too_early else Now()
-    if failed.kind is ReloadFailure.CRASH or failed.count >= MOST_ATTEMPTS:
+    if failed.kind is ReloadFailureKind.CRASH or failed.count >= MOST_ATTEMPTS:
         return _given_up(failed.error, policy)
     # The longer pause lets a retry of the new files go first, which makes this reload unnecessary.
     if _age_s(failed, now) < _pause_s(policy) + (_PAUSE_S if record.attempts else 0.0):
@@ -124,7 +124,7 @@ def _pause_s(policy: Policy) -> float:
 
 def _pause_before_start_s(failed: FailedReload, policy: Policy) -> float:
     """Return the time between two starts of a unit that is down. It grows with each failure."""
-    first_s = _PAUSE_AFTER_CRASH_S if failed.kind is ReloadFailure.CRASH else _PAUSE_S
+    first_s = _PAUSE_AFTER_CRASH_S if failed.kind is ReloadFailureKind.CRASH else _PAUSE_S
     return min(first_s + (failed.count - 1) * _PAUSE_S, policy.retry.max_backoff_s)
 
 

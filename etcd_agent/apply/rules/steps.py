@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.rules.retries import Now
 from etcd_agent.apply.rules.seen import Failure
-from etcd_agent.disk.record import ReloadFailure, ServiceRecord
+from etcd_agent.disk.record import ReloadFailureKind, ServiceRecord
 from etcd_agent.errors import AgentError
 from etcd_agent.model.results import OutcomeKind, PassOutcome
 
@@ -104,7 +104,7 @@ class FailReload:
     """Record that the service has not loaded the files on disk, and end the pass with the error."""
 
     error: AgentError
-    kind: ReloadFailure = ReloadFailure.RESTART
+    kind: ReloadFailureKind = ReloadFailureKind.RESTART
     count: int = 1
 
 

@@ -85,7 +85,7 @@ class NoService(Service):
     def record_baseline(
         self, *, is_urgent: bool = False, is_old_value_broken: Callable[[], bool] = lambda: False
     ) -> None:
-        pass
+        """Do nothing, because no service is observed."""
 
     def load_new_files(self, manifest: Manifest) -> str:
         return "neither checked nor reloaded (sync_only)"

@@ -27,7 +27,7 @@ from etcd_agent.process import commands, workers
 _GATHER_S = 30.0
 
 
-def targets(resource: Resource) -> tuple[str, ...]:
+def services_of(resource: Resource) -> tuple[str, ...]:
     """What a reload of the resource affects: its unit or command, or else its plugins."""
     reload = resource.reload
     if reload.action == "none":
@@ -63,13 +63,13 @@ class Reloads:
         self._expected: dict[str, str] = {}  # names of resources, and of their reloads
         self._services: dict[str, threading.Lock] = {}
         self._coming: dict[tuple[str, str | None, bool], _Round] = {}
-        self._failures: defaultdict[str, Counter[str]] = defaultdict(Counter)  # by target and resource
-        self._without_result: dict[str, tuple[str, ...]] = {}  # names of resources, and their targets
+        self._failures: defaultdict[str, Counter[str]] = defaultdict(Counter)  # by service and resource
+        self._without_result: dict[str, tuple[str, ...]] = {}  # names of resources, and their services
 
     def note_reload(self, resource: Resource) -> None:
         """Record that the resource reloads its service, which may be unhealthy until ``note_result``."""
         with self._lock:
-            self._without_result[resource.name] = targets(resource)
+            self._without_result[resource.name] = services_of(resource)
 
     def note_result(self, resource: Resource) -> None:
         """Record that the resource no longer waits for the result of a reload."""
@@ -78,7 +78,7 @@ class Reloads:
 
     def do_others_await_result(self, resource: Resource) -> bool:
         """Whether another resource has reloaded the same service, and still waits for the result."""
-        own = set(targets(resource))
+        own = set(services_of(resource))
         with self._lock:
             return any(
                 own.intersection(names)
@@ -89,19 +89,19 @@ class Reloads:
     def note_failure(self, resource: Resource) -> None:
         """The reload or the health test has failed with new files of the resource."""
         with self._lock:
-            for name in targets(resource):
+            for name in services_of(resource):
                 self._failures[name][resource.name] += 1
 
     def failures_of_others(self, resource: Resource) -> int:
         """How often new files of other resources have failed with the same service."""
         with self._lock:
-            counts = [self._failures[name] for name in targets(resource)]
+            counts = [self._failures[name] for name in services_of(resource)]
             return sum(each.total() - each[resource.name] for each in counts)
 
     def in_turn(self, resource: Resource) -> contextlib.AbstractContextManager[None]:
         """A context for one resource of a service at a time: those that failed together are retried apart."""
         self.dismiss(resource)  # a named reload must not wait for a pass that waits for it
-        return self._held(tuple(f"turn of {name}" for name in targets(resource)))
+        return self._held(tuple(f"turn of {name}" for name in services_of(resource)))
 
     def expect(self, resource: Resource) -> None:
         """A pass starts: the resource's named reload waits until it calls ``run``, or for ``dismiss``."""
@@ -131,7 +131,7 @@ class Reloads:
         If a shared reload started after this call, return the result of that one; ``before_sharing`` was then
         called before it. Raises the errors of both.
         """
-        names = targets(resource)
+        names = services_of(resource)
         key = (names[0], applied.action, applied.rollback) if _is_shared(resource) else None
         may_share = False
         while True:

@@ -85,10 +85,20 @@ def test_the_deletion_of_an_older_key_ends_a_hold(host):
 
 
 def test_a_failure_that_no_key_has_caused_holds_only_its_bytes(host, monkeypatch):
+    for path in (host.resource.source, host.folder / "templates/a.j2"):
+        os.utime(path, (0, 500))  # the applier's clock says 1000
     monkeypatch.setenv("RELEASE", "BAD")
     assert [host.again("good"), host.again("good")] == [ROLLED_BACK, HELD]
     monkeypatch.setenv("RELEASE", "new")
     assert (host.again("good"), host.text) == (APPLIED, "good new\n")
+
+
+def test_a_bad_edit_of_a_template_stays_held_with_other_bytes(host, monkeypatch):
+    (host.folder / "templates/a.j2").write_text(f"BAD {TEMPLATE}")
+    assert host.again("good") == ROLLED_BACK
+    monkeypatch.setenv("RELEASE", "new")
+    restart(host)
+    assert host.again("good") == HELD
 
 
 def with_command(host, word):

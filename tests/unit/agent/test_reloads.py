@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_agent.apply.service.reloads import Reloads, targets
+from etcd_agent.apply.service.reloads import Reloads, services_of
 from etcd_agent.errors import ReloadError
 from etcd_agent.model.results import Applied, State
 from etcd_agent.model.settings import Reload, Resource
@@ -113,8 +113,10 @@ def test_a_reload_that_depends_on_the_resource_is_run_for_each(service: Service,
 
 
 def test_names_of_services() -> None:
-    assert targets(resource("a", Reload(cmd=("web", "-s")))) == targets(resource("b", Reload(cmd="web -s")))
-    assert targets(resource("a", Reload(cmd="x", action="none"))) == ()
+    assert services_of(resource("a", Reload(cmd=("web", "-s")))) == services_of(
+        resource("b", Reload(cmd="web -s"))
+    )
+    assert services_of(resource("a", Reload(cmd="x", action="none"))) == ()
 
 
 def test_commands_never_overlap_and_get_the_names_of_all_their_resources(

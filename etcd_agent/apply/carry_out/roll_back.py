@@ -5,11 +5,11 @@ from __future__ import annotations
 import contextlib
 from dataclasses import replace
 
+from etcd_agent.apply.carry_out.load import load_current_files
+from etcd_agent.apply.carry_out.replace import INTERRUPTED
+from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.rules.retries import earlier_attempts
 from etcd_agent.apply.rules.seen import Failure
-from etcd_agent.apply.steps.load import load_current_files
-from etcd_agent.apply.steps.replace import INTERRUPTED
-from etcd_agent.apply.steps.work import Work
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content, Manifest, Phase
 from etcd_agent.disk.record import FailedAttempts, Hold
@@ -101,15 +101,17 @@ def roll_back(work: Work, failure: Failure) -> PassOutcome:
         and reloading.was_interrupted(states),
         ignored_reload=isinstance(error, NoEffectError),
         may_have_other_cause=have_others_failed,
-        is_repeated=attempt > 1 or (failure.is_late and not is_retry_useful),
+        is_final=attempt > 1 or (failure.is_late and not is_retry_useful),
     )
     return _record_verdict(work, failed, judge(facts), failure, message)
 
 
 def complete_rollback(work: Work, failed: Manifest) -> PassOutcome:
-    """Complete a rollback that a kill has interrupted. Nothing is known against the new files."""
-    _, message = _restore(work, failed, INTERRUPTED, attempt=1)
-    return _record_verdict(work, failed, Verdict.SERVICE, Failure(FilesError(INTERRUPTED)), message)
+    """Complete a rollback that a kill has interrupted. Its evidence is lost, so the new files get a retry."""
+    attempts = work.state.record().attempts_with_keys_of(failed.on_disk)
+    cause = attempts.error if attempts else INTERRUPTED
+    _, message = _restore(work, failed, cause, attempt=1)
+    return _record_verdict(work, failed, Verdict.SERVICE, Failure(FilesError(cause)), message)
 
 
 def _note_attempt(

@@ -6,14 +6,14 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import replace
 
+from etcd_agent.apply.carry_out.load import load_current_files, load_new_files, use_permit
+from etcd_agent.apply.carry_out.roll_back import reopen, way_back
+from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.rules.loaded import loaded_by
 from etcd_agent.apply.rules.retries import Now
 from etcd_agent.apply.rules.seen import AtRest, Failure, Seen
 from etcd_agent.apply.rules.steps import Watch
 from etcd_agent.apply.service.health import unhealthy
-from etcd_agent.apply.steps.load import load_current_files, load_new_files, use_permit
-from etcd_agent.apply.steps.roll_back import reopen, way_back
-from etcd_agent.apply.steps.work import Work
 from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import CheckError, HealthError, ReloadError
 from etcd_agent.model.results import RESUMED, UNCHANGED, PassOutcome
@@ -58,7 +58,7 @@ def do_missed_reload(work: Work, seen: Seen, permit: Now) -> PassOutcome | None:
     if not reopen(work):
         manifest = state.manifest()
         unloaded = work.inspector.at_rest(manifest.current).files
-        state.save(manifest.with_unloaded(unloaded), state.record().owing(Owed.RELOAD))
+        state.save(manifest.with_changed(unloaded), state.record().owing(Owed.RELOAD))
         do_pending_reload(work, seen, permit)
         return None
     outcome = load_new_files(work, seen, RESUMED, permit)

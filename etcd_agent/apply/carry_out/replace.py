@@ -7,11 +7,11 @@ import logging
 from dataclasses import replace
 from functools import partial
 
+from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.rules.seen import Seen
 from etcd_agent.apply.rules.steps import Replace
-from etcd_agent.apply.steps.work import Work
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.disk.record import Hold, ServiceRecord
 from etcd_agent.errors import FilesError
@@ -27,7 +27,7 @@ INTERRUPTED = "interrupted while files were swapped"
 def replace_files(
     work: Work, seen: Seen, step: Replace, snapshot: Snapshot, until_the_result: contextlib.ExitStack
 ) -> PassOutcome | None:
-    """Check and probe the files, get a slot, and swap them in. After an AgentError, no file has changed."""
+    """Check and probe the files, get a slot, and swap them in. After an AgentError, none is on disk."""
     plan, revision = step.plan, step.plan.target.revision
     check_and_lock(work, plan, snapshot)
     if work.gate is not None and seen.timing is Timing.LATER:
@@ -104,7 +104,12 @@ def swap(work: Work, plan: Plan, hold: Hold | None, *, then: Phase) -> None:
     work.on_swap()
     before, record = state.manifest(), state.record().holding(hold)
     generation = work.swap.save_generation(before, plan)
-    swapping = before.swapping(plan.target, generation, plan.changed, plan.removed)
+    changed = plan.changed
+    if (
+        record.owed is Owed.RELOAD_AFTER_START
+    ):  # this reload must also cover the files that the start may have missed
+        changed += work.inspector.at_rest(plan.target).files
+    swapping = before.swapping(plan.target, generation, changed, plan.removed)
     owing = _with_new_files(work, record)
     state.save(swapping, owing)
     if before.phase is Phase.WRITTEN:

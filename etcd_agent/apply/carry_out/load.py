@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.rules import probation
 from etcd_agent.apply.rules.retries import Now
 from etcd_agent.apply.rules.seen import Failure, Seen
 from etcd_agent.apply.service.loading import BakeInterruptedError, Loaded
-from etcd_agent.apply.steps.work import Work
 from etcd_agent.disk.manifest import Manifest, Phase
-from etcd_agent.disk.record import FailedReload, ReloadFailure, ServiceRecord
+from etcd_agent.disk.record import FailedReload, ReloadFailureKind, ServiceRecord
 from etcd_agent.errors import AgentError, HealthError, ReloadError
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.results import RESUMED, WRITTEN, OutcomeKind, PassOutcome
@@ -16,7 +16,7 @@ from etcd_agent.model.service import Owed
 
 
 def use_permit(record: ServiceRecord, permit: Now) -> ServiceRecord:
-    """Return the record of a pending reload that the retry rules have just allowed."""
+    """Return the record for an allowed retry: without the reload if it is needless, or with no retry left."""
     if permit.is_loaded:
         return record.owing(Owed.RESULT)
     return record.with_attempts_used_up() if permit.is_last else record
@@ -65,7 +65,7 @@ def keep_failed_files(work: Work, error: AgentError) -> None:
     manifest = work.state.manifest().accepted(work.clock())
     _end_reload(work, manifest, record.after_acceptance(manifest.current).without_probations())
     if not is_loaded:
-        note_failed_reload(work, error, ReloadFailure.RESTART, 1, owed=Owed.RELOAD)
+        note_failed_reload(work, error, ReloadFailureKind.RESTART, 1, owed=Owed.RELOAD)
 
 
 def load_current_files(work: Work, attempt: int = 1) -> PassOutcome:
@@ -84,29 +84,31 @@ def load_current_files(work: Work, attempt: int = 1) -> PassOutcome:
         _end_reload(work, manifest, _after_load(work))
         raise
     except ReloadError as error:
-        note_failed_reload(work, error, ReloadFailure.RESTART, attempt, owed=Owed.RELOAD)
+        note_failed_reload(work, error, ReloadFailureKind.RESTART, attempt, owed=Owed.RELOAD)
         raise
     until = _end_of_probation(work.service.loaded, work.clock())
     _end_reload(work, manifest, probation.after_same_files(_after_load(work), current, until))
     return PassOutcome(RESUMED, current.revision, manifest.changed, detail, reloaded=True, hash=current.hash)
 
 
-def fail_reload(work: Work, error: AgentError, kind: ReloadFailure, count: int) -> None:
+def fail_reload(work: Work, error: AgentError, kind: ReloadFailureKind, count: int) -> None:
     """Record that the service lacks the files on disk. A unit that has crashed is owed a start with them."""
     state = work.state
     note_failed_reload(work, error, kind, count, owed=state.record().owed)
-    if kind is ReloadFailure.CRASH:
+    if kind is ReloadFailureKind.CRASH:
         manifest = state.manifest()
         record = state.record().after_crash(manifest.current, Owed.RELOAD)
-        state.save(manifest.with_unloaded(tuple(manifest.current.files)), record)
+        state.save(manifest.with_changed(tuple(manifest.current.files)), record)
 
 
-def note_failed_reload(work: Work, error: AgentError, kind: ReloadFailure, count: int, *, owed: Owed) -> None:
+def note_failed_reload(
+    work: Work, error: AgentError, kind: ReloadFailureKind, count: int, *, owed: Owed
+) -> None:
     """Store a failed reload. If it is seen to have restarted nothing, that becomes its kind."""
     record = work.state.record()
     was_down = record.baseline.has_one_failed(work.inspector.states(work.state.manifest().current))
     if work.service.was_merely_reloaded():
-        kind = ReloadFailure.RELOAD
+        kind = ReloadFailureKind.RELOAD
     failure = FailedReload(kind, count, masked(str(error)), work.clock(), was_down)
     work.memory.is_retry_requested = False
     work.state.save_record(record.owing(owed).after_failed_reload(failure))
@@ -126,7 +128,7 @@ def _end_of_probation(loaded: Loaded, now: float) -> float | None:
 def _end_reload(work: Work, manifest: Manifest, record: ServiceRecord) -> ServiceRecord:
     """Store the state after a reload, and remove what only the apply has needed. Returns the record."""
     if not record.is_reload_pending:
-        manifest = manifest.with_unloaded(())
+        manifest = manifest.with_changed(())
     record = record.after_check(work.checker.identity(work.resource))
     work.state.save(manifest, record)
     work.state.acls.note(manifest.current.files)

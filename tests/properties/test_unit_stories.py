@@ -1,0 +1,82 @@
+"""Single stories in `unit_world.py` that random ones do not reach: two changes that meet."""
+
+from dataclasses import replace
+
+import pytest
+
+from etcd_agent.model.settings import Health, Template
+from etcd_agent.systemd import units
+from tests.properties.unit_world import DEST, RESOURCE, UnitWorld
+
+NOTE = Template("note", "/out/note", contents='{{ getv("/note") }}', action="none")
+WITH_NOTE = replace(RESOURCE, keys=("/value", "/note"), templates=(*RESOURCE.templates, NOTE))
+
+
+@pytest.fixture
+def running(monkeypatch):
+    """Makes a world whose application runs with a good value."""
+
+    def make(resource, **habits):
+        monkeypatch.setattr("etcd_agent.hooks.loader._entry_points", list)
+        world = UnitWorld(0, resource)
+        application = world.application
+        usual = {"start_s": 0.5, "notifies": False, "restarts_itself": False, "exits_on_trouble": False}
+        vars(application).update(usual | habits)
+        monkeypatch.setattr("etcd_agent.process.commands.run", application.run)
+        monkeypatch.setattr(units, "time", world)
+        world.store.put("/p/note", "first")
+        world.put("good")
+        world.run(20.0)
+        application.start()
+        world.run(500.0)
+        assert application.answer == world.value
+        return world, application
+
+    return make
+
+
+def put_note(world, text):
+    world.store.put("/p/note", text)
+    world.scheduler.changed(world.resource, world.now)
+
+
+def test_a_file_without_an_action_does_not_cancel_the_reload_after_a_start(running):
+    world, application = running(replace(WITH_NOTE, health=Health()), notifies=True, start_s=70.0)
+    application.start()
+    world.put("good")
+    world.run(6.0)
+    put_note(world, "second")
+    world.run(1000.0)
+    assert application.answer == world.value
+
+
+@pytest.mark.parametrize("note", ["second", ""], ids=["applied", "refused"])
+def test_a_crash_on_probation_is_rolled_back_and_logged_after_another_change(running, caplog, note):
+    world, application = running(WITH_NOTE)
+    before = application.answer
+    world.put("good at first")
+    world.run(8.0)
+    put_note(world, note)
+    world.run(1000.0)
+    assert application.answer == before and "rolled back" in caplog.text
+
+
+def test_an_outage_that_has_ended_does_not_excuse_a_bad_template(running):
+    world, application = running(RESOURCE)
+    start = application.start
+
+    def start_without_database():
+        application.has_database = False
+        return start()
+
+    application.start = start_without_database
+    world.put("good")
+    world.run(1.0)
+    assert "with the old files" in world.status.error
+    application.start, application.has_database = start, True
+    world.now += 200.0
+    world.resource = replace(RESOURCE, templates=(Template("app", DEST, contents="bad"),))
+    world.config = replace(world.config, resources=(world.resource,))
+    world.start_agent()
+    world.run(1000.0)
+    assert application.answer
