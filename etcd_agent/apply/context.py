@@ -127,7 +127,7 @@ class ApplyContext:
             state=state,
             memory=memory,
             checker=self.checker,
-            swap=Swap(resource, self.files, state),
+            swap=Swap(resource, self.files, state, self._plugins),
             inspector=inspector,
             service=self._service(resource, inspector, gate),
             prober=self.prober(resource),

@@ -12,6 +12,7 @@ from functools import lru_cache, partial
 
 from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.files.plan import Plan, guard_no_keys, make_plan, record_of
+from etcd_agent.apply.files.shared import with_lines_of_others
 from etcd_agent.apply.files.way_back import go_back
 from etcd_agent.apply.holds import Holds
 from etcd_agent.apply.modes import Override
@@ -149,13 +150,20 @@ class Planner:
     def plan_return(self, resource: Resource, generation: Generation) -> Plan:
         """The plan that restores a saved generation."""
         state = self._context.state(resource)
-        manifest, states = state.manifest(), state.own(generation.states)
-        numbers = state.generations.numbers()
+
+        def to_restore(saved: Generation) -> Generation:
+            own = state.own(saved.states)
+            return replace(
+                saved, states=with_lines_of_others(resource, self._plugins, self._context.files, own)
+            )
+
+        manifest, generation = state.manifest(), to_restore(generation)
+        later = (number for number in state.generations.numbers() if number > generation.number)
         return go_back(
             resource,
-            replace(generation, states=states),
-            (state.generations.read(number) for number in numbers if number > generation.number),
-            self._read({*manifest.owned, *states}),
+            generation,
+            (to_restore(state.generations.read(number)) for number in later),
+            self._read({*manifest.owned, *generation.states}),
             manifest,
             owner_ids=_known_owner_ids,
             default_owner=(os.geteuid(), os.getegid()),

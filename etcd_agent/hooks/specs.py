@@ -96,6 +96,14 @@ class AgentSpecs:
         and the pass is repeated until they are gone. ``snapshot`` has the keys that were rendered.
         """
 
+    @hookspec(firstresult=True)
+    def agent_restore(self, resource: Resource, dest: str, saved: bytes, present: bytes) -> bytes | None:
+        """Return what a rollback writes to a file that others edit too. *Provider.* Since 1.2.
+
+        That is ``present`` with the agent's part from ``saved``. With None, or after an exception, the whole
+        saved file is restored.
+        """
+
     @hookspec
     def agent_validate(self, resource: Resource, staged: Staged, snapshot: Snapshot) -> Problem | str | None:
         """Refuse staged files before any of them is swapped in. *Veto.* Since 1.0.

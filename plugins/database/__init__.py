@@ -212,6 +212,16 @@ def agent_adapt(
 
 
 @hookimpl
+def agent_restore(resource: Resource, dest: str, saved: bytes, present: bytes) -> bytes | None:
+    """With ``keep_other_lines``, a rollback restores only the agent's lines."""
+    settings = settings_of(resource)
+    if settings is None or not settings.keep_other_lines:
+        return None
+    form = next((shared_file.FORMATS.get(each.src) for each in resource.templates if each.dest == dest), None)
+    return shared_file.restored(form, dest, saved, present) if form else None
+
+
+@hookimpl
 def agent_targets(resource: Resource, snapshot: Snapshot) -> list[Target] | None:
     """Name the databases of the keys."""
     settings = settings_of(resource)

@@ -74,6 +74,21 @@ def merged(form: Format, dest: str, own: bytes, present: bytes) -> bytes:
     return b"%s%s\n%s%s\n%s" % (_finished(before), BEGIN, lines, END, after)
 
 
+def restored(form: Format, dest: str, saved: bytes, present: bytes) -> bytes:
+    """Return the file ``present`` with the agent's lines as they were in ``saved``. Raises RenderError."""
+    old, now = list(form.statement.finditer(saved)), list(form.statement.finditer(present))
+    old_marks, marks = _marked(dest, old), _marked(dest, now)
+    own = b"".join(now[number][0].removeprefix(b"export ") for number in marks)
+    if not marks or merged(form, dest, own, saved) == present:
+        return saved  # nobody else has edited it
+    # Before the agent's first apply, its variables stood anywhere.
+    names = {now[number]["name"] for number in marks} - {None}
+    lines = [old[number] for number in old_marks] or [found for found in old if found["name"] in names]
+    parts = (now[: marks.start], lines, now[marks.stop :])
+    before, middle, after = (b"".join(found[0] for found in part) for part in parts)
+    return before + _finished(middle) + after
+
+
 def _marked(dest: str, statements: list[re.Match[bytes]]) -> range:
     """Return the numbers of the statements from the first mark to the second. Raises RenderError."""
     places = [number for number, found in enumerate(statements) if found[0].strip() in (BEGIN, END)]

@@ -128,6 +128,16 @@ def agent_adapt(
     return Adapted(contents, (*resolved.warnings, *_unsignalled_dnsmasq(resource)), blocks)
 
 
+@hookimpl
+def agent_restore(resource: Resource, dest: str, saved: bytes, present: bytes) -> bytes | None:
+    """With ``managed_block``, a rollback restores only the block."""
+    settings = settings_of(resource)
+    has_block = any(each.src == _HOSTS and each.dest == dest for each in resource.templates)
+    if settings is None or not settings.managed_block or not has_block:
+        return None
+    return block.restored(resource.name, dest, saved, present)
+
+
 def _unsignalled_dnsmasq(resource: Resource) -> Iterator[str]:
     """Warn if a dnsmasq runs that may serve the system's hosts file, and nothing tells it of a change."""
     writes_hosts = any(template.dest == _SYSTEM_HOSTS for template in resource.templates)

@@ -47,5 +47,15 @@ def inserted(resource_name: str, dest: str, own: bytes, present: bytes) -> bytes
     return b"%s%s\n%s%s\n%s" % (before, begin, own, end, after)
 
 
+def restored(resource_name: str, dest: str, saved: bytes, present: bytes) -> bytes:
+    """Return the file ``present`` with the block of ``saved``, or without one. Raises RenderError."""
+    old, now = split(resource_name, dest, saved), split(resource_name, dest, present)
+    if (old.before, old.after) == (now.before, now.after) or saved.startswith(_WHOLE_FILE):
+        return saved
+    begin, end = _marks(resource_name)
+    block = b"%s\n%s%s\n" % (begin, old.own, end) if begin in map(bytes.strip, saved.splitlines()) else b""
+    return now.before + block + now.after
+
+
 def _marks(resource_name: str) -> tuple[bytes, bytes]:
     return f"# BEGIN etcd-py-agent {resource_name}".encode(), f"# END etcd-py-agent {resource_name}".encode()

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 
 from etcd_agent.apply.files.origins import owned_templates
 from etcd_agent.apply.files.plan import Plan, sha256
+from etcd_agent.apply.files.shared import with_lines_of_others
 from etcd_agent.apply.files.way_back import States, undone, without_wider_mode
 from etcd_agent.disk import paths
 from etcd_agent.disk.files import FileSystem
@@ -18,12 +19,14 @@ from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.disk.stage import stage_path
 from etcd_agent.disk.state_folder import StateFolder
+from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import FileState
 from etcd_agent.model.settings import Resource, Template
 
 
 class Swap:
-    def __init__(self, resource: Resource, files: FileSystem, state: StateFolder) -> None:
+    def __init__(self, resource: Resource, files: FileSystem, state: StateFolder, plugins: PluginSet) -> None:
+        self._plugins = plugins
         self._resource = resource
         self._files = files
         self._state = state
@@ -60,7 +63,8 @@ class Swap:
         has changed no content, so that only modes or owners can have failed.
         """
         saved = self._state.own(self._state.generations.read(manifest.generation).states)
-        exact = states = undone(self._resource, manifest, saved, self._files.read)
+        saved = undone(self._resource, manifest, saved, self._files.read)
+        exact = states = with_lines_of_others(self._resource, self._plugins, self._files, saved)
         if keeps_stricter_modes and _changes_contents(manifest):
             states = {
                 dest: without_wider_mode(state, self._files.read(dest))

@@ -74,3 +74,16 @@ def test_java_reads_all_other_properties_as_before(lines: list[str], line_end: s
     result = merged("url=new\n", present, shared.PROPERTIES)
     assert javaproperties.loads(result) == {**javaproperties.loads(present), "url": "new"}
     assert merged("url=new\n", result, shared.PROPERTIES) == result
+
+
+@pytest.mark.parametrize("export", ["", "export "])
+def test_a_rollback_restores_only_the_agents_lines(export):
+    def restored(saved, present):
+        return shared.restored(shared.ENVIRONMENT, "/a", saved.encode(), present.encode()).decode()
+
+    original = f"A=1\n{export}URL=mine"
+    first = merged("URL=first\n", original)
+    second = merged("URL=second\n", first)
+    assert (restored(first, second), restored(original, second)) == (first, original)
+    assert restored(first, f"{second}B=2\n") == f"{first}B=2\n"
+    assert restored(original, f"{second}B=2\n") == f"{original}\nB=2\n"

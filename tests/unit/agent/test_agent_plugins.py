@@ -355,6 +355,14 @@ def test_agent_targets_are_those_of_all_plugins(tmp_path: Path) -> None:
     assert sorted(found) == ["/c", "a"]
 
 
+def test_agent_restore_takes_the_first_answer(tmp_path: Path) -> None:
+    source = GOOD.replace("agent_event(event)", "agent_restore(saved, present)")
+    for name, body in (("a", "pass"), ("b", "return saved + present")):
+        (tmp_path / f"{name}.py").write_text(source.replace("pass", body))
+    arguments = {"resource": RESOURCE, "dest": "/a", "saved": b"1", "present": b"2"}
+    assert load(tmp_path).provide("agent_restore", **arguments) == b"12"
+
+
 def test_agent_probe_hides_no_exception(tmp_path: Path) -> None:
     source = GOOD.replace("agent_event(event)", "agent_probe(targets)")
     (tmp_path / "a.py").write_text(source.replace("pass", "return [targets[0]]"))
