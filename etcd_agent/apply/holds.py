@@ -17,6 +17,9 @@ from etcd_agent.disk.record import Hold
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.model.settings import AgentConfig, Resource, Template
 
+_KEYS = "keys"
+_SETTINGS = "settings of "
+
 
 @dataclass(frozen=True, slots=True)
 class Holds:
@@ -53,26 +56,44 @@ class Holds:
         if hold.inputs is None:
             is_same = not self._was_edited_since(state.saved_at(), resource, own_templates)
         else:
-            is_same = hold.inputs == inputs
+            is_same = _are_same_for(hold, hold.inputs, inputs)
         return replace(hold, hash=target.hash, inputs=inputs) if is_same else hold
 
-    def _inputs(self, target: Content, resource: Resource, own_templates: Mapping[str, str]) -> str:
-        """Return a hash of what people have put into the files. No upgrade changes it."""
-        parts = [
-            target.cluster_id,
-            target.keys,
-            own_templates,
-            [_given_settings(each) for each in sorted(resource.templates, key=lambda each: each.dest)],
-            resource.plugins,
-            resource.prefixes,
-            self.config.labels,
-        ]
-        return hashlib.sha256(json.dumps(parts, sort_keys=True, default=str).encode()).hexdigest()
+    def _inputs(
+        self, target: Content, resource: Resource, own_templates: Mapping[str, str]
+    ) -> dict[str, str]:
+        """Return a hash of each thing that people have put into the files. No upgrade changes them."""
+        parts: dict[str, object] = {
+            _KEYS: [target.cluster_id, target.keys, resource.plugins, resource.prefixes, self.config.labels],
+            **{f"text of {name}": text for name, text in own_templates.items()},
+        }
+        for each in resource.templates:
+            parts[f"text of {each.dest}"] = [each.src, each.contents, each.for_each, each.delimiters]
+            parts[f"{_SETTINGS}{each.dest}"] = _given_settings(each)
+        return {name: _hash(part) for name, part in parts.items()}
 
     def _was_edited_since(self, time: float, resource: Resource, own_templates: Mapping[str, str]) -> bool:
         """Whether the resource file or one of its templates is newer than this time."""
         paths = (resource.source, *(os.path.join(self.config.template_dir, name) for name in own_templates))
         return self.files.modified_at(paths) > time
+
+
+def _are_same_for(hold: Hold, before: Mapping[str, str], now: Mapping[str, str]) -> bool:
+    """Whether no edit ends the hold.
+
+    Any edit of the templates may cure a failure. What an operator has withdrawn comes back only with an edit
+    of a template's text, and not with another mode or a further template.
+    """
+    if not hold.is_by_hand or _KEYS not in before:
+        return before == now
+    return all(
+        now.get(name, value) == value for name, value in before.items() if not name.startswith(_SETTINGS)
+    )
+
+
+def _hash(value: object) -> str:
+    """Return the hash of a value's JSON."""
+    return hashlib.sha256(json.dumps(value, sort_keys=True, default=str).encode()).hexdigest()
 
 
 def _given_settings(template: Template) -> dict[str, object]:

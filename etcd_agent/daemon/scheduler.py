@@ -274,8 +274,12 @@ class Scheduler:
 
     def swapping(self, name: str) -> None:
         """The running pass replaces files, perhaps without a change of a key: by an order, or after drift."""
-        if name in self.statuses and self.statuses[name].state in (State.APPLIED, State.DRIFTED):
-            self._put(replace(self.statuses[name], state=State.APPLYING))
+        if name in self.statuses and self.statuses[name].state in (
+            State.APPLIED,
+            State.DRIFTED,
+            State.WAITING_PROBE,
+        ):
+            self._put(replace(self.statuses[name], state=State.APPLYING, error=""))
 
     def wake(self, name: str, *, goes_back: bool = False) -> None:
         """Make a resource due, because the slot that the resource waited for is available, or it has an
@@ -410,7 +414,10 @@ class Scheduler:
         self, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer, *, complete: bool
     ) -> ResourceStatus:
         if outcome.kind in (ROLLED_BACK, HELD):
-            return replace(status, state=State.ROLLED_BACK, error=outcome.error, hash=outcome.hash)
+            warnings = outcome.findings.warnings
+            return replace(
+                status, state=State.ROLLED_BACK, error=outcome.error, hash=outcome.hash, warnings=warnings
+            )
         changes = status.changes + (bool(outcome.changed) and outcome.kind != DRIFTED)
         if outcome.kind == WAITING:
             state = State.WAITING_SLOT if pacer.waits_for_slot else State.PENDING

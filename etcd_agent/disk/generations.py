@@ -15,7 +15,7 @@ import base64
 import io
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from json.encoder import encode_basestring_ascii as quoted
 from typing import Any
@@ -30,12 +30,16 @@ _SUFFIX = ".saved"
 
 @dataclass(frozen=True, slots=True)
 class Generation:
-    """``states`` holds every destination that the resource owned or was about to own; None: no file."""
+    """``states`` holds every destination that the resource owned or was about to own; None: no file.
+
+    ``written`` has the contents that the apply has put in their place.
+    """
 
     number: int
     content: Content
     applied_at: float
     states: Mapping[str, FileState | None]
+    written: Mapping[str, bytes] = field(default_factory=dict)
 
 
 class Generations:
@@ -53,8 +57,14 @@ class Generations:
         self._files.make_directory(self._directory)
         states = sorted(generation.states.items())
         index = ", ".join([_index_entry(dest, state) for dest, state in states])
-        head = json_line({"content": generation.content, "applied_at": generation.applied_at})
-        contents = [state.content for _, state in states if state is not None]
+        sizes = {dest: len(content) for dest, content in generation.written.items()}
+        head = json_line(
+            {"content": generation.content, "applied_at": generation.applied_at, "written": sizes}
+        )
+        contents = [
+            *(state.content for _, state in states if state is not None),
+            *generation.written.values(),
+        ]
         parts = (head.removesuffix(b"}\n"), f', "files": [{index}]}}\n'.encode(), *contents)
         self._files.write_private(f"{self._directory}/{generation.number}{_SUFFIX}", b"".join(parts))
 
@@ -66,7 +76,10 @@ class Generations:
         try:
             document = json.loads(rest.readline() if saved else self._content(f"{path}/index.json"))
             states = {entry["dest"]: self._state(path, entry, rest) for entry in document["files"]}
-            return Generation(number, content_from(document["content"]), document["applied_at"], states)
+            written = {dest: rest.read(size) for dest, size in document.get("written", {}).items()}
+            return Generation(
+                number, content_from(document["content"]), document["applied_at"], states, written
+            )
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise FilesError(f"{path}: this saved generation is damaged: {error}") from error
 

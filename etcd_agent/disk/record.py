@@ -35,14 +35,14 @@ class Hold:
     hash: str
     error: str
     cause: HoldCause = HoldCause.FAILURE
-    inputs: str | None = ""
-    """A hash of the keys and templates; "" until a pass has rendered them, None from an earlier release."""
+    inputs: Mapping[str, str] | None = field(default_factory=dict)
+    """Hashes of keys and templates; empty until a pass has rendered them, None from an earlier release."""
 
     @classmethod
     def by_hand(cls, content: Hold | Content, generation: int) -> Hold:
         """Return the hold of ``content`` after an operator has gone back from it to ``generation``."""
         error = f"rolled back to generation {generation} by hand"
-        inputs = content.inputs if isinstance(content, Hold) else ""
+        inputs = content.inputs if isinstance(content, Hold) else {}
         return cls(content.data_revision, content.hash, error, HoldCause.OPERATOR, inputs)
 
     @property

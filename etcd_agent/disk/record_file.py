@@ -129,7 +129,8 @@ def _hold(stored: Document, hold: Hold) -> Hold:
     """Return the manifest's hold with its further fields, if those are about the same hold."""
     if (stored.get("data_revision"), stored.get("hash")) != (hold.data_revision, hold.hash):
         return hold
-    return replace(hold, cause=HoldCause(stored["cause"]), inputs=stored.get("inputs"))
+    inputs = stored.get("inputs")
+    return replace(hold, cause=HoldCause(stored["cause"]), inputs=None if inputs is None else dict(inputs))
 
 
 def _probation(stored: Document) -> Probation:

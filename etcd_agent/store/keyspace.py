@@ -20,8 +20,11 @@ from etcd_agent.errors import RenderError
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, minimal_ranges
 from etcd_agent.store.key_index import KeyIndex
+from etcd_common.documents import placeholders
 from etcd_fleet.protocol.entries import in_subtree as in_subtree
 from etcd_fleet.protocol.entries import key_text as key_text
+
+_RECORD_OF_QUOTES = b"!!str "
 
 
 def watch_groups(tops: Iterable[str]) -> dict[str, tuple[str, ...]]:
@@ -125,6 +128,12 @@ class Pair(NamedTuple):
 _new_pair = partial(tuple.__new__, Pair)  # without the Python code of Pair's constructor
 
 
+def _without_quotes(entry: Entry) -> Entry:
+    """Return the entry with the text that its record of quotes stands for."""
+    text = placeholders.restored(entry.value.decode(errors="surrogateescape"))
+    return replace(entry, value=text.encode(errors="surrogateescape"))
+
+
 class View:
     """The keys of a snapshot that one resource may read.
 
@@ -149,6 +158,16 @@ class View:
 
     @cached_property
     def _entries(self) -> dict[str, Entry]:
+        """The keys by their names in templates, without the record of quotes that ``apply`` may store."""
+        quoted = {
+            key: entry for key, entry in self._stored.items() if entry.value.startswith(_RECORD_OF_QUOTES)
+        }
+        if not quoted:
+            return self._stored
+        return self._stored | {key: _without_quotes(entry) for key, entry in quoted.items()}
+
+    @cached_property
+    def _stored(self) -> dict[str, Entry]:
         if self._resource.is_confd:
             return self._as_in_confd()
         found: dict[str, Entry] = {}
@@ -210,7 +229,7 @@ class View:
     def stored_values(self, start: str) -> dict[str, bytes]:
         """The values of the keys that begin with ``start``, also of those that end with a slash."""
         keys = [key for key in self.keys(start) if self.absolute(key) in self._snapshot.entries]
-        return {key: self._entries[key].value for key in keys}
+        return {key: self._stored[key].value for key in keys}
 
     def matching(self, pattern: str) -> Sequence[str]:
         """The keys that match a pattern of ``gets``, sorted. It may reach beyond the watched keys."""
@@ -249,7 +268,8 @@ class View:
 
     def get_bytes(self, key: str) -> bytes:
         """The value of one key as it is stored, text or not. RenderError if it does not exist."""
-        return self._entry(key).value
+        entry = self._entry(key)
+        return self._stored.get(self._watched(key), entry).value
 
     def has_lease(self, key: str) -> bool:
         """Whether one key expires with a lease or a TTL. RenderError if it does not exist."""
@@ -261,7 +281,7 @@ class View:
         ``*`` and ``?`` stop at a slash, as in confd. Empty is no error.
         """
         self._watched_pattern(pattern)
-        keys, entries = self.matching(pattern), self._entries
+        keys, entries = self.matching(pattern), self._stored
         return [_new_pair((key, self._text(key, entries[key]))) for key in keys]
 
     def getvs(self, pattern: str) -> list[str]:

@@ -18,6 +18,8 @@ from etcd_agent.templates.go_toml import to_toml
 from etcd_agent.templates.structures import from_json
 from etcd_client._discovery import drain, formats
 
+_HOST = re.compile(r"[^\s/@]*")
+
 SERVICES = "/services"
 
 
@@ -127,6 +129,8 @@ def _instance(view: View, name: str, leaf: Leaf, marks: list[drain.Mark]) -> Ins
         if drain.is_drained(leaf.Key, address, marks):
             return None
         host, port = address.rsplit(":", 1)
+        if not view.has_lease(key) and not _HOST.fullmatch(host):
+            raise ValueError  # such as a URL, which may have a password
         tags = sorted(filter(None, (tag.strip() for tag in metadata.get("tags", "").split(","))))
         return Instance(name, leaf.Key, host.strip("[]"), int(port), tags, metadata)
     except (ValueError, AttributeError) as error:

@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from typing import Any, NoReturn
 
 from etcd_agent import RenderError, View
-from etcd_common.documents import placeholders
 
 MAX_DEPTH = 100
 
@@ -30,7 +29,7 @@ def leaves(view: View, top: str) -> Iterator[tuple[tuple[str, ...], str]]:
             _fail(view, key, f"more than {MAX_DEPTH} parts")
         if any(0xD800 <= ord(each) <= 0xDFFF for each in key):
             _fail(view, key, "the key is not UTF-8")
-        yield path, str(placeholders.restored(view.getv(key)))
+        yield path, view.getv(key)
 
 
 def tree(view: View, top: str = "", *, typed: bool = True, lists: bool = False) -> dict[str, Any]:

@@ -76,7 +76,8 @@ class EditedWorld(World):
     """``theirs``: the files that are the person's, with the kind of template that has written each before.
 
     ``first``: those that were there before their template. ``may_stay``: files of a template that was removed
-    and added again. ``is_withdrawn``: the keys were rolled back, and neither they nor a template has changed.
+    and added again. ``is_withdrawn``: the keys were rolled back, and have not changed; nor has a template,
+    unless an operator has rolled them back (``is_by_hand``): no edit here changes a text.
     """
 
     def __init__(self, seed: int) -> None:
@@ -87,7 +88,7 @@ class EditedWorld(World):
         self.may_stay: set[str] = set()
         self.is_withdrawn = False
         self.withdrawn: object = None
-        self.has_rolled_back = False
+        self.has_rolled_back = self.is_by_hand = False
         self.removed: dict[str, Template] = {}
         self.story: list[str] = []
         super().__init__(seed, Renderer("/none", host_id=self.release))
@@ -144,11 +145,15 @@ class EditedWorld(World):
             self.restart()
             self.check_plan()
         is_still_withdrawn = was_withdrawn and self.is_withdrawn
+        after_edits = self.outputs()
         self.run(STEP_S)
         if is_still_withdrawn:
-            assert (self.outputs(), self.units.harms) == (before, harms), "withdrawn keys were applied again"
+            assert (self.outputs(), self.units.harms) == (after_edits, harms), (
+                "withdrawn keys were applied again"
+            )
         self.check_files(before)
         self.is_withdrawn = self.status is State.ROLLED_BACK
+        self.is_by_hand = self.is_withdrawn and (self.is_by_hand or self.has_rolled_back)
         self.withdrawn = self.request() if self.is_withdrawn else None
 
     def request(self) -> object:
@@ -171,7 +176,7 @@ class EditedWorld(World):
             value = None
         self.story.append(f"{key}={value}")
         self.write(key, value)
-        self.is_withdrawn = False
+        self.is_withdrawn = self.is_by_hand = False
 
     def roll_back(self) -> None:
         name = self.resource.name
@@ -251,7 +256,7 @@ class EditedWorld(World):
 
     def _set_templates(self, templates: list[Template]) -> None:
         self._set(templates=tuple(templates))
-        self.is_withdrawn = False
+        self.is_withdrawn = self.is_by_hand
 
     def _set(self, **changes: Any) -> None:
         self.config = replace(self.config, resources=(replace(self.resource, **changes),))
@@ -281,7 +286,7 @@ class EditedWorld(World):
             assert not (is_rendered and files[dest].mode & ~allowed), f"{dest} has got a wider mode"
         on_disk = any(b"SICK" in state.content for state in files.values())
         assert on_disk or not self.units.is_sick(self.resource), "the service still runs with the bad file"
-        if self.has_rolled_back or self.withdrawn == self.request():
+        if self.has_rolled_back or self.is_by_hand or self.withdrawn == self.request():
             return
         if not on_disk and not any(b"SICK" in text for _, text in wanted.values()):
             assert self.status is State.APPLIED, f"valid keys are not applied: {self.status}"

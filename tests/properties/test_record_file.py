@@ -42,7 +42,7 @@ RECORDS = st.builds(
     probations=st.dictionaries(
         TEXT, st.builds(Probation, st.none() | NUMBER, st.none() | TIME, NUMBER), max_size=2
     ),
-    hold=st.none() | st.builds(Hold, cause=..., inputs=...),
+    hold=st.none() | st.builds(Hold, cause=..., inputs=st.none() | st.dictionaries(TEXT, TEXT, max_size=2)),
     attempts=st.dictionaries(
         TEXT, st.builds(FailedAttempts, NUMBER, TEXT, TEXT, TIME, st.booleans()), max_size=2
     ),

@@ -123,6 +123,22 @@ def make_plan(
         files=tuple(files),
         actions=tuple(actions),
         drift=() if resource.drift == "ignore" else tuple(drift),
+        warnings=_taken_files(resource, files, actions, manifest),
+    )
+
+
+def _taken_files(
+    resource: Resource, files: Sequence[RenderedFile], actions: Sequence[Action], manifest: Manifest
+) -> tuple[str, ...]:
+    """Return a warning for each file of someone else that a new key of ``for_each`` replaces."""
+    owned = manifest.owned
+    taken = {each.dest for each in actions if each.kind is ActionKind.REPLACE and each.dest not in owned}
+    if not taken or not manifest.current.hash:
+        return ()
+    return tuple(
+        f"{file.dest} was not written by the agent, and is replaced; `rollback` brings it back"
+        for file in files
+        if file.dest in taken and resource.templates[file.template].for_each is not None
     )
 
 

@@ -6,8 +6,10 @@ a swap that a kill has interrupted can be completed or undone.
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 
 from etcd_agent.apply.files.origins import owned_templates
 from etcd_agent.apply.files.plan import Plan, sha256
@@ -19,6 +21,7 @@ from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.disk.stage import stage_path
 from etcd_agent.disk.state_folder import StateFolder
+from etcd_agent.errors import FilesError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import FileState
 from etcd_agent.model.settings import Resource, Template
@@ -63,7 +66,7 @@ class Swap:
         has changed no content, so that only modes or owners can have failed.
         """
         saved = self._state.own(self._state.generations.read(manifest.generation).states)
-        saved = undone(self._resource, manifest, saved, self._files.read)
+        saved = undone(self._resource, manifest, self._without_drift(manifest, saved), self._files.read)
         exact = states = with_lines_of_others(self._resource, self._plugins, self._files, saved)
         if keeps_stricter_modes and _changes_contents(manifest):
             states = {
@@ -74,6 +77,35 @@ class Swap:
             }
         self._with_old_modes = {dest: state for dest, state in exact.items() if state != states[dest]}
         self._complete(manifest, states)
+
+    def _without_drift(self, manifest: Manifest, saved: States) -> States:
+        """Return the saved files, but as the agent had applied them where someone had edited one since.
+
+        The service has probably never loaded that edit. It stays in the generation.
+        """
+        if self._resource.drift != "repair" or manifest.on_disk.hash == manifest.current.hash:
+            return saved  # the edit is the administrator's to keep, or its repair is what has failed
+        states = dict(saved)
+        for dest, state in saved.items():
+            record = manifest.current.files.get(dest)
+            if record is None or (state is not None and sha256(state.content) == record.sha256):
+                continue
+            if (content := self._applied_content(dest, record.sha256)) is not None:
+                missing = FileState(b"", record.mode, record.uid, record.gid)
+                states[dest] = replace(state or missing, content=content)
+        return states
+
+    def _applied_content(self, dest: str, checksum: str) -> bytes | None:
+        """Return the content with this SHA-256 that a generation has of the file; None if none has it."""
+        generations = self._state.generations
+        for number in reversed(generations.numbers()):
+            with contextlib.suppress(FilesError):  # a damaged one must not prevent the rollback
+                generation = generations.read(number)
+                state = generation.states.get(dest)
+                for content in (generation.written.get(dest), state.content if state else None):
+                    if content is not None and sha256(content) == checksum:
+                        return content
+        return None
 
     def restore_modes(self, manifest: Manifest) -> bool:
         """Also put back the modes that ``restore`` has left stricter. Returns whether there were any."""
@@ -94,7 +126,8 @@ class Swap:
         states = cache.read(self._files.signatures({**before.owned, **plan.target.files}))
         if before.phase is Phase.WRITTEN:
             states.update(generations.read(before.generation).states)
-        generations.save(Generation(number, before.current, before.applied_at, states))
+        written = {action.dest: action.after.content for action in plan.actions if action.after is not None}
+        generations.save(Generation(number, before.current, before.applied_at, states, written))
         return number
 
     def _replace(self, manifest: Manifest, states: States) -> list[str]:

@@ -19,7 +19,7 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.probe import Probe, ProbeResult, Target
-from etcd_agent.model.results import NO_KEYS, Snapshot
+from etcd_agent.model.results import NO_KEYS, ActionKind, Snapshot
 from etcd_agent.model.settings import Resource
 
 _Contents = Callable[[], Mapping[str, bytes]]
@@ -63,6 +63,7 @@ class Prober:
         manifest, leased = self.state.manifest(), self.state.leased()
         standing = manifest.target or manifest.current
         old, new, changed = self._targets_of(standing, partial(self._on_disk, standing)), {}, []
+        edited = self._edited_targets(plan, standing)
         for target in self._targets(_contents_of(plan), plan.target.hash, snapshot):
             before = old.get(target.name, SavedTarget(Target(target.plugin, target.name), ""))
             if target.name == probe_command.NAME:
@@ -74,6 +75,8 @@ class Prober:
                     before.target, target, self.resource, snapshot
                 )
             is_same = before.digest == target.digest or is_no_mistake
+            if edited is not None and edited.get(target.name) != target.addresses:
+                is_same = False  # the edit may be what keeps the service working
             keeps_probe = is_same and bool(target.addresses) == bool(before.target.addresses)
             new[target.name] = SavedTarget(target, target.digest, before.probe if keeps_probe else None)
             if plan.actions and not is_same:
@@ -159,6 +162,13 @@ class Prober:
             each.name: SavedTarget(each, each.digest)
             for each in self._targets(contents(), content.hash, NO_KEYS)
         }
+
+    def _edited_targets(self, plan: Plan, standing: Content) -> dict[str, tuple[str, ...]] | None:
+        """Return the addresses that show in files whose edit the plan repairs; None if it repairs none."""
+        if not any(each.kind is ActionKind.REPLACE and each.dest in plan.drift for each in plan.actions):
+            return None
+        found = self._targets(self._on_disk(standing), "", NO_KEYS)
+        return {each.name: each.addresses for each in found if each.addresses and each.login is None}
 
     def _on_disk(self, content: Content) -> dict[str, bytes]:
         """Return those of the content's files that exist."""

@@ -352,7 +352,9 @@ def test_only_the_last_generations_are_kept(tmp_path: Path) -> None:
         host.apply(f"value {number}")
     kept = sorted(path.name for path in (tmp_path / "state/resources/app/generations").iterdir())
     assert kept == ["5.saved", "6.saved"]
-    assert (tmp_path / "state/resources/app/generations/6.saved").read_text().endswith("}\nvalue 4\n")
+    assert (
+        (tmp_path / "state/resources/app/generations/6.saved").read_text().endswith("}\nvalue 4\nvalue 5\n")
+    )
 
 
 def test_state_is_private(host: Host) -> None:

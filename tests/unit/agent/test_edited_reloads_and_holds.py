@@ -76,6 +76,25 @@ def test_an_edit_of_the_template_ends_a_hold(host, how, is_old):
     assert (host.again(value), host.text) == (APPLIED, f"{value.lower()}\n")
 
 
+@pytest.mark.parametrize(("how", "kind"), [("failure", ROLLED_BACK), ("by hand", HELD)])
+@pytest.mark.parametrize("edit", ['mode = "0640"', '[[template]]\ncontents = "more"\ndest = "FOLDER/more"'])
+def test_other_settings_bring_no_withdrawn_value_back(host, how, kind, edit):
+    value = hold(host, how)
+    restart(host, configure(host.folder, template=edit.replace("FOLDER", str(host.folder))))
+    (host.folder / "templates/a.j2").write_text(TEMPLATE)
+    assert (host.again(value), host.text) == (kind, "good old\n")
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_rollback_restores_what_was_applied_and_not_a_later_edit(host, is_deleted):
+    file = host.folder / "a.conf"
+    file.unlink() if is_deleted else file.write_text("SICK by hand")
+    restart(host)
+    assert (host.apply("BAD"), host.text) == (ROLLED_BACK, "good old\n")
+    assert host.service.running == {str(file): b"good old\n"}
+    assert is_deleted or host.applier.history(host.resource)[-1].states[str(file)].content == b"SICK by hand"
+
+
 def test_the_deletion_of_an_older_key_ends_a_hold(host):
     (host.folder / "templates/a.j2").write_text('{{ getv("/value") }} {{ getv("/value/more", "") }}\n')
     assert (

@@ -227,3 +227,13 @@ def test_a_renamed_resource_waits_for_the_pass_under_its_former_name(host: Host)
     scheduler.started(other, 2.0)
     scheduler.finished(old, PassOutcome(APPLIED, 1), 3.0, pending=False)
     assert scheduler.due(3.0) == [new]
+
+
+def test_a_new_key_that_replaces_someones_file_gives_a_warning(host: Host) -> None:
+    host.edit(host.each("*.conf"))
+    host.apply()
+    (host.out / "z.conf").write_text("mine")
+    outcome = host.applier.run(host.resource, snapshot({**KEYS, "/sites/z": "1"}, 20))
+    assert "z.conf was not written by the agent" in outcome.findings.warnings[0]
+    host.roll_back()
+    assert host.files()["z.conf"] == "mine"

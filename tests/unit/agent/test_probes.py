@@ -303,3 +303,10 @@ def test_no_rollback_goes_to_a_value_that_fails_its_probe(host, is_old_one_dead)
     refuses.unlink()
     host.now += 60
     assert host.put().kind == "resumed" and "db2" in host.file
+
+
+def test_a_repair_does_not_bring_back_a_value_that_fails(host):
+    (host.folder / "app.conf").write_text("a working password, by hand")
+    host.database.password = "rotated"
+    assert "wrong password" in str(host.waits())
+    assert host.put(password="rotated").kind == "applied" and "rotated" in host.file

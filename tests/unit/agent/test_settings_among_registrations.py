@@ -60,7 +60,10 @@ def test_a_plan_masks_a_declared_secret_in_a_warning(tmp_path):
     assert found.plan.warnings == ("cannot use ***",)
 
 
-@pytest.mark.parametrize("value", ["30", "", '{"retries": 3}', '{"addr": "db:6379"}', "postgres://u:p@db/x"])
+@pytest.mark.parametrize(
+    "value",
+    ["30", "", '{"retries": 3}', '{"addr": "db:6379"}', "postgres://u:p@db/x"],
+)
 def test_a_plain_setting_does_not_freeze_a_template(value):
     def instances(*, has_lease):
         entries = {INSTANCE: Entry(b"10.0.0.1:80", 1), SETTING: Entry(value.encode(), 1, has_lease)}
@@ -71,3 +74,20 @@ def test_a_plain_setting_does_not_freeze_a_template(value):
     assert warnings == [f'key {SETTING} is left out: expected {{"Addr": "HOST:PORT"}}']
     with pytest.raises(RenderError, match=SETTING):
         instances(has_lease=True)
+
+
+def test_templates_and_plugins_read_a_value_without_the_record_of_its_quotes():
+    values = {INSTANCE: b'!!str "$ecret_pw"', SETTING: b'!!str "no placeholder"'}
+    view = View(
+        resource_of("nginx", {}), Snapshot(1, 1, {key: Entry(each, 1) for key, each in values.items()})
+    )
+    assert [view.getv(INSTANCE), view.getv(SETTING)] == ["$ecret_pw", '!!str "no placeholder"']
+    assert view.get_bytes(INSTANCE) == values[INSTANCE]
+
+
+@pytest.mark.parametrize("value", ["postgres://u:p@db:5432", "http://10.0.0.2:8080", "team web: 3"])
+def test_a_setting_that_ends_like_a_port_is_no_instance(value):
+    entries = {INSTANCE: Entry(b"10.0.0.1:80", 1), SETTING: Entry(value.encode(), 1)}
+    with collected() as warnings:
+        found = READERS["service"](View(resource_of("nginx", {}), Snapshot(1, 1, entries)), "web")
+    assert ([instance.Node for instance in found], len(warnings)) == (["one"], 1)
