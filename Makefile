@@ -3,7 +3,8 @@ PYTHON := .venv/bin/python
 LIBRARIES := etcd_server/transport/_wire.abi3.so etcd_server/storage/extensions/_rows.abi3.so
 CONSOLE := console/node_modules etcd_server/transport/http/console/static
 BOOTED := tests/packages/booted
-NO_HARM_TESTS := $(BOOTED)/test_no_harm.py $(BOOTED)/test_several_units.py $(BOOTED)/test_rotate_password.py
+NO_HARM_TESTS := $(BOOTED)/test_no_harm.py $(BOOTED)/test_several_units.py $(BOOTED)/test_rotate_password.py \
+	$(BOOTED)/test_wrong_values.py
 PLUGIN_TESTS := $(BOOTED)/test_plugin_contract.py
 SETUP_TESTS := $(BOOTED)/test_lifetime.py $(BOOTED)/test_ansible_setup.py
 ON_MACHINES := TEST_PACKAGES=1 $(PYTHON) -m pytest

@@ -19,12 +19,12 @@ etcdctl etcd-client etcd setup,test-all,bench
 nginx nginx nginx demo,test,bench
 ngx_stream_module.so libnginx-mod-stream nginx-mod-stream test-all
 haproxy haproxy haproxy test-all
-psql postgresql postgresql-server test-all
+psql postgresql postgresql-server test-all,bench
 pgbouncer pgbouncer pgbouncer test-all
 dnsmasq dnsmasq-base dnsmasq test-all
-my_print_defaults mariadb-client-core mariadb test-all
-mariadb-dump mariadb-client mariadb test-all
-mariadbd mariadb-server-core mariadb-server test-all
+my_print_defaults mariadb-client-core mariadb test-all,packages
+mariadb-dump mariadb-client mariadb test-all,packages
+mariadbd mariadb-server-core mariadb-server test-all,packages
 mariadb_config libmariadb-dev mariadb-connector-c-devel test-all
 pkg-config pkgconf pkgconf-pkg-config test-all
 Python.h python3-dev python3.11-devel test-all

@@ -40,14 +40,16 @@ class MariaDB:
             capture_output=True,
         )
 
-    def start(self, *flags: str) -> None:
+    def start(self, *flags: str, namespace: str | None = None) -> None:
+        """Start the server, in a network namespace if one is named. ``flags`` override the defaults."""
+        inside = ["ip", "netns", "exec", namespace] if namespace else []
         where = (
             f"--bind-address={ADDRESS},{OTHER_ADDRESS}",
             f"--port={self.port}",
             f"--socket={self.socket}",
         )
         self._process = subprocess.Popen(
-            [str(SERVER), "--no-defaults", f"--datadir={self.folder}", f"--user={getpass.getuser()}",
+            [*inside, str(SERVER), "--no-defaults", f"--datadir={self.folder}", f"--user={getpass.getuser()}",
              "--log-warnings=0", "--max-connect-errors=100000", *where, *_SMALL, *flags],
             stdin=subprocess.DEVNULL,
         )  # fmt: skip
