@@ -9,6 +9,7 @@ An agent follows a server; both are new and on the same disk. Rows:
     idle                     the agent's CPU time with a thousand unchanged resources
     for-each                 a file for each of 5,000 keys: from the start of the agent until the first
                              reload, and from a change of one key, and of all, until the next reload
+    probes                   what `[probe]` adds to a change of nginx and of a DSN, and to an idle agent
     commands                 the CPU time of frequent commands, most of which goes to imports
     watchers                 a server with a thousand connections that have a watch each, and its events
 
@@ -34,7 +35,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from shutil import which
 
-from benchmarks import agent_peer
+from benchmarks import agent_peer, agent_probes
 from benchmarks.loads import load
 from benchmarks.servers import MIB, BenchError, Binary, Server, cpu_s, memory, running
 from etcd_client import Client, ops
@@ -52,7 +53,10 @@ ONE_FILE_LIMIT_S = 0.1
 START_LIMIT_S = 0.3
 PEER_RATIOS = {"change_s": (1.0, 2.0, 3.0), "cpu_s": (0.5, 2.0, 3.0), "memory_mib": (0.7, 0.7, 0.7)}
 """The targets for confd's figure divided by the agent's, by size."""
-ROWS = ("peer", "latency", "coalesced", "idle", "for-each", "commands", "watchers")
+PROBE_LIMITS_S = {"nginx": 0.02, "dsn": 0.5}
+PROBE_LIMIT_MIB = 1.0
+"""Two agents with the same configuration can differ by that much."""
+ROWS = ("peer", "latency", "coalesced", "idle", "for-each", "probes", "commands", "watchers")
 COMMAND_RUNS = 5
 
 _AGENT = """\
@@ -276,6 +280,30 @@ def peer(program: Path, confd: str | None, server: Server, changes: int) -> Iter
             yield line
 
 
+def probes(program: Path, server: Server, changes: int, idle_s: float) -> Iterator[Line]:
+    """Each figure without and with a probe, and the difference."""
+    programs = agent_probes.postgresql_programs()
+    if programs is None or not os.path.exists(agent_probes.NGINX):
+        yield Line("probes", "needs nginx and PostgreSQL", "not measured", reached=False)
+        return
+    found = agent_probes.measure(program, programs, server, changes, idle_s)
+
+    def times(figure: str, pair: agent_probes.Pair) -> Line:
+        added = f"{(pair.probing - pair.plain) * 1000:+.1f} ms"
+        return Line("probes", f"{figure}, {_ms(pair.plain)} to {_ms(pair.probing)}", added)
+
+    for name, limit_s in PROBE_LIMITS_S.items():
+        plain_s, probing_s = pair = found.change_s[name]
+        line = times(f"{name}: put to file", pair)
+        yield replace(line, wanted=f"≤ {limit_s * 1000:.0f} ms", reached=probing_s - plain_s <= limit_s)
+        yield times(f"{name}: CPU", found.cpu_s[name])
+    plain, probing = found.memory_mib
+    figure, added = f"idle: memory, {plain:.1f} to {probing:.1f} MiB", probing - plain
+    yield Line("probes", figure, f"{added:+.1f} MiB", f"< {PROBE_LIMIT_MIB:g} MiB", added < PROBE_LIMIT_MIB)
+    figure = f"idle: connections to the targets in {idle_s:g} s"
+    yield Line("probes", figure, str(found.connections), "0", not found.connections)
+
+
 def commands(program: Path, folder: Path, server: Server) -> Iterator[Line]:
     """The median CPU time of each command. ``once`` stands for the agent's start."""
     agent = Agent(program, folder, server, 1, (0.0, 0.0))
@@ -356,6 +384,8 @@ def _rows(options: argparse.Namespace, folder: Path) -> Iterator[Line]:
                 yield from latency(agent, options.puts) if "latency" in rows else ()
         if "for-each" in rows:
             yield from for_each(Agent(program, (folder / "each").resolve(), server, 0, SETTLE_S), FILES)
+        if "probes" in rows:
+            yield from probes(program, server, max(1, options.puts // 10), options.idle_s)
         if "commands" in rows:
             yield from commands(program, (folder / "commands").resolve(), server)
     for binary in binaries if "watchers" in rows else ():

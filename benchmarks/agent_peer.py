@@ -66,17 +66,17 @@ def _family(pid: int) -> Iterator[Path]:
                 yield from _family(int(child))
 
 
-def _cpu_s(pid: int) -> float:
+def family_cpu_s(pid: int) -> float:
     """By the clocks of the processes, which are exact, unlike the ticks in /proc."""
     return sum(time.clock_gettime((~int(each.name) << 3) | 2) for each in _family(pid))
 
 
-def _pss_mib(pid: int) -> float:
+def pss_mib(pid: int) -> float:
     texts = ((each / "smaps_rollup").read_text() for each in _family(pid))
     return sum(int(re.findall(r"(?m)^Pss: +(\d+)", text)[0]) for text in texts) * 1024 / MIB
 
 
-def _seconds_until(is_so: Callable[[], bool], begun_s: float, what: str) -> float:
+def seconds_until(is_so: Callable[[], bool], begun_s: float, what: str) -> float:
     while not is_so():
         if time.monotonic() > begun_s + _LIMIT_S:
             raise BenchError(f"not within {_LIMIT_S:g} s: {what}")
@@ -86,16 +86,16 @@ def _seconds_until(is_so: Callable[[], bool], begun_s: float, what: str) -> floa
 
 def _changes(client: Client, keys: list[str], out: Path, pid: int, count: int) -> tuple[float, float]:
     """The median time until the file is replaced, and the mean CPU time."""
-    times, before_s = [], _cpu_s(pid)
+    times, before_s = [], family_cpu_s(pid)
     for number in range(count):
         key, value, inode = keys[number * 7919 % len(keys)], f"value-{time.time_ns()}", out.stat().st_ino
         begun_s = time.monotonic()
         client.put(key, value)
-        times.append(_seconds_until(lambda: out.stat().st_ino != inode, begun_s, f"{out} changes"))  # noqa: B023
+        times.append(seconds_until(lambda: out.stat().st_ino != inode, begun_s, f"{out} changes"))  # noqa: B023
         if f"{key} {value}\n" not in (text := out.read_text()) or text.count("\n") != len(keys):
             raise BenchError(f"{out} lacks a key, or its new value")
         time.sleep(0.02 + times[-1])  # the rest of the pass belongs to this change
-    return statistics.median(times), (_cpu_s(pid) - before_s) / count
+    return statistics.median(times), (family_cpu_s(pid) - before_s) / count
 
 
 def measure(program: str, server: Server, size: int, changes: int) -> Figures:
@@ -115,11 +115,11 @@ def measure(program: str, server: Server, size: int, changes: int) -> Figures:
                     command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
                 ) as process:
                     try:
-                        starts.append(_seconds_until((folder / "out").exists, begun_s, f"{program} starts"))
+                        starts.append(seconds_until((folder / "out").exists, begun_s, f"{program} starts"))
                         if number == _STARTS - 1:
                             time.sleep(1.0)
                             change = _changes(client, keys, folder / "out", process.pid, changes)
-                            memory_mib = _pss_mib(process.pid)
+                            memory_mib = pss_mib(process.pid)
                     finally:
                         process.terminate()
     return Figures(statistics.median(starts), *change, memory_mib)

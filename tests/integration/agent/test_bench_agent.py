@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-from benchmarks.agent import SETTLE_S, Agent, coalesced, for_each, latency
+from benchmarks.agent import SETTLE_S, Agent, coalesced, for_each, latency, probes
 from benchmarks.servers import Binary, running
 
 PROGRAMS = Path(sys.executable).parent
@@ -25,3 +25,11 @@ def test_latencies_and_bursts_of_one_agent(tmp_path: Path) -> None:
         process = agent._process
         assert len(list(for_each(Agent(agent.program, tmp_path / "each", server, 0, SETTLE_S), 3))) == 3
     assert process.returncode == 0
+
+
+def test_the_cost_of_probes(tmp_path: Path) -> None:
+    """The row fails by itself unless each change is probed."""
+    with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
+        lines = list(probes(PROGRAMS / "etcd-py-agent", server, 1, 0))
+    assert [line.figure.partition(":")[0] for line in lines] == ["nginx"] * 2 + ["dsn"] * 2 + ["idle"] * 2
+    assert lines[-1].value == "0"
