@@ -134,7 +134,7 @@ class ServiceRecord:
     @property
     def services_to_bring_back(self) -> tuple[str, ...]:
         """The services that ran before a change from which they have not recovered."""
-        is_open = self.is_reload_pending or self.owed is Owed.WITHHELD_RELOAD or self.probations
+        is_open = self.owed is not Owed.NOTHING or self.probations
         return self.baseline.running if is_open else ()
 
     def attempts_with_keys_of(self, content: Content) -> FailedAttempts | None:

@@ -175,7 +175,13 @@ class ManagedService(Service):
         running = tuple(
             state.name for state in states if not is_left_alone(replace(state, is_required=False), owed)
         )
-        if any(state.activity is Activity.FAILED and state.name in owed for state in states):
+        # Between two of systemd's restarts, a crashing unit looks stopped.
+        crashed = (
+            each
+            for each in states
+            if each.activity is Activity.FAILED or (each.is_in_transition and each.restarts)
+        )
+        if any(state.name in owed for state in crashed):
             running = tuple(dict.fromkeys((*running, *owed)))  # also the units that its crash has stopped
         stopped = tuple(state.name for state in states if state.name not in running)
         if not self._resource.rollback.enabled or (states and not any(state.is_running for state in states)):

@@ -405,3 +405,15 @@ def test_one_crash_repeats_the_bake_time_so_far(tmp_path, crashes_at_s, kind):
     host.applier = ResourceApplier(host.config, plugins, context)
     assert host.apply("new") == kind
     assert group.now_s >= 41
+
+
+def test_a_unit_that_is_seen_between_two_crashes_is_still_brought_back(tmp_path, monkeypatch):
+    systemd = Systemd(tmp_path, monkeypatch)
+    systemd.set("app", "ActiveState=active MainPID=1")
+    host = Host(tmp_path, configure(tmp_path, 'cmd = "true"\n[reload]\nunit = "app"\naction = "restart"'))
+    assert host.apply("first") == APPLIED
+    systemd.set("app", "ActiveState=inactive Job=7 NRestarts=1")
+    host.apply("second")
+    systemd.set("app", "ActiveState=failed Result=exit-code NRestarts=5")
+    host.apply("third")
+    assert (tmp_path / "app").read_text() == "ActiveState=active\n"
