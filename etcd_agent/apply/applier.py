@@ -237,6 +237,7 @@ class ResourceApplier:
         """Restore generation ``number`` (None: the previous one), with check, reload and health.
 
         The present keys, ``snapshot`` if they are known, are then held until one of them changes.
+        A renamed resource first takes over its state, and the result is announced as that of a pass.
         Raises ConfigError for a number that is not saved, and the errors of an apply.
         """
         started_s = time.monotonic()

@@ -99,6 +99,7 @@ class ApplyContext:
         return self._states[name]
 
     def manifest(self, resource: Resource) -> Manifest:
+        """Return the manifest without files that another resource now writes. A damaged one is set aside."""
         return self.state(resource).manifest()
 
     def record(self, resource: Resource) -> ServiceRecord:

@@ -57,12 +57,11 @@ class Installer:
     def roll_back(self, number: int, plan: Plan, present: Content | None) -> PassOutcome:
         """Restore generation ``number`` as ``plan`` says, and hold the content of the present keys.
 
-        ``present`` None: they are not known, and those of the last attempt are held. No apply may be
-        unfinished.
+        ``present`` None: they are not known, and those of the last attempt are held.
         """
         work, state = self.work, self.work.state
         current = state.manifest().current
-        hold = Hold.by_hand(present or state.record().hold or current, number)
+        hold = Hold.by_hand(present or state.record().hold or state.manifest().on_disk, number)
         if plan.actions:
             replacing.check_and_lock(work, plan, Snapshot(plan.target.cluster_id, plan.target.revision, {}))
         work.service.record_baseline(is_urgent=True)

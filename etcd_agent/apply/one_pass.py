@@ -27,6 +27,7 @@ from etcd_agent.model.results import (
     PassOutcome,
     Snapshot,
 )
+from etcd_agent.model.service import Owed
 from etcd_agent.model.settings import Resource
 
 logger = logging.getLogger(__name__)
@@ -129,7 +130,7 @@ class Pass:
             outcome = self.installer.apply(plan, snapshot, timing, self.override)
         except AgentError:
             manifest, record = self._state.manifest(), self._state.record()
-            if record.is_reload_pending or manifest.current.hash in record.probations:
+            if record.owed is not Owed.NOTHING or manifest.current.hash in record.probations:
                 with contextlib.suppress(AgentError):  # refused keys must not keep the service down
                     late = self.installer.follow_up(unchanged(manifest))
                     if late.kind is ROLLED_BACK:  # the pass itself ends with the error of the keys

@@ -1,10 +1,12 @@
-"""Single stories in `unit_world.py` that random ones do not reach: two changes that meet."""
+"""Single stories in `unit_world.py` that random ones do not reach."""
 
 from dataclasses import replace
 
 import pytest
 
-from etcd_agent.model.settings import Health, Template
+from etcd_agent.errors import FilesError
+from etcd_agent.model.settings import Health, Rollback, Template
+from etcd_agent.process.commands import Result
 from etcd_agent.systemd import units
 from tests.properties.unit_world import DEST, RESOURCE, UnitWorld
 
@@ -80,3 +82,90 @@ def test_an_outage_that_has_ended_does_not_excuse_a_bad_template(running):
     world.start_agent()
     world.run(1000.0)
     assert application.answer
+
+
+def fill_disk(world):
+    prepare = world.files.prepare
+
+    def full(states):
+        if DEST in states:
+            raise FilesError("no space left on device")
+        return prepare(states)
+
+    world.files.prepare = full
+
+
+def test_failed_swaps_do_not_renew_the_restarts(running, monkeypatch):
+    world, application = running(RESOURCE)
+
+    def run(command, **options):
+        result = application.run(command, **options)
+        return Result(1, "failed") if {"restart", "try-restart"} & set(command) else result
+
+    monkeypatch.setattr("etcd_agent.process.commands.run", run)
+    world.put("good")
+    world.run(1000.0)
+    fill_disk(world)
+    world.put("good")
+    world.run(2000.0)
+    assert application.disturbances[world.value] <= 4
+
+
+def test_failed_swaps_keep_the_saved_generations(running):
+    world, _ = running(RESOURCE)
+    first = world.text
+    world.put("good")
+    world.run(200.0)
+    fill_disk(world)
+    world.put("good")
+    world.run(1000.0)
+    saved = [generation.states[DEST] for generation in world.applier.history(world.resource)]
+    assert first.encode() in [each.content for each in saved if each]
+
+
+def test_refused_keys_do_not_cancel_the_reload_after_a_start(running):
+    resource = replace(WITH_NOTE, health=Health(), rollback=Rollback(enabled=False))
+    world, application = running(resource, notifies=True, start_s=70.0)
+    application.start()
+    world.put("good")
+    world.run(6.0)
+    put_note(world, "")
+    world.run(1000.0)
+    assert application.answer == world.text
+
+
+def test_a_rollback_by_hand_without_the_store_holds_the_failed_keys(running):
+    resource = replace(RESOURCE, rollback=Rollback(enabled=False))
+    world, application = running(resource, notifies=True, exits_on_trouble=True)
+    before = application.answer
+    world.put("bad")
+    world.run(4.0)
+    world.applier.roll_back(resource, None)
+    assert world.text == before
+    world.run(1000.0)
+    assert (world.text, application.answer) == (before, before)
+
+
+def test_a_late_rollback_keeps_an_edit_of_a_file_that_the_apply_has_not_changed(running):
+    world, application = running(replace(WITH_NOTE, drift="ignore"))
+    before = application.answer
+    world.put("good at first")
+    world.run(4.0)
+    edited = {"/out/note": replace(world.files.read("/out/note"), content=b"by hand")}
+    world.files.prepare(edited)
+    world.files.commit_all(edited, lambda dest: False)
+    assert world.files.read("/out/note").content == b"by hand"
+    world.run(500.0)
+    assert application.answer == before
+    assert world.files.read("/out/note").content == b"by hand"
+
+
+def test_disabling_the_rollback_holds_for_files_on_probation(running):
+    world, _ = running(RESOURCE)
+    world.put("good at first")
+    world.run(4.0)
+    world.resource = replace(RESOURCE, rollback=Rollback(enabled=False))
+    world.config = replace(world.config, resources=(world.resource,))
+    world.start_agent()
+    world.run(300.0)
+    assert world.text == world.value

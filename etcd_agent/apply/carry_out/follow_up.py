@@ -51,7 +51,7 @@ def do_pending_reload(work: Work, seen: Seen, permit: Now) -> None:
 
 
 def do_missed_reload(work: Work, seen: Seen, permit: Now) -> PassOutcome | None:
-    """Reload a service that has missed the files. Files that it has never had can still be rolled back."""
+    """Reload a service that lacks the files, from a new baseline. Those on probation can be rolled back."""
     state = work.state
     seen.missed_reloads += 1
     work.service.record_baseline()

@@ -127,7 +127,7 @@ def _end_of_probation(loaded: Loaded, now: float) -> float | None:
 
 def _end_reload(work: Work, manifest: Manifest, record: ServiceRecord) -> ServiceRecord:
     """Store the state after a reload, and remove what only the apply has needed. Returns the record."""
-    if not record.is_reload_pending:
+    if not record.is_reload_pending and record.owed is not Owed.WITHHELD_RELOAD:
         manifest = manifest.with_changed(())
     record = record.after_check(work.checker.identity(work.resource))
     work.state.save(manifest, record)

@@ -105,9 +105,8 @@ def swap(work: Work, plan: Plan, hold: Hold | None, *, then: Phase) -> None:
     before, record = state.manifest(), state.record().holding(hold)
     generation = work.swap.save_generation(before, plan)
     changed = plan.changed
-    if (
-        record.owed is Owed.RELOAD_AFTER_START
-    ):  # this reload must also cover the files that the start may have missed
+    if record.owed is Owed.RELOAD_AFTER_START:
+        # This reload must also cover the files that the start may have missed.
         changed += work.inspector.at_rest(plan.target).files
     swapping = before.swapping(plan.target, generation, changed, plan.removed)
     owing = _with_new_files(work, record)
@@ -121,7 +120,11 @@ def swap(work: Work, plan: Plan, hold: Hold | None, *, then: Phase) -> None:
         work.swap.restore(swapping)
         # No new file was loaded, so a reload is pending exactly if it was before.
         owed = Owed.RELOAD if record.is_reload_pending else record.owed
-        state.save(replace(before.idle(), generation=generation), owing.owing(owed))
+        if before.phase is Phase.WRITTEN:
+            state.save(replace(before.idle(), generation=generation), record.owing(owed))
+        else:  # each try would save the same files again, and push out the earlier generations
+            state.save(before.idle(), record.owing(owed))
+            state.generations.remove(generation)
         raise
     state.save(swapping.in_phase(then), owing)
 

@@ -25,7 +25,7 @@ def way_back(work: Work) -> Generation | None:
     """Return the generation that a rollback of the files on probation would restore; None if none can."""
     state = work.state
     probation = state.record().probations.get(state.manifest().current.hash)
-    if probation is None or probation.generation is None:
+    if probation is None or probation.generation is None or not work.resource.rollback.enabled:
         return None
     with contextlib.suppress(FilesError):  # it was removed, or is damaged
         previous = state.generations.read(probation.generation)

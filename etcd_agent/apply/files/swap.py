@@ -66,6 +66,11 @@ class Swap:
         has changed no content, so that only modes or owners can have failed.
         """
         saved = self._state.own(self._state.generations.read(manifest.generation).states)
+        if self._resource.drift != "repair":  # an edit of a file that the apply has not changed stays
+            old, new = manifest.current.files, manifest.on_disk.files
+            same = {dest for dest in old.keys() & new.keys() if old[dest] == new[dest]}
+            is_forced_repair = manifest.on_disk.hash == manifest.current.hash
+            saved = {dest: state for dest, state in saved.items() if dest not in same or is_forced_repair}
         saved = undone(self._resource, manifest, self._without_drift(manifest, saved), self._files.read)
         exact = states = with_lines_of_others(self._resource, self._plugins, self._files, saved)
         if keeps_stricter_modes and _changes_contents(manifest):

@@ -158,7 +158,7 @@ class Reloading:
         return ""
 
     def was_stopped_by_others(self, now: States) -> bool:
-        """Whether someone else has stopped all services since the reload."""
+        """Whether all services are stopped, and not by the reload. With an opaque one, that is not known."""
         is_final = all(state.activity is Activity.STOPPED and not state.is_in_transition for state in now)
         have_run = bool(now) and all(state.is_unit and state.is_running for state in self.after or ())
         return is_final and not self.is_opaque and (have_run or are_left_alone(now, ()))

@@ -41,7 +41,10 @@ def probe(resource: Resource, contents: Mapping[str, bytes], revision: int, file
 
 
 def _failure(resource: Resource, done: commands.Result, timeout_s: float) -> Probe:
-    """Return the probe of a command that has failed. With secrets it may have been a rejected login."""
+    """Return the probe of a command that has failed; one that did not start cannot be tried.
+
+    With secrets, its output is dropped, and the failure may have been a rejected login.
+    """
     cause = (replace(done, output="") if resource.sensitive else done).ending(timeout_s)
     if done.status in _NOT_STARTED:
         return Probe(NAME, ProbeResult.CANNOT_BE_TRIED, cause=cause)

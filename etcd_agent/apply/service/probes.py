@@ -66,7 +66,7 @@ def is_change_of_registrations(old: Target, new: Target, resource: Resource, sna
 def have_only_leases_changed(
     resource: Resource, snapshot: Snapshot, applied: Mapping[str, int], leased: Collection[str]
 ) -> bool:
-    """Whether the keys differ from the ``applied`` ones, and only in leased keys and marks of drains."""
+    """Whether the keys differ from the ``applied`` only by leased keys that came or went, or by drains."""
     written = [key for key, entry in snapshot.entries.items() if applied.get(key) != entry.mod_revision]
     gone = applied.keys() - snapshot.entries.keys()
     by_programs = {key for key in written if snapshot.entries[key].leased and key not in applied}
