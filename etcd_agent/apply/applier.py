@@ -354,6 +354,6 @@ def snapshot_with(snapshot: Snapshot, values: Mapping[str, bytes], removed: Iter
 
 
 def exit_status(outcome: PassOutcome) -> int:
-    """The exit status of ``once`` for an outcome: 0, or 5 after a rollback or a failed health check."""
+    """A command's exit status: 0, or 5 if the keys are rolled back or held, or a health check fails."""
     is_held = outcome.kind is RESUMED and outcome.findings.held
     return 5 if outcome.kind in (ROLLED_BACK, HELD) or is_held or outcome.findings.unhealthy else 0

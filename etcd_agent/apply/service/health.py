@@ -72,7 +72,7 @@ class HealthChecks:
         return max(rests_s, default=DEFAULT_START_TIMEOUT_S)
 
     def rest_of_start(self, states: States) -> float:
-        """The seconds that young units have left of their start timeout; 0 if the resource sets its retries."""
+        """The seconds that young units have left of their start timeout; 0 if the resource sets retries."""
         rests_s = [
             state.start_timeout_s - state.age_s
             for state in states

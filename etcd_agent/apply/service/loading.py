@@ -133,7 +133,7 @@ class Load:
         self._step("before reload", self._resource.name)
         try:
             detail = self._reloads.run(
-                self._resource, reloading.applied, self._reload, before_sharing=self._begin_reload
+                self._resource, reloading.applied, self._reload, before_sharing=self._prepare_reload
             )
         except AgentError:
             raise
@@ -157,8 +157,8 @@ class Load:
         is_unobserved = settings.cmd is not None or not settings.observe
         return is_unobserved or self._plugins.has_foreign("agent_reload", self._resource)
 
-    def _begin_reload(self) -> None:
-        """Observe the services. One that has started since the swap joins the baseline as running."""
+    def _prepare_reload(self) -> None:
+        """Make other resources await the result, and observe. A service that has started joins the baseline."""
         self._reloads.note_reload(self._resource)
         self.reloading.look_before()
         record = self._state.record()
@@ -167,7 +167,7 @@ class Load:
     def _reload(self, applied: Applied) -> str | None:
         """Call the plugin that reloads, and wait for the effect. ``applied`` may cover several resources."""
         reloading = self.reloading
-        self._begin_reload()
+        self._prepare_reload()
         left_alone = (state.name for state in reloading.before if is_left_alone(state, applied.was_running))
         applied = replace(applied, was_stopped=tuple(dict.fromkeys((*applied.was_stopped, *left_alone))))
         try:
