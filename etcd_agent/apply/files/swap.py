@@ -91,8 +91,8 @@ class Swap:
         if self._resource.drift != "repair" or manifest.on_disk.hash == manifest.current.hash:
             return saved  # the edit is the administrator's to keep, or its repair is what has failed
         states = dict(saved)
-        for dest, state in saved.items():
-            record = manifest.current.files.get(dest)
+        for dest in saved.keys() & manifest.changed:
+            state, record = saved[dest], manifest.current.files.get(dest)
             if record is None or (state is not None and sha256(state.content) == record.sha256):
                 continue
             if (content := self._applied_content(dest, record.sha256)) is not None:

@@ -158,7 +158,7 @@ class Load:
         return is_unobserved or self._plugins.has_foreign("agent_reload", self._resource)
 
     def _prepare_reload(self) -> None:
-        """Make other resources await the result, and observe. A service that has started joins the baseline."""
+        """Make other resources await the result, and observe. A started service joins the baseline."""
         self._reloads.note_reload(self._resource)
         self.reloading.look_before()
         record = self._state.record()
