@@ -130,6 +130,9 @@ class Installer:
             case steps.Replace():
                 assert snapshot is not None
                 return replacing.replace_files(work, seen, step, snapshot, locks)
+            case steps.PutBack(destinations):
+                seen.has_put_back = True
+                replacing.put_back(work, destinations)
             case steps.CompleteSwap():
                 replacing.complete_swap(work, work.state.manifest())
             case steps.LoadNewFiles(kind, permit):

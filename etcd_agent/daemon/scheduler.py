@@ -414,7 +414,7 @@ class Scheduler:
         self, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer, *, complete: bool
     ) -> ResourceStatus:
         if outcome.kind in (ROLLED_BACK, HELD):
-            warnings = outcome.findings.warnings
+            warnings = tuple(filter(None, (*outcome.findings.warnings, outcome.findings.service)))
             return replace(
                 status, state=State.ROLLED_BACK, error=outcome.error, hash=outcome.hash, warnings=warnings
             )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import threading
 from collections.abc import Iterable
 
@@ -83,12 +84,22 @@ class Renames:
         found = []
         for name, resource in self._resources.items():
             shared = sum(resource.template_of(dest) is not None for dest in dests)
-            if shared and (not keys or _reads_any(resource, keys)) and not self._has_manifest(name):
+            has_its_keys = _reads_any(resource, keys)
+            is_successor = (shared and (has_its_keys or not keys)) or (
+                has_its_keys and _prunes_beside(resource, dests)
+            )
+            if is_successor and not self._has_manifest(name):
                 found.append((manifest.applied_at, shared, name, folder))
         return found
 
     def _has_manifest(self, folder: str) -> bool:
         return "manifest.json" in self._files.names(f"{self._top}/{folder}")
+
+
+def _prunes_beside(resource: Resource, dests: Iterable[str]) -> bool:
+    """Whether the resource prunes in the folder of one of these files, as after an edit of its pattern."""
+    folders = {os.path.dirname(template.dest) for template in resource.templates if template.prune}
+    return any(os.path.dirname(dest) in folders for dest in dests)
 
 
 def _reads_any(resource: Resource, keys: Iterable[str]) -> bool:

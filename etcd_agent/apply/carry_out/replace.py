@@ -129,6 +129,23 @@ def swap(work: Work, plan: Plan, hold: Hold | None, *, then: Phase) -> None:
     state.save(swapping.in_phase(then), owing)
 
 
+def put_back(work: Work, destinations: tuple[str, ...]) -> None:
+    """Write deleted files again from the generations, as far as those have them, and owe their reload."""
+    state = work.state
+    manifest, record = state.manifest(), state.record()
+    states = work.swap.as_applied(manifest, dict.fromkeys(destinations))
+    if not states:
+        return
+    if work.locks is not None:
+        work.locks.take(tuple(states))
+    owed = record.owed if record.owed is Owed.WITHHELD_RELOAD else work.service.owed_after_swap(record)
+    if owed is Owed.RELOAD:
+        changed = tuple(dict.fromkeys((*manifest.changed, *states)))
+        state.save(manifest.with_changed(changed), record.owing(owed))
+    work.swap.write(manifest, states)
+    logger.warning("%s: wrote the missing %s again", work.resource.name, ", ".join(states))
+
+
 def complete_swap(work: Work, manifest: Manifest) -> None:
     """Complete an interrupted swap from the staged files. If those are not intact, begin its rollback."""
     record = work.state.record()

@@ -56,7 +56,7 @@ class Swap:
             if record is None or staged is None or sha256(staged.content) != record.sha256:
                 return False
             wanted[dest] = FileState(staged.content, record.mode, record.uid, record.gid)
-        self._complete(manifest, {**wanted, **dict.fromkeys(manifest.removed)})
+        self.write(manifest, {**wanted, **dict.fromkeys(manifest.removed)})
         return True
 
     def restore(self, manifest: Manifest, *, keeps_stricter_modes: bool = False) -> None:
@@ -81,7 +81,7 @@ class Swap:
                 for dest, state in exact.items()
             }
         self._with_old_modes = {dest: state for dest, state in exact.items() if state != states[dest]}
-        self._complete(manifest, states)
+        self.write(manifest, states)
 
     def _without_drift(self, manifest: Manifest, saved: States) -> States:
         """Return the saved files, but as the agent had applied them where someone had edited one since.
@@ -90,9 +90,14 @@ class Swap:
         """
         if self._resource.drift != "repair" or manifest.on_disk.hash == manifest.current.hash:
             return saved  # the edit is the administrator's to keep, or its repair is what has failed
-        states = dict(saved)
-        for dest in saved.keys() & manifest.changed:
-            state, record = saved[dest], manifest.current.files.get(dest)
+        overwritten = {dest: saved[dest] for dest in saved.keys() & manifest.changed}
+        return {**saved, **self.as_applied(manifest, overwritten)}
+
+    def as_applied(self, manifest: Manifest, found: States) -> States:
+        """Return the applied content of each file that was ``found`` otherwise, if a generation has it."""
+        states = {}
+        for dest, state in found.items():
+            record = manifest.current.files.get(dest)
             if record is None or (state is not None and sha256(state.content) == record.sha256):
                 continue
             if (content := self._applied_content(dest, record.sha256)) is not None:
@@ -116,7 +121,7 @@ class Swap:
         """Also put back the modes that ``restore`` has left stricter. Returns whether there were any."""
         states, self._with_old_modes = self._with_old_modes, {}
         if states:
-            self._complete(manifest, states)
+            self.write(manifest, states)
         return bool(states)
 
     def save_generation(self, before: Manifest, plan: Plan) -> int:
@@ -150,8 +155,8 @@ class Swap:
             self._files.remove(dest)
         return changed + removed
 
-    def _complete(self, manifest: Manifest, states: States) -> None:
-        """As ``_replace``, after a swap that has left temporary files, and changes that are not synced."""
+    def write(self, manifest: Manifest, states: States) -> None:
+        """Give each destination its state durably, also after a swap that has left temporary files."""
         for dest in states:
             self._files.discard(dest)
         left = {

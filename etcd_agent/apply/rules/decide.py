@@ -112,7 +112,13 @@ def _for_same_files(situation: Situation, plan: Plan) -> Step:
 
 def _held(situation: Situation, plan: Plan, reason: str, verdict: Verdict | None) -> Step:
     """Leave the files as they are. A verdict means that they only wait, so the scheduler asks again."""
-    on_disk = situation.manifest.current.hash
+    manifest = situation.manifest
+    created = (action.dest for action in plan.actions if action.before is None)
+    missing = tuple(dest for dest in created if dest in manifest.current.files)
+    may_repair = situation.policy.resource.drift == "repair" and manifest.phase is Phase.IDLE
+    if missing and may_repair and not situation.seen.has_put_back:
+        return steps.PutBack(missing)  # the service could not start again without them
+    on_disk = manifest.current.hash
     return steps.End(PassOutcome(HELD, plan.target.revision, error=reason, hash=on_disk, verdict=verdict))
 
 

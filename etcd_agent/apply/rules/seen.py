@@ -81,6 +81,7 @@ class Seen:
     warnings: tuple[str, ...] = ()
     """Those of the probes."""
     has_replaced: bool = False
+    has_put_back: bool = False
     failure: Failure | None = None
     reloaded: PassOutcome | None = None
     """The result of the follow-up's first reload."""

@@ -65,6 +65,13 @@ class Replace:
 
 
 @dataclass(frozen=True)
+class PutBack:
+    """Write deleted files again as they were applied, because the keys cannot be used for that now."""
+
+    destinations: tuple[str, ...]
+
+
+@dataclass(frozen=True)
 class CompleteSwap:
     """Complete a swap that a kill has interrupted, or else begin its rollback."""
 
@@ -176,6 +183,7 @@ Step = (
     | Save
     | Keep
     | Replace
+    | PutBack
     | CompleteSwap
     | LoadNewFiles
     | RollBack

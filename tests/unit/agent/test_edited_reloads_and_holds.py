@@ -95,6 +95,16 @@ def test_a_rollback_restores_what_was_applied_and_not_a_later_edit(host, is_dele
     assert is_deleted or host.applier.history(host.resource)[-1].states[str(file)].content == b"SICK by hand"
 
 
+@pytest.mark.parametrize("how", ["failure", "by hand"])
+def test_a_deleted_file_comes_back_during_a_hold(host, how):
+    value = hold(host, how)
+    (host.folder / "a.conf").unlink()
+    restart(host)
+    reloads = host.service.reloads
+    assert [host.again(value), host.again(value)] == [RESUMED, HELD]
+    assert (host.text, host.service.reloads) == ("good old\n", reloads + 1)
+
+
 def test_the_deletion_of_an_older_key_ends_a_hold(host):
     (host.folder / "templates/a.j2").write_text('{{ getv("/value") }} {{ getv("/value/more", "") }}\n')
     assert (

@@ -237,3 +237,11 @@ def test_a_new_key_that_replaces_someones_file_gives_a_warning(host: Host) -> No
     assert "z.conf was not written by the agent" in outcome.findings.warnings[0]
     host.roll_back()
     assert host.files()["z.conf"] == "mine"
+
+
+def test_a_resource_that_gets_another_name_and_pattern_at_once_prunes_its_old_files(host: Host) -> None:
+    host.edit(host.each("old-*"))
+    host.apply()
+    host.edit(host.each("new-*"), name="shop")
+    host.apply()
+    assert (list(host.files()), host.states()) == (["new-a"], ["shop"])
