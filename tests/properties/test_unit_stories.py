@@ -169,3 +169,24 @@ def test_disabling_the_rollback_holds_for_files_on_probation(running):
     world.start_agent()
     world.run(300.0)
     assert world.text == world.value
+
+
+def test_a_shutdown_during_the_rollback_is_no_evidence_against_the_old_files(running, monkeypatch):
+    world, application = running(RESOURCE, notifies=True, exits_on_trouble=True)
+    before = application.answer
+
+    def refuse_the_old_files(command, **options):
+        is_rollback = "restart" in command and world.text == before
+        return Result(1, "shutting down") if is_rollback else application.run(command, **options)
+
+    monkeypatch.setattr("etcd_agent.process.commands.run", refuse_the_old_files)
+    world.put("bad")
+    world.run(1.0)
+    assert "with the old files" in world.status.error
+    monkeypatch.setattr("etcd_agent.process.commands.run", application.run)
+    application.is_stopped = True
+    world.start_agent()
+    world.run(4.0)
+    application.start()
+    world.run(1000.0)
+    assert application.answer == before

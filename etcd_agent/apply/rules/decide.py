@@ -81,8 +81,12 @@ def _for_plan(situation: Situation, plan: Plan) -> Step:
     match next_try(record, plan.target, seen, situation.policy, now):
         case Now():
             return swap
-        case WhenHealthy(reason):
-            return _if_healthy(seen, swap) or _held(situation, plan, reason, Verdict.SUSPECT)
+        case WhenHealthy(reason, or_if_broken=or_if_broken):
+            if step := _if_healthy(seen, swap):
+                return step
+            return (
+                swap if or_if_broken and _is_broken(seen) else _held(situation, plan, reason, Verdict.SUSPECT)
+            )
         case Later(reason):
             return _held(situation, plan, reason, Verdict.SUSPECT)
         case Never(reason):
@@ -362,3 +366,11 @@ def _if_healthy(seen: Seen, step: Step) -> Step | None:
     if seen.failing is None:
         return steps.TryHealth()
     return None if seen.failing else step
+
+
+def _is_broken(seen: Seen) -> bool:
+    """Whether a service has crashed, or fails its health check. A stopped or starting one does neither."""
+    services = seen.services or ()
+    if any(each.activity is Activity.FAILED or each.keeps_crashing for each in services):
+        return True
+    return bool(seen.failing) and not any(each.is_young for each in services)

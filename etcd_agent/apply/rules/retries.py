@@ -38,6 +38,8 @@ class WhenHealthy:
 
     reason: str
     then: Now = Now()
+    or_if_broken: bool = False
+    """Also if it is seen to fail now: it has failed with the old files too, so health cannot come."""
 
 
 @dataclass(frozen=True)
@@ -83,9 +85,8 @@ def next_try(record: ServiceRecord, target: Content, seen: Seen, policy: Policy,
             return Later(_postponed(attempts.error, "a reload succeeds", policy))
         if failed_reload is not None and _age_s(failed_reload, now) < _pause_s(policy):
             return Later(attempts.error)
-    if attempts.old_files_fail:
-        return Now()  # with the old files, health cannot come
-    return WhenHealthy(_postponed(attempts.error, "the service is healthy", policy))
+    reason = _postponed(attempts.error, "the service is healthy", policy)
+    return WhenHealthy(reason, or_if_broken=attempts.old_files_fail)
 
 
 def next_reload(
