@@ -12,7 +12,7 @@ from etcd_client import Client, PermissionDenied
 from etcd_fleet.operator.queries import read_revision, with_authors
 from etcd_fleet.protocol.entries import Entries, keys_with_other_values
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import REVERT_NOTE, Change, Version
+from etcd_fleet.protocol.records import MOST_NAMES, REVERT_NOTE, Change, Version
 from etcd_fleet.protocol.subtrees import split_urgent, subtree_of
 from etcd_fleet.protocol.template_names import is_templates_root
 from etcd_fleet.state.group import Group
@@ -64,11 +64,16 @@ def objection_to_undo(client: Client, group: Group, targets: UndoTargets, *, may
         kept = [state.versions_after_undo(root, to) for root in state.last_good]
         number = max((versions[0].rollout for versions in kept), default=0)
         for rollout in state.rollouts():
-            if rollout.number == number and rollout.failed:
+            if rollout.number == number and has_failed_everywhere(rollout):
                 return f"rollout {resource} #{number}, which has failed on {', '.join(rollout.failed)}"
         if may_be_revert and (keys := _reverted_keys(client, group, resource, kept)):
             return f"values of {', '.join(keys[:3])} that were reverted after rollout {resource} #{number}"
     return ""
+
+
+def has_failed_everywhere(rollout: Progress) -> bool:
+    """Whether no host has kept the change. ``failed`` also names those that were merely left out."""
+    return len(rollout.failed) >= max(1, min(rollout.known_hosts, MOST_NAMES))
 
 
 def _reverted_keys(
