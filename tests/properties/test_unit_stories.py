@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from etcd_agent.errors import FilesError
-from etcd_agent.model.settings import Health, Rollback, Template
+from etcd_agent.model.settings import Health, Reload, Rollback, Template
 from etcd_agent.process.commands import Result
 from etcd_agent.systemd import units
 from tests.properties.unit_world import DEST, RESOURCE, UnitWorld
@@ -190,3 +190,23 @@ def test_a_shutdown_during_the_rollback_is_no_evidence_against_the_old_files(run
     application.start()
     world.run(1000.0)
     assert application.answer == before
+
+
+def test_a_reload_that_is_added_after_a_bad_change_is_rolled_back(running):
+    world, application = running(replace(RESOURCE, reload=Reload(), health=Health()), exits_on_trouble=True)
+    before = application.answer
+    world.put("bad")
+    world.run(20.0)
+    world.resource = RESOURCE
+    world.config = replace(world.config, resources=(RESOURCE,))
+    world.start_agent()
+    world.run(1000.0)
+    assert (application.answer, world.text) == (before, before)
+
+
+def test_a_file_that_someone_has_written_before_its_key_is_still_loaded(running):
+    world, application = running(RESOURCE)
+    world.put("good")
+    world.files.files[DEST] = replace(world.files.read(DEST), content=world.value.encode())
+    world.run(200.0)
+    assert application.answer == world.value

@@ -9,13 +9,14 @@ from dataclasses import replace
 from etcd_agent.apply.carry_out.load import load_current_files, load_new_files, use_permit
 from etcd_agent.apply.carry_out.roll_back import reopen, way_back
 from etcd_agent.apply.carry_out.work import Work
-from etcd_agent.apply.rules.loaded import loaded_by
+from etcd_agent.apply.files.plan import sha256
+from etcd_agent.apply.rules.loaded import lacks_files, loaded_by
 from etcd_agent.apply.rules.retries import Now
 from etcd_agent.apply.rules.seen import AtRest, Failure, Seen
 from etcd_agent.apply.rules.steps import Watch
 from etcd_agent.apply.service.health import unhealthy
 from etcd_agent.disk.manifest import Content
-from etcd_agent.errors import CheckError, HealthError, ReloadError
+from etcd_agent.errors import CheckError, FilesError, HealthError, ReloadError
 from etcd_agent.model.results import RESUMED, UNCHANGED, PassOutcome
 from etcd_agent.model.service import Owed
 
@@ -54,6 +55,7 @@ def do_missed_reload(work: Work, seen: Seen, permit: Now) -> PassOutcome | None:
     """Reload a service that lacks the files, from a new baseline. Those on probation can be rolled back."""
     state = work.state
     seen.missed_reloads += 1
+    _keep_way_back_for_new_unit(work, seen)
     work.service.record_baseline()
     if not reopen(work):
         manifest = state.manifest()
@@ -66,6 +68,25 @@ def do_missed_reload(work: Work, seen: Seen, permit: Now) -> PassOutcome | None:
         return outcome
     _note_reloaded(seen, outcome)
     return None
+
+
+def _keep_way_back_for_new_unit(work: Work, seen: Seen) -> None:
+    """Put files on probation that the resource's unit is about to get for the first time.
+
+    Not for a command: if that is mistyped, its failure must not bring older values back.
+    """
+    state, resource = work.state, work.resource
+    manifest, record = state.manifest(), state.record()
+    assert seen.at_rest is not None
+    is_first = lacks_files(record, resource, seen.at_rest, work.clock())
+    if not is_first or resource.reload.unit is None or record.probations or record.hold is not None:
+        return
+    with contextlib.suppress(FilesError):  # there is no such generation
+        written, files = state.generations.read(manifest.generation).written, manifest.current.files
+        if written and all(
+            dest in files and files[dest].sha256 == sha256(new) for dest, new in written.items()
+        ):
+            state.save_record(record.on_probation(manifest.current, manifest.generation, None))
 
 
 def _note_reloaded(seen: Seen, outcome: PassOutcome) -> None:
