@@ -96,9 +96,7 @@ def preview_of(
         snapshot = snapshot_with(stored, change.values, change.deleted)
         manifest = applier.manifest(resource)
         if declared is not None and declared.declared:
-            preview = _with_secrets(
-                preview, declared, (stored, snapshot), manifest.target or manifest.current
-            )
+            preview = _with_secrets(preview, declared, (stored, snapshot), manifest.on_disk)
         try:
             made = applier.plan(resource, snapshot)
         except ReplacedStoreError as refusal:  # whoever is to accept the store wants to see what follows

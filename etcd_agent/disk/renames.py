@@ -77,7 +77,7 @@ class Renames:
         if stored is None:
             return []
         manifest, _ = read_manifest(stored.content)
-        dests, keys = {*manifest.owned, *manifest.changed}, (manifest.target or manifest.current).keys
+        dests, keys = {*manifest.owned, *manifest.changed}, manifest.on_disk.keys
         generations = Generations(self._files, f"{self._top}/{folder}/generations")
         for number in reversed(generations.numbers()):  # it may have gone back to before its first apply
             dests = dests or set(generations.read(number).states)

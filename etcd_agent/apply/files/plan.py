@@ -84,7 +84,7 @@ def make_plan(
         guard_revision(snapshot, manifest)
     if not force:
         guard_removed(snapshot, manifest, safety.max_removed_ratio, leased)
-    standing = (manifest.target or manifest.current).files
+    standing = manifest.on_disk.files
     actions: list[Action] = []
     records: dict[str, FileRecord] = {}
     drift: list[str] = []
@@ -158,7 +158,7 @@ def _stays(file: RenderedFile, mark: int, before: FileState, record: FileRecord)
 
 def awaits_trigger(resource: Resource, snapshot: Snapshot, manifest: Manifest) -> bool:
     """Whether the resource has a trigger key that has not been put since its files were rendered."""
-    standing = manifest.target or manifest.current
+    standing = manifest.on_disk
     if resource.trigger is None or not standing.hash or snapshot.cluster_id != standing.cluster_id:
         return False
     key = resource.prefix + resource.trigger

@@ -186,6 +186,6 @@ def _changes_contents(manifest: Manifest) -> bool:
     """Whether the manifest's apply changes more than modes and owners."""
     old, new = (
         {dest: record.sha256 for dest, record in content.files.items()}
-        for content in (manifest.current, manifest.target or manifest.current)
+        for content in (manifest.current, manifest.on_disk)
     )
     return old != new

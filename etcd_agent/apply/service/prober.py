@@ -61,7 +61,7 @@ class Prober:
     def compare(self, plan: Plan, snapshot: Snapshot) -> Comparison:
         """Find the targets of the plan and of the files on disk, without trying any."""
         manifest, leased = self.state.manifest(), self.state.leased()
-        standing = manifest.target or manifest.current
+        standing = manifest.on_disk
         old, new, changed = self._targets_of(standing, partial(self._on_disk, standing)), {}, []
         edited = self._edited_targets(plan, standing)
         for target in self._targets(_contents_of(plan), plan.target.hash, snapshot):
