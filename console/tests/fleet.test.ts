@@ -46,6 +46,15 @@ test.each(shared.states)("state: $name", (given) => {
   );
 });
 
+test("a rollout has the keys of the list that its record names", () => {
+  const state = { number: 2, keys: ["/a"], key_list: "1f" };
+  const whole = { keys: ["/a", "/b"], has_all_keys: true };
+  expect(groupOf({ "state/app": state }).rollouts).toMatchObject([{ keys: ["/a"], hasAllKeys: false }]);
+  expect(groupOf({ "state/app": state, "keys/app/1f": whole }).rollouts).toMatchObject([
+    { keys: ["/a", "/b"], hasAllKeys: true },
+  ]);
+});
+
 test.each(shared.actions)("action: $name", (given) => {
   const group = groupOf(given.keys);
   const puts = Object.fromEntries(

@@ -39,6 +39,7 @@ from etcd_fleet.operator.undo import plan_undo, request_undo
 from etcd_fleet.operator.undone import failed_hosts, resume_warnings
 from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Change
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.undo_scope import UndoTargets
@@ -291,7 +292,7 @@ def rollout_promote(
         _check_group(client, caller, paths, is_refused=True)
         records = read_group(client, paths, resource)
         _check_number(records, resource, number)
-        changes = changes_of(client, actions.promotable(records, to_all=to_all))
+        changes = _changes_to_review(client, actions.promotable(records, to_all=to_all))
         _review(caller, changes, "Release", is_sure=yes)
         promoted = actions.promote(client, records, by=caller.signature(), to_all=to_all)
     if not promoted:
@@ -373,7 +374,7 @@ def rollout_undo(
         records = read_group(client, paths, None if is_whole else resource)
         _check_number(records, resource, number)
         targets = plan_undo(records, to, resource)
-        changes = changes_of(client, undone_rollouts(records, targets))
+        changes = _changes_to_review(client, undone_rollouts(records, targets))
         if not (number or to):
             _refuse_bad_return(client, caller, records, targets, changes)
         if _review(caller, changes, "Undo", is_sure=yes):
@@ -406,6 +407,17 @@ def rollout_undo(
         if value:
             same += f" {option} {shlex.quote(str(value))}"
     echo(f"the keys are still the new ones: {caller.program} rollout undo {same} --keys puts them back")
+
+
+def _changes_to_review(client: Client, rollouts: Sequence[Progress]) -> list[Change]:
+    """Return the changes of these rollouts, and warn if some may be missing."""
+    for each in rollouts:
+        if each.is_cut:
+            echo(
+                f"warning: rollout {each.resource} #{each.number} may have keys that it does not list",
+                err=True,
+            )
+    return changes_of(client, rollouts)
 
 
 def _review(caller: Caller, changes: Sequence[Change], verb: str, *, is_sure: bool) -> bool:

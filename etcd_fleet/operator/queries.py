@@ -7,11 +7,10 @@ from itertools import chain
 
 from etcd_client import Client, PermissionDenied, ops
 from etcd_fleet.operator.errors import NotApplicable, needing
-from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.reports import HostReports, hosts_of
-from etcd_fleet.state.authors import find_write
+from etcd_fleet.state.authors import find_writes
 from etcd_fleet.state.batches import read_all
 from etcd_fleet.state.group import Group
 
@@ -46,25 +45,21 @@ def read_overview(client: Client, paths: Paths) -> Group:
 def read_history(client: Client, paths: Paths) -> list[Progress]:
     """Read the ended rollouts and the open ones of all resources, oldest first."""
     with needing(f"read {paths.top}"):
-        ended, latest = read_all(
-            client, [ops.get_prefix(paths.folder("history")), ops.get_prefix(paths.folder("state"))]
-        )
-    rollouts = {}
-    for kv in (*ended, *latest):  # The latest record wins: an undo may have reopened an ended rollout.
-        rollout = load(Progress, kv.value)
-        rollouts[rollout.resource, rollout.number] = rollout
-    return sorted(rollouts.values(), key=lambda rollout: (rollout.started, rollout.resource))
+        reads = [ops.get_prefix(paths.folder(kind)) for kind in ("keys", "history", "state")]
+        group = Group(paths, chain.from_iterable(read_all(client, reads)))
+    rollouts = [rollout for state in group.resources.values() for rollout in state.rollouts()]
+    return sorted(rollouts, key=lambda rollout: (rollout.started, rollout.resource))
 
 
 def with_authors(client: Client, rollout: Progress) -> Progress:
     """Fill in authors and notes from the log. The coordinator lacks those of layers that it may not read."""
-    found = []
-    for change in rollout.changes:
-        if change.keys and not change.author and not change.note:
-            write = find_write(client, change.keys[0], change.revision)
-            if write is not None:
-                found.append(replace(write, revision=change.revision))
-    return rollout.with_changes(found)
+    wanted = [
+        (change.keys[0], change.revision)
+        for change in rollout.changes
+        if change.keys and not change.author and not change.note
+    ]
+    found = find_writes(client, wanted)
+    return rollout.with_changes(replace(write, revision=revision) for (_, revision), write in found.items())
 
 
 def read_revision(client: Client, paths: Paths) -> int:

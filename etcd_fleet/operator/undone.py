@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from itertools import chain
 from shlex import quote
 from typing import TYPE_CHECKING
 from urllib.parse import unquote
@@ -64,7 +65,7 @@ def value_warnings(
 
 
 def _stored_changes(client: Client, user: str | None, rollout: Progress) -> Iterator[KeyValue]:
-    """Yield the keys that a rollout has put, as far as the user may read them. Its own list may be cut."""
+    """Yield the keys that a rollout has put, as far as the user may read them."""
     from etcd_fleet.protocol.subtrees import root_of
 
     revisions = {rollout.revision, *(change.revision for change in rollout.changes)}
@@ -107,7 +108,8 @@ def _stopped_rollouts(client: Client, paths: Paths, revision: int) -> list[Progr
         return []
     from etcd_fleet.state.group import Group  # Slow to import, and seldom needed.
 
-    group = Group(paths, client.get_prefix(paths.folder("state"), revision=revision).kvs)
+    found = [client.get_prefix(paths.folder(kind), revision=revision).kvs for kind in ("keys", "state")]
+    group = Group(paths, chain(*found))
     rollouts = (state.progress for state in group.resources.values())
     return [each for each in rollouts if each.is_undo_in_force or (each.is_open_or_completed and each.failed)]
 

@@ -90,6 +90,10 @@ class Paths:
         """The prefix of all failures."""
         return self.folder("failed")
 
+    def key_list(self, resource: str, name: str) -> str:
+        """Return the key of a ``KeyList``. The coordinator writes these too, and deletes them."""
+        return self.key("keys", resource, name)
+
     # --- written by the coordinator ---
 
     @property

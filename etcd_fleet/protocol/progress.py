@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult
@@ -15,7 +15,7 @@ from etcd_fleet.protocol.template_names import text_hash
 class Progress:
     """One rollout of one resource. The fields are flat, as they are stored.
 
-    Lists of hosts and keys are cut at ``MOST_NAMES``. Each transition returns a new record.
+    Lists of hosts are cut at ``MOST_NAMES``. Each transition returns a new record.
     """
 
     # --- which rollout it is ---
@@ -51,6 +51,8 @@ class Progress:
     """The note of that write."""
     changes: tuple[Change, ...] = field(default=(), kw_only=True)
     """All writes that it carries, oldest first, with those of the rollouts that it has replaced."""
+    key_list: str = field(default="", kw_only=True)
+    """The name of the ``KeyList`` that completes ``keys`` and ``changes`` in the store."""
 
     # --- times, in seconds since the epoch; no time limit depends on them ---
 
@@ -137,6 +139,11 @@ class Progress:
         return self.is_open or self.result == RolloutResult.COMPLETED
 
     @property
+    def is_cut(self) -> bool:
+        """Whether keys may be missing because their list was too long for the record's writer."""
+        return len(self.keys) >= MOST_NAMES and not self.has_all_keys
+
+    @property
     def last_stage(self) -> int:
         """The index of the stage of all hosts."""
         return self.stages - 1
@@ -191,27 +198,21 @@ class Progress:
         are_all_keys: bool,
     ) -> Progress:
         """Add changed keys to those that it lists, and take the newest versions as its change."""
-        all_keys = sorted({*self.keys, *keys})
         return replace(
             self,
-            keys=tuple(all_keys[:MOST_NAMES]),
-            has_all_keys=self.has_all_keys and are_all_keys and len(all_keys) < MOST_NAMES,
+            keys=tuple(sorted({*self.keys, *keys})),
+            has_all_keys=self.has_all_keys and are_all_keys,
             targets=targets,
             templates=templates or self.templates,
         )
 
     def with_changes(self, changes: Iterable[Change]) -> Progress:
         """Add changes to those that it lists, and take author and note from the one that began it."""
-        by_revision: dict[int, Change] = {}
+        parts: dict[int, list[Change]] = {}
         for change in (*changes, *self.changes):
-            first = by_revision.get(change.revision, change)
-            by_revision[change.revision] = Change(
-                change.revision,
-                keys=tuple(sorted({*first.keys, *change.keys})[:MOST_NAMES]),
-                author=first.author or change.author,
-                note=first.note or change.note,
-            )
-        listed = tuple(by_revision[revision] for revision in sorted(by_revision)[-MOST_CHANGES:])
+            parts.setdefault(change.revision, []).append(change)
+        by_revision = {revision: _merged(parts[revision]) for revision in sorted(parts)}
+        listed = _without_overwritten(list(by_revision.values()))
         own = by_revision.get(self.revision, self)
         return replace(self, changes=listed, author=own.author or self.author, note=own.note or self.note)
 
@@ -293,3 +294,20 @@ class Progress:
     def for_history(self) -> Progress:
         """Drop what matters only while it is the latest rollout."""
         return replace(self, reason="", reason_code=Reason.NONE, targets={}, writes=None)
+
+
+def _merged(parts: Sequence[Change]) -> Change:
+    """Return one write with the keys of all its parts, and the first author and note that are known."""
+    return Change(
+        parts[0].revision,
+        keys=tuple(sorted({key for part in parts for key in part.keys})),
+        author=next((part.author for part in parts if part.author), ""),
+        note=next((part.note for part in parts if part.note), ""),
+    )
+
+
+def _without_overwritten(changes: Sequence[Change]) -> tuple[Change, ...]:
+    """Keep the newest ``MOST_CHANGES``, and each older write that is still the last one of a key."""
+    last_writes = {key: change.revision for change in changes for key in change.keys}
+    kept = {*last_writes.values(), *(change.revision for change in changes[-MOST_CHANGES:])}
+    return tuple(change for change in changes if change.revision in kept)

@@ -18,13 +18,16 @@ PROTOCOL = 4
 MAX_ERROR = 500
 """The most characters of an error in a record."""
 MOST_NAMES = 10
-"""The most hosts or keys in one list of a record. A list of this length may be incomplete."""
+"""The most hosts or keys in one list of a stored record. ``key_lists.py`` keeps the further keys."""
 MOST_CHANGES = 50
-"""The most changes that a rollout lists; it keeps the newest."""
+"""So many of its newest changes a rollout lists even if later ones have overwritten their keys."""
 REVERT_NOTE = "revert "
 """The beginning of the note with which ``revert`` and the console mark their writes, unless one is given."""
 UNDO_DEPTH = 5
 """How many versions of a subtree are recorded before its last good one."""
+
+KeyAt = tuple[str, int]
+"""A key, and a revision of the store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +59,7 @@ class Version:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One write to the store, with some of the keys that it has changed for a resource."""
+    """One write to the store, with the keys that it has changed for a resource."""
 
     revision: int = 0
     keys: tuple[str, ...] = ()
@@ -115,9 +118,11 @@ class HostStatus(SparseRecord):
     is_down: bool = False
     """Its service did not run when it last looked."""
     keys: tuple[str, ...] = ()
-    """Some keys whose values differ from the last good state, without writes that its layers override."""
+    """The keys whose values differ from the last good state, without writes that its layers override."""
     changes: tuple[Change, ...] = field(default=(), kw_only=True)
-    """The latest puts of such keys, without authors. A deleted key has no revision, and is in none."""
+    """The puts of such keys, without authors. A deleted key has no revision, and is in none."""
+    key_list: str = field(default="", kw_only=True)
+    """The name of the ``KeyList`` that completes the last two fields in the store."""
     shadowed: tuple[str, ...] = ()
     """The roots with a changed key that a later layer overrides, so that this host cannot test it."""
     error: str = ""
@@ -141,6 +146,16 @@ class HostStatus(SparseRecord):
     # Set by the reader, and never stored
     is_ahead_of_store: bool = False
     """The store was restored, and the host still has the keys from before that."""
+
+    @property
+    def last_effective_write(self) -> int:
+        """The revision of the last write that has changed a file of the host."""
+        return max((version.since for version in self.subtrees.values()), default=0)
+
+    @property
+    def has_all_keys(self) -> bool:
+        """Whether ``keys`` is known to be complete, in a status that was read from the store."""
+        return len(self.keys) < MOST_NAMES or bool(self.key_list)
 
 
 @dataclass(frozen=True, slots=True)

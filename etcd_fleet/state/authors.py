@@ -1,19 +1,53 @@
-"""Looks up who has made a change, in the store's log."""
+"""Looks up who has made changes, in the store's log."""
 
 from __future__ import annotations
 
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 
-from etcd_client import Client, EtcdError, changelog
+from etcd_client import Client, EtcdError, PermissionDenied, changelog
 from etcd_client.admin.permissions import Span
 from etcd_client.types import to_bytes
-from etcd_fleet.protocol.records import Change
+from etcd_fleet.protocol.entries import key_text
+from etcd_fleet.protocol.records import Change, KeyAt
+
+_KEYS_PER_REQUEST = 200
 
 
-def find_write(client: Client, key: str, revision: int) -> Change | None:
-    """Return the last write of a key up to a revision; None unless the store has it and lets us read it."""
+def find_writes(client: Client, wanted: Collection[KeyAt]) -> dict[KeyAt, Change]:
+    """Return the last write of each key up to its revision, if the store has it and lets us read it."""
+    found: dict[KeyAt, Change] = {}
+    in_order = sorted(wanted)
     with suppress(EtcdError):
-        if changelog.records_authors(client):
-            for write in changelog.log(client, [Span(to_bytes(key))], max_revision=revision, keys_only=True):
-                return Change(write.revision, (key,), write.user, write.note)
-    return None
+        if wanted and changelog.records_authors(client):
+            for start in range(0, len(in_order), _KEYS_PER_REQUEST):
+                found |= _find_permitted(client, in_order[start : start + _KEYS_PER_REQUEST])
+    return found
+
+
+def _find_permitted(client: Client, wanted: Sequence[KeyAt]) -> dict[KeyAt, Change]:
+    """Look up what is permitted. One forbidden key fails a whole request, which is then cut in halves."""
+    try:
+        return _find(client, wanted)
+    except PermissionDenied:
+        if len(wanted) == 1:
+            return {}
+        middle = len(wanted) // 2
+        return _find_permitted(client, wanted[:middle]) | _find_permitted(client, wanted[middle:])
+
+
+def _find(client: Client, wanted: Sequence[KeyAt]) -> dict[KeyAt, Change]:
+    """Read the log of these keys backwards, until each has its write. ``wanted`` is sorted."""
+    bounds: dict[str, list[int]] = {}
+    for key, revision in wanted:
+        bounds.setdefault(key, []).append(revision)
+    spans = [Span(to_bytes(key)) for key in bounds]
+    newest = max(revision for _, revision in wanted)
+    found = {}
+    for write in changelog.log(client, spans, max_revision=newest, keys_only=True):
+        for key in (key_text(event.kv.key) for event in write.events):
+            while bounds[key] and bounds[key][-1] >= write.revision:
+                found[key, bounds[key].pop()] = Change(write.revision, (key,), write.user, write.note)
+        if len(found) == len(wanted):
+            break
+    return found

@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Sequence
-from typing import TypeVar
 
 from etcd_client import Client, KeyValue, RangeResult, ops
 
-T = TypeVar("T")
 MOST_OPERATIONS = 100
 """The most operations in one transaction; etcd allows 128."""
+_MOST_BYTES = 1 << 20
+"""The most bytes of JSON in one transaction; etcd allows 1.5 MiB of keys and values."""
 
 
-def batches(operations: Sequence[T]) -> list[Sequence[T]]:
+def batches(operations: Iterable[ops.Operation]) -> list[list[ops.Operation]]:
     """Cut a list of operations into parts that each fit into a transaction."""
-    return [
-        operations[start : start + MOST_OPERATIONS] for start in range(0, len(operations), MOST_OPERATIONS)
-    ]
+    parts: list[list[ops.Operation]] = []
+    free_bytes = 0
+    for operation in operations:
+        size_bytes = len(json.dumps(operation.body))
+        if size_bytes > free_bytes or len(parts[-1]) == MOST_OPERATIONS:
+            parts.append([])
+            free_bytes = _MOST_BYTES
+        parts[-1].append(operation)
+        free_bytes -= size_bytes
+    return parts
 
 
 def read_all(client: Client, reads: Sequence[ops.Operation]) -> list[Sequence[KeyValue]]:

@@ -13,6 +13,7 @@ from etcd_client import KeyValue
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.group_policy import GroupPolicy
+from etcd_fleet.protocol.key_lists import completed
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import (
@@ -56,14 +57,16 @@ class ResourceState:
     """The latest rollout."""
     history: dict[str, bytes] = field(default_factory=dict)
     """The records of the ended rollouts. Few readers need them, so ``rollouts`` parses them."""
+    key_lists: dict[str, bytes] = field(default_factory=dict)
+    """The value of each ``KeyList``, by name. Each is written before the records that name it."""
     undo: RolloutRequest | None = None
     promotion: RolloutRequest | None = None
     settings: SettingsInForce | None = None
 
     def rollouts(self) -> list[Progress]:
         """Return all recorded rollouts in order. The latest record wins, since an undo can reopen one."""
-        records = [*(_parsed(Progress, value) for value in self.history.values()), self.progress]
-        by_number = {rollout.number: rollout for rollout in records if rollout.number}
+        ended = [completed(_parsed(Progress, value), self.key_lists) for value in self.history.values()]
+        by_number = {rollout.number: rollout for rollout in (*ended, self.progress) if rollout.number}
         return [by_number[number] for number in sorted(by_number)]
 
     def good_version(self, root: str) -> Version:
@@ -179,7 +182,8 @@ class Group:
         """Apply the change of a key ``KIND/RESOURCE/...``. A value of None is a deletion."""
         match parts:
             case ["position", resource, member]:
-                _set_or_remove(self._touch(resource).statuses, member, _parsed_status(value, revision))
+                state, status = self._touch(resource), _parsed_status(value, revision)
+                _set_or_remove(state.statuses, member, status and completed(status, state.key_lists))
             case ["exposed", resource, member]:
                 _set_or_remove(self._touch(resource).exposures, member, _parsed(Exposure, value))
             case [legacy.ATTEMPT, resource, member]:
@@ -189,7 +193,10 @@ class Group:
             case ["good", resource, subtree_id]:
                 _take_last_good(self._touch(resource), subtree_id, value, revision)
             case ["state", resource]:
-                self._touch(resource).progress = _parsed(Progress, value) or Progress()
+                state = self._touch(resource)
+                state.progress = completed(_parsed(Progress, value) or Progress(), state.key_lists)
+            case ["keys", resource, name]:
+                _set_or_remove(self.resources[resource].key_lists, name, value)
             case ["history", resource, number]:
                 _set_or_remove(self.resources[resource].history, number, value)
             case ["settings", resource]:

@@ -16,6 +16,7 @@ from itertools import chain
 
 from etcd_client import Client, OutOfRange, PermissionDenied, ops
 from etcd_fleet import legacy
+from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.entries import (
     Entries,
     entries_of,
@@ -24,7 +25,9 @@ from etcd_fleet.protocol.entries import (
     revisions_of,
     rows_of,
 )
+from etcd_fleet.protocol.key_lists import completed
 from etcd_fleet.protocol.paths import Paths, copies_folder
+from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Version
 from etcd_fleet.protocol.subtrees import KeySubtree, root_of, subtree_of
 from etcd_fleet.state.batches import read_all, subtree_reads
@@ -63,6 +66,14 @@ class LastGoodStore:
         if member is not None:
             reads += [ops.get(paths.exposure(resource, member)), ops.get(paths.progress(resource))]
         return Group(paths, chain.from_iterable(read_all(self._client, reads))).resources[resource]
+
+    def read_whole_rollout(self) -> Progress:
+        """Read the latest rollout with all its keys, which ``read_records`` leaves cut."""
+        stored = self._client.get(self._paths.progress(self._resource))
+        rollout = load(Progress, stored.value if stored else b"")
+        name = rollout.key_list
+        found = self._client.get(self._paths.key_list(self._resource, name)) if name else None
+        return completed(rollout, {name: found.value} if found else {})
 
     def history(self, roots: Collection[str], revision: int) -> Entries | None:
         """Read subtrees as they were at a revision; None if the store does not have that revision."""

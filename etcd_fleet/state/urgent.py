@@ -110,7 +110,7 @@ def _independent_changes(interval: _Interval, earlier: Entries, rollout: Progres
         return []  # It is one transaction.
     # The history is compacted. But hosts have seen it, and the rollout lists what they held back.
     if rollout is not None and _lists_all_changes(rollout, interval):
-        return [key for key in interval.urgent_changes if key not in rollout.keys]
+        return sorted(set(interval.urgent_changes) - set(rollout.keys))
     # Only a lease or a later revision still shows that a key has changed by itself.
     last_staged = interval.last_possible_staged_change()
     return [

@@ -11,7 +11,7 @@ from etcd_common.display.streams import Styled, joined, styled
 from etcd_fleet.operator.status import GroupView, hosts_by_version
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES, Change
+from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change
 from etcd_fleet.views.hosts import age, fleet_document, summary, table
 
 _COLOURS: dict[str, str] = {
@@ -83,18 +83,22 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
         if any(names):
             yield f"{title:<8} {', '.join(names)}"
     for version, hosts in hosts_by_version(view.group, rollout.resource).items():
-        more = f" and {len(hosts) - MOST_NAMES} more" if len(hosts) > MOST_NAMES else ""
-        yield f"version  {version}: {', '.join(hosts[:MOST_NAMES])}{more}"
+        yield f"version  {version}: {_first_of(hosts)}"
     if rollout.next:
         yield f"next     {rollout.next}"
+
+
+def _first_of(names: Sequence[str], most: int = MOST_NAMES, separator: str = ", ") -> str:
+    """Return the first names, and the number of the others."""
+    more = f" and {len(names) - most} more" if len(names) > most else ""
+    return separator.join(names[:most]) + more
 
 
 def change_line(change: Change) -> str:
     """Return the line about one of several changes of a rollout."""
     author = f" by {change.author}" if change.author else ""
-    more = ", ..." if len(change.keys) >= MOST_NAMES else ""
     note = f" ({change.note})" if change.note else ""
-    return f"change   revision {change.revision}{author}: {', '.join(change.keys)}{more}{note}"
+    return f"change   revision {change.revision}{author}: {', '.join(change.keys)}{note}"
 
 
 def _authors(rollout: Progress) -> list[str]:
@@ -136,11 +140,7 @@ def _exposed_hosts(rollout: Progress) -> list[str]:
 
 def _changed_inputs(rollout: Progress) -> Sequence[str]:
     """Return the rollout's keys, and a remark if it carries templates."""
-    keys = (
-        (*rollout.keys, "...")
-        if len(rollout.keys) >= MOST_NAMES and not rollout.has_all_keys
-        else rollout.keys
-    )
+    keys = (*rollout.keys, "...") if rollout.is_cut else rollout.keys
     return (*keys, "(templates or resource file)") if rollout.templates else keys
 
 
@@ -150,7 +150,8 @@ def history_lines(rollouts: Iterable[Progress]) -> Iterator[str]:
 
 
 def _history_row(rollout: Progress) -> list[str]:
-    """Return the cells of one rollout in the history."""
+    """Return the cells of one rollout in the history. Long lists are counted: they would widen all rows."""
+    revisions = [str(change.revision) for change in rollout.changes] or [str(rollout.revision)]
     return [
         rollout.resource,
         str(rollout.number),
@@ -158,8 +159,8 @@ def _history_row(rollout: Progress) -> list[str]:
         _local_time(rollout.ended),
         rollout.result or rollout.state,
         f"{rollout.done}/{rollout.hosts}",
-        ",".join(str(change.revision) for change in rollout.changes) or str(rollout.revision),
-        ", ".join(_changed_inputs(rollout)),
+        _first_of(revisions, MOST_CHANGES, ","),
+        _first_of(_changed_inputs(rollout), MOST_CHANGES),
         ", ".join(_authors(rollout)),
         "; ".join(_notes(rollout)),
         ", ".join(rollout.exposed),

@@ -235,7 +235,7 @@ class Host:
             if self.coordinator is None and world.random.random() < 0.3:
                 self.coordinator, self.renews_at = Coordinator.campaign(self.client, self.config), 0.0
                 if self.coordinator is not None:
-                    self.coordinator._find_write = lambda key, revision: None
+                    self.coordinator._find_writes = lambda wanted: {}
             coordinator = self.coordinator
             if coordinator is None or self.client.is_cut:
                 return

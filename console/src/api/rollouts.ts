@@ -96,7 +96,8 @@ export async function latestRollouts(prefix: Bytes): Promise<Progress[]> {
       if (!first) break;
       const top = first.key.slice(0, first.key.indexOf("/", prefix.length) + 1) as Bytes;
       if (top) {
-        const { kvs } = await readAll(readable(below(join(top, fromText("state/")))));
+        const folders = ["keys/", "state/"].map((kind) => below(join(top, fromText(kind))));
+        const { kvs } = await readAll(folders.flatMap((folder) => readable(folder)));
         rollouts.push(...groupsOf(prefix, kvs, []).flatMap((group) => group.rollouts));
       }
       key = top ? below(top).end : single(first.key).end;

@@ -82,6 +82,8 @@ export interface Group {
   rollouts: Progress[];
   /** The records of the ended rollouts, for `earlierRollouts`. */
   history: { part: string; value: Bytes }[];
+  /** The long lists of keys that rollouts refer to, by resource and name. */
+  keyLists: Map<string, Bytes>;
   hasCoordinator: boolean;
   hasUndoRequest: boolean;
   halt?: Incident;
@@ -105,8 +107,10 @@ function targetOf([id, version]: [string, unknown]): Target {
   return { id, root: nameOf(root), revision, hasTrigger: !!trigger, hasUrgentKeys: urgent.length > 0 };
 }
 
-function progressOf(part: string, value: Bytes): Progress {
-  const document = documentOf(value);
+function progressOf(part: string, value: Bytes, keyLists: Group["keyLists"]): Progress {
+  const stored = documentOf(value);
+  const keyList = keyLists.get(`${part}/${textOf(stored.key_list)}`);
+  const document = keyList ? { ...stored, ...documentOf(keyList) } : stored;
   const names = (list: unknown) => listOf(list).map(textOf);
   return {
     resource: nameOf(part),
@@ -146,7 +150,7 @@ function progressOf(part: string, value: Bytes): Progress {
 export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
   const groups = new Map<string, Group>();
   const group = (part: string) => {
-    const found = groups.get(part) ?? {
+    const found: Group = groups.get(part) ?? {
       name: nameOf(part),
       top: `${prefix}${part}/`,
       hosts: [],
@@ -154,6 +158,7 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
       failures: [],
       rollouts: [],
       history: [],
+      keyLists: new Map(),
       hasCoordinator: false,
       hasUndoRequest: false,
     };
@@ -162,12 +167,16 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
   };
   for (const host of hosts) if (host.group) group(partOf(host.group)).hosts.push(host);
   for (const { key, value } of pairs) {
+    const [part = "", kind, resource, name] = key.slice(prefix.length).split("/");
+    if (kind === "keys") group(part).keyLists.set(`${resource}/${name}`, value);
+  }
+  for (const { key, value } of pairs) {
     const [part = "", kind, resource = ""] = key.slice(prefix.length).split("/");
     if (kind === "halt") group(part).halt = incidentOf(value);
     if (kind === "policy") group(part).policy = documentOf(value);
     if (kind === "slot") group(part).slots.push(incidentOf(value));
     if (kind === "failed") group(part).failures.push(incidentOf(value));
-    if (kind === "state") group(part).rollouts.push(progressOf(resource, value));
+    if (kind === "state") group(part).rollouts.push(progressOf(resource, value, group(part).keyLists));
     if (kind === "history") group(part).history.push({ part: resource, value });
     if (kind === "undo") group(part).hasUndoRequest = true;
     if (kind === "coordinator") group(part).hasCoordinator = true;
@@ -190,10 +199,10 @@ export function asObserved<T extends { state?: unknown }>(rollout: T, hasCoordin
 }
 
 /** The completed rollouts of a resource before its latest one, newest first. */
-export function earlierRollouts({ history }: Group, latest: Progress): Progress[] {
+export function earlierRollouts({ history, keyLists }: Group, latest: Progress): Progress[] {
   return history
     .filter(({ part }) => part === latest.part)
-    .map(({ part, value }) => progressOf(part, value))
+    .map(({ part, value }) => progressOf(part, value, keyLists))
     .filter(({ number, isCompleted }) => isCompleted && number < latest.number)
     .sort((one, other) => other.number - one.number);
 }

@@ -34,7 +34,7 @@ from etcd_fleet.protocol.codec import dump, load
 from etcd_fleet.protocol.paths import Paths, host_key
 from etcd_fleet.protocol.records import PROTOCOL, Assignment, Member
 from etcd_fleet.protocol.reports import hosts_of
-from etcd_fleet.state.authors import find_write
+from etcd_fleet.state.authors import find_writes
 from etcd_fleet.state.batches import batches
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.policies import policy_in
@@ -63,7 +63,7 @@ class Coordinator:
         """Read the group. ``term`` is the revision at which this agent created the key of the election."""
         self.lease = lease
         self._client = client
-        self._find_write = partial(find_write, client)
+        self._find_writes = partial(find_writes, client)
         self._report_prefix = config.report.prefix
         self._paths = Paths(config.rollout.prefix, config.rollout.group)
         self._term = term
@@ -167,7 +167,7 @@ class Coordinator:
                 granted=granted.get(resource, {}),
                 preferred=preferred,
                 absent_canaries=self._absent_canaries,
-                find_write=self._find_write,
+                find_writes=self._find_writes,
             )
             decisions[resource] = decide(group, resource, context)
             preferred.update(decisions[resource].admitted)

@@ -186,7 +186,10 @@ class KnownVersions:
             and running.revision >= good.revision
         ):
             good = running  # It has followed the urgent keys, and needs no history for that.
-        return self.with_present_urgent_keys(good, state.progress if state.progress.is_open else None)
+        rollout = state.progress
+        if rollout.is_open and rollout.is_cut and urgent_patterns(resource):
+            rollout = self.store.read_whole_rollout()
+        return self.with_present_urgent_keys(good, rollout if rollout.is_open else None)
 
     def _read_good_keys(
         self, resource: Resource, state: ResourceState, running: HostVersion | None

@@ -26,7 +26,6 @@ from etcd_fleet.protocol.entries import (
     values_of,
 )
 from etcd_fleet.protocol.records import (
-    MOST_NAMES,
     Change,
     Exposure,
     Grant,
@@ -241,7 +240,7 @@ class OwnRecords:
             shadowed = _shadowed_roots(present, keys)
             keys = _without_overridden_writes(keys, baseline, present)
         self.status = replace(
-            self.status, keys=tuple(keys[:MOST_NAMES]), changes=_puts_of(present, keys), shadowed=shadowed
+            self.status, keys=tuple(keys), changes=_puts_of(present, keys), shadowed=shadowed
         )
 
     def note_rendered(self, present: HostVersion, files_hash: str) -> None:
@@ -301,13 +300,12 @@ class OwnRecords:
 
 
 def _puts_of(present: HostVersion, changed_keys: Sequence[str]) -> tuple[Change, ...]:
-    """Return the latest of the writes that gave these keys their values, each with some of its keys."""
+    """Return the writes that gave these keys their values, oldest first."""
     by_revision: dict[int, list[str]] = {}
     for key in changed_keys:
         if key in present.entries:
             by_revision.setdefault(present.entries[key].mod_revision, []).append(key)
-    latest = sorted(by_revision)[-MOST_NAMES:]
-    return tuple(Change(revision, tuple(by_revision[revision][:MOST_NAMES])) for revision in latest)
+    return tuple(Change(revision, tuple(keys)) for revision, keys in sorted(by_revision.items()))
 
 
 def _shadowed_roots(present: HostVersion, changed_keys: Sequence[str]) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_client import compare, ops
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.codes import HostState
+from etcd_fleet.protocol.key_lists import shortened
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.records import Exposure, HostStatus, Version
 
@@ -30,6 +31,12 @@ class RecordPublisher:
         """Whether the status differs from the one that was last written."""
         return self._records.status != self._status
 
+    @property
+    def _has_new_keys(self) -> bool:
+        """Whether the status lists other keys or changes than the one that was last written."""
+        status, written = self._records.status, self._status
+        return written is None or (status.keys, status.changes) != (written.keys, written.changes)
+
     def pending_writes(self, lease_id: int, *, repeats_status: bool) -> Iterator[ops.Operation]:
         """Yield the writes of the failure, the exposure and the status. The last needs the member's lease."""
         records, paths = self._records, self._paths
@@ -43,7 +50,12 @@ class RecordPublisher:
             conditions = [] if records.unwritten_exposure else [compare.mod_revision(key) > 0]
             yield ops.txn(conditions, [ops.put(key, dump(records.exposure))])
         if lease_id and (repeats_status or self.has_new_status):
-            yield ops.put(paths.status(self._resource, records.member), dump(records.status), lease=lease_id)
+            status, key_list = shortened(records.status)
+            if key_list and (repeats_status or self._has_new_keys):
+                # As a rule another host has written it, and the store need not keep it twice.
+                key = paths.key_list(self._resource, status.key_list)
+                yield ops.txn([compare.missing(key)], [ops.put(key, key_list)])
+            yield ops.put(paths.status(self._resource, records.member), dump(status), lease=lease_id)
 
     def mark_written(self) -> None:
         """Note that all pending writes are in the store."""

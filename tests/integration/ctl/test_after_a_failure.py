@@ -1,9 +1,11 @@
 """What the commands do and say after a host has failed with a change, or could not go back."""
 
+import json
 from types import SimpleNamespace
 
 import pytest
 
+from etcd_client import Client, ops
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.servers import start_server
@@ -36,7 +38,7 @@ def shop(tmp_path):
         ctl("put /shop/value first")
         fleet.start(fleet.canary)
         await_status("DONE")
-        yield SimpleNamespace(ctl=ctl, await_status=await_status)
+        yield SimpleNamespace(ctl=ctl, await_status=await_status, url=server.url)
 
 
 def test_a_host_that_once_could_not_go_back_follows_the_next_undo(shop, tmp_path):
@@ -60,3 +62,22 @@ def test_a_second_author_is_told_of_the_failed_value(shop):
     assert "has failed, and this sends its values out again: /shop/value" in shop.ctl("put /shop/more 1")
     shop.await_status("#3: HALTED")
     assert "revert" in shop.ctl("rollout undo web --no-keys")
+
+
+def test_a_failed_change_of_many_keys_is_listed_with_each_note_and_put_back(shop):
+    shop.ctl("rollout halt web")
+    with Client(shop.url) as client:
+        client.txn(success=[ops.put("/shop/value", "bad")], note="oldest")
+        for index in range(60):
+            client.put(f"/shop/{index:02}", "")
+        client.txn(success=[ops.put("/shop/more", "1")], note="newest")
+    shop.await_status("newest")
+    shop.ctl("rollout resume web")
+    shop.await_status("was rolled back")
+    (rollout,) = json.loads(shop.ctl("rollout status web --json"))["rollouts"]
+    notes = [change["note"] for change in rollout["changes"]]
+    assert (len(rollout["keys"]), notes) == (62, ["oldest", *[""] * 60, "newest"])
+    warning = shop.ctl("put /shop/00 1")
+    assert "/shop/59, /shop/more, /shop/value. " in warning
+    shop.ctl("put /shop/more 2 --wait")
+    assert "62 keys put back" in shop.ctl("rollout undo web --keys")

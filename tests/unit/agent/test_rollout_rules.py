@@ -474,12 +474,11 @@ def test_an_undo_leaves_what_was_no_part_of_the_change(compacts_first, is_comple
     if compacts_first:
         world.compact()
     world.client.delete_prefix(server)
-    if is_completed and keys == 1:
+    if is_completed:
         world.run(5)
         world.put("/app/later", "unread")
     world.run(5)
-    if keys == 1:
-        world.compact()
+    world.compact()
     for host in world.hosts:
         host.start()
     world.join(has_layer=False)
@@ -487,7 +486,7 @@ def test_an_undo_leaves_what_was_no_part_of_the_change(compacts_first, is_comple
     world.undo(keys=True)
     world.run(20)
     assert world.operator.is_applied() and len(having(world, "good")) == 4
-    assert server not in world.keys and ("/app/later" in world.keys) == (is_completed and keys == 1)
+    assert server not in world.keys and ("/app/later" in world.keys) == is_completed
 
 
 def test_a_rollback_by_hand_outlasts_urgent_keys_and_begins_no_rollout():

@@ -10,14 +10,12 @@ from etcd_fleet.protocol.records import Change, HostStatus
 from etcd_fleet.protocol.subtrees import root_of
 
 
-def list_changes(decision: Decision, asking: Sequence[str]) -> None:
+def list_changes(decision: Decision, asking: Sequence[HostStatus]) -> None:
     """Add the writes that the asking members report to the rollout. The store is asked only for new ones."""
     puts: set[Change] = set()
     undated: dict[str, int] = {}
-    for member in asking:
-        status = decision.observed.statuses[member]
-        # Later writes have changed no file.
-        last_write = max((version.since for version in status.subtrees.values()), default=0)
+    for status in asking:
+        last_write = status.last_effective_write
         puts.update(change for change in status.changes if change.keys and change.revision <= last_write)
         for key in _keys_without_revision(status):
             undated[key] = max(last_write, undated.get(key, 0))
@@ -25,11 +23,14 @@ def list_changes(decision: Decision, asking: Sequence[str]) -> None:
     known = {change.revision for change in decision.progress.changes}
     decision.progress = decision.progress.with_changes(puts)
     found = _date_keys(decision, undated) + _withdrawals(decision)
-    for change in decision.progress.changes:
-        if change.revision not in known:
-            write = decision.context.find_write(change.keys[0], change.revision)
-            if write is not None and write.revision == change.revision:
-                found.append(write)
+    new = [
+        (change.keys[0], change.revision)
+        for change in decision.progress.changes
+        if change.revision not in known
+    ]
+    for (_, revision), write in decision.context.find_writes(new).items():
+        if write.revision == revision:
+            found.append(write)
     decision.progress = decision.progress.with_changes(found)
 
 
@@ -40,16 +41,16 @@ def _keys_without_revision(status: HostStatus) -> set[str]:
 
 def _date_keys(decision: Decision, undated: dict[str, int]) -> list[Change]:
     """Return the writes of the keys that are new in the rollout. ``undated`` has an upper bound for each."""
-    seen = () if decision.has_begun_rollout else decision.stored.progress.keys
+    seen = set(() if decision.has_begun_rollout else decision.stored.progress.keys)
     listed = {key for change in decision.progress.changes for key in change.keys}
+    wanted = [(key, undated[key]) for key in decision.progress.keys if undated.get(key) and key not in seen]
+    found = decision.context.find_writes(wanted)
     writes = []
-    for key in decision.progress.keys:
-        if not undated.get(key) or key in seen:
-            continue
-        if write := decision.context.find_write(key, undated[key]):
+    for key, bound in wanted:
+        if write := found.get((key, bound)):
             writes.append(write)
         elif key not in listed:  # Without a log, the bound is the nearest revision.
-            writes.append(Change(undated[key], (key,)))
+            writes.append(Change(bound, (key,)))
     # For a deletion after the bound, the search finds an old write, which an undo must not take back.
     return [write for write in writes if not _is_in_last_good(decision, write)]
 
@@ -59,9 +60,10 @@ def _withdrawals(decision: Decision) -> list[Change]:
     replaced, progress = decision.stored.progress, decision.progress
     if not (decision.has_begun_rollout and replaced.is_open):
         return []
-    keys = [key for key in replaced.keys if key not in progress.keys]
-    writes = (decision.context.find_write(key, progress.revision) for key in keys)
-    return [write for write in writes if write and write.revision > replaced.revision]
+    wanted = [(key, progress.revision) for key in set(replaced.keys) - set(progress.keys)]
+    return [
+        write for write in decision.context.find_writes(wanted).values() if write.revision > replaced.revision
+    ]
 
 
 def _is_in_last_good(decision: Decision, write: Change) -> bool:

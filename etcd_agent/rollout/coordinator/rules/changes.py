@@ -36,12 +36,15 @@ def follow(decision: Decision) -> None:
         _begin(decision, asking)
     elif not _is_effect_known(observed, asking):
         return
-    keys = chain.from_iterable(observed.statuses[member].keys for member in asking)
+    statuses = observed.one_for_each_key_list(asking)
     decision.progress = decision.progress.carrying(
-        keys, observed.targets, _listed_templates(observed), are_all_keys=not observed.old_members
+        chain.from_iterable(status.keys for status in statuses),
+        observed.targets,
+        _listed_templates(observed),
+        are_all_keys=not observed.old_members and all(status.has_all_keys for status in statuses),
     )
     _record_writes(decision, asking)
-    list_changes(decision, asking)
+    list_changes(decision, statuses)
 
 
 def _is_rollout_needed(decision: Decision, asking: Sequence[str]) -> bool:

@@ -73,3 +73,18 @@ def delete_outdated_records(decision: Decision) -> None:
         decision.delete(paths.key(legacy.ATTEMPT, resource, member), is_guarded=True)
     if not decision.progress.is_open:
         decision.clear_exposures(stored.exposures.keys() - stored.statuses.keys())
+    if decision.has_begun_rollout:
+        _delete_unused_key_lists(decision)
+
+
+def _delete_unused_key_lists(decision: Decision) -> None:
+    """Delete the lists that no record names. A recent one stays, because its status may be on its way."""
+    stored = decision.stored
+    if not stored.key_lists:
+        return
+    named = {status.key_list for status in stored.statuses.values()}
+    named |= {rollout.key_list for rollout in stored.rollouts()} | decision.named_key_lists
+    for name in stored.key_lists.keys() - named:
+        key = decision.paths.key_list(decision.resource, name)
+        if decision.group.revision_of(key) < decision.progress.revision:
+            decision.delete(key)

@@ -34,9 +34,8 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
             silent_changes.accept_without_rollout(decision)
         grants.answer_members(decision)
         cleanup.list_lagging_hosts(decision)
+    decision.put_progress()
     cleanup.delete_outdated_records(decision)
-    if decision.progress != decision.stored.progress:
-        decision.put(decision.paths.progress(resource), decision.progress)
     return decision
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 
 from etcd_agent.rollout.coordinator.rules.canaries import AbsentCanary
@@ -11,7 +11,9 @@ from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.waves import slots_of
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice
-from etcd_fleet.protocol.records import Change, Exposure, Grant, HostFailure, LastGood, Version
+from etcd_fleet.protocol.key_lists import shortened
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import Change, Exposure, Grant, HostFailure, KeyAt, LastGood, Version
 from etcd_fleet.protocol.subtrees import root_of
 from etcd_fleet.state.group import Group
 
@@ -44,8 +46,8 @@ class DecisionContext:
     of several resources exposes the same hosts in each."""
     absent_canaries: Mapping[str, AbsentCanary]
     """What is known of the hosts that earlier decisions have put into ``canaries_to_look_up``."""
-    find_write: Callable[[str, int], Change | None]
-    """Returns the last write of a key up to a revision, with author and note; None if that is not known."""
+    find_writes: Callable[[Collection[KeyAt]], Mapping[KeyAt, Change]]
+    """Returns the last write of each key up to its revision, with author and note, where that is known."""
 
 
 class Decision:
@@ -77,6 +79,8 @@ class Decision:
 
         # Results for the coordinator.
         self.writes: dict[str, RecordWrite] = {}
+        self.named_key_lists: set[str] = set()
+        """The names of the lists that those writes refer to."""
         self.grants: dict[str, Grant] = {}
         """The grant for each member. ``slots.py`` gives them slots in this order, and defers the rest."""
         self.max_slots = slots_of(self.policy, self.observed.living_count)
@@ -116,6 +120,20 @@ class Decision:
         """Plan to delete a key."""
         self.writes[key] = RecordWrite(None, is_guarded)
 
+    def put_progress(self) -> None:
+        """Plan to write the rollout if it has changed. Keys that no list can hold are no change."""
+        stored = self.stored.progress
+        if self.progress != stored and shortened(self.progress) != shortened(stored):
+            self._put_rollout(self.paths.progress(self.resource), self.progress)
+
+    def _put_rollout(self, key: str, rollout: Progress) -> None:
+        """Plan to write a rollout, after its list of keys if it needs one."""
+        short, key_list = shortened(rollout)
+        self.named_key_lists.add(short.key_list)
+        if key_list and short.key_list not in self.stored.key_lists:
+            self.writes[self.paths.key_list(self.resource, short.key_list)] = RecordWrite(key_list)
+        self.put(key, short)
+
     def put_exposure(self, member: str, exposure: Exposure) -> None:
         """Plan to write a member's exposure, which as a rule the member does itself."""
         self.put(self.paths.exposure(self.resource, member), exposure)
@@ -152,6 +170,6 @@ class Decision:
             result, reason, text, revision=self.group.revision, now=self.context.now
         )
         number = self.progress.number
-        self.put(self.paths.history(self.resource, number), self.progress.for_history())
+        self._put_rollout(self.paths.history(self.resource, number), self.progress.for_history())
         if number > _HISTORY:
             self.delete(self.paths.history(self.resource, number - _HISTORY))

@@ -130,6 +130,14 @@ class ObservedState:
         """Return the hosts of these members for a record: sorted, and at most ``MOST_NAMES``."""
         return tuple(sorted(map(self.host_of, members))[:MOST_NAMES])
 
+    def one_for_each_key_list(self, members: Iterable[str]) -> list[HostStatus]:
+        """Return the statuses of these members, without those that only repeat a long list of keys."""
+        statuses = {}
+        for member in members:
+            status = self.statuses[member]
+            statuses[status.key_list or member, status.last_effective_write] = status
+        return list(statuses.values())
+
     def subtree_ids(self, members: Iterable[str]) -> set[str]:
         """Return the ids of the subtrees that any of these living members follows."""
         return {subtree_id for member in members for subtree_id in self.statuses[member].subtrees}
@@ -175,9 +183,7 @@ class ObservedState:
             if subtree_id not in self.targets:
                 continue
             root = root_of(subtree_id)
-            has_other_values = len(status.keys) >= MOST_NAMES or any(
-                in_subtree(key, root) for key in status.keys
-            )
+            has_other_values = not status.has_all_keys or any(in_subtree(key, root) for key in status.keys)
             is_without_effect = (
                 max(version.since, status.first_revision) <= self._stored.good_version(root).revision
             )

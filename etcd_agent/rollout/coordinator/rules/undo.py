@@ -14,7 +14,7 @@ from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES, Version
+from etcd_fleet.protocol.records import Version
 from etcd_fleet.protocol.template_names import is_templates_root, may_render_differently, text_hash
 from etcd_fleet.state.undo_scope import is_undoable, undo_request, undo_targets
 
@@ -225,8 +225,7 @@ def _is_put_back(decision: Decision, member: str) -> bool:
     status = observed.statuses[member]
     wants_only_keys = observed.wants_change(member) and member not in observed.new_templates
     if wants_only_keys and progress.has_all_keys:  # They may be other keys than the undone ones.
-        lists_all_keys = len(status.keys) < MOST_NAMES
-        return lists_all_keys and set(status.keys).isdisjoint(progress.keys)
+        return status.has_all_keys and set(status.keys).isdisjoint(progress.keys)
     return observed.is_done(member) or (member in observed.up_to_date and not status.is_change)
 
 
