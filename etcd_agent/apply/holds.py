@@ -1,4 +1,4 @@
-"""Keeps a hold on its keys when the same keys and templates give other bytes, as after an upgrade.
+"""Keeps a hold on its keys when these give other bytes, as after an upgrade, or a resource is cut anew.
 
 The rules know a hold by the hash of its files. This module moves the hold to the new hash.
 """
@@ -16,8 +16,11 @@ from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.record import Hold
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.model.settings import AgentConfig, Resource, Template
+from etcd_fleet.protocol.entries import in_subtree
 
 _KEYS = "keys"
+_RANGE = "range "
+_TEXT = "text of "
 _SETTINGS = "settings of "
 
 
@@ -43,21 +46,43 @@ class Holds:
         inputs = self._inputs(target, resource, own_templates)
         if hold.is_of(target):
             return replace(hold, inputs=inputs)
+        if hold.inputs and _ranges(hold.inputs) != _ranges(inputs):
+            return self.moved(hold, target, resource, own_templates, state) or hold
+        if hold.data_revision != target.data_revision:
+            return hold
         manifest = state.manifest()
         has_new_keys = target.keys != manifest.current.keys
-        if not (
-            hold.is_by_hand
-            or has_new_keys
-            or self._was_edited_since(manifest.applied_at, resource, own_templates)
-        ):
-            return (
-                hold  # no person has caused the failure, but perhaps a file or a name that a template reads
-            )
+        was_edited = self._was_edited_since(manifest.applied_at, resource, own_templates)
+        if not (hold.is_by_hand or has_new_keys or was_edited):
+            return hold  # no person has caused the failure, but perhaps a file or name that a template reads
         if hold.inputs is None:
             is_same = not self._was_edited_since(state.saved_at(), resource, own_templates)
         else:
             is_same = _are_same_for(hold, hold.inputs, inputs)
         return replace(hold, hash=target.hash, inputs=inputs) if is_same else hold
+
+    def moved(
+        self,
+        hold: Hold,
+        target: Content,
+        resource: Resource,
+        own_templates: Mapping[str, str],
+        state: StateFolder,
+    ) -> Hold | None:
+        """Return the hold for a resource that reads other ranges of keys now, or has got files of another.
+
+        None if it would apply none of the held keys, if one was put since, or a template's text was edited.
+        """
+        before, inputs = hold.inputs or {}, self._inputs(target, resource, own_templates)
+        applied, tops = state.manifest().current.keys, _ranges(before)
+        due = [
+            revision
+            for key, revision in target.keys.items()
+            if applied.get(key) != revision and any(in_subtree(key, top) for top in tops)
+        ]
+        if due and max(due) <= hold.data_revision and _have_same_texts(before, inputs):
+            return replace(hold, data_revision=target.data_revision, hash=target.hash, inputs=inputs)
+        return None
 
     def _inputs(
         self, target: Content, resource: Resource, own_templates: Mapping[str, str]
@@ -65,10 +90,11 @@ class Holds:
         """Return a hash of each thing that people have put into the files. No upgrade changes them."""
         parts: dict[str, object] = {
             _KEYS: [target.cluster_id, target.keys, resource.plugins, resource.prefixes, self.config.labels],
-            **{f"text of {name}": text for name, text in own_templates.items()},
+            **{f"{_RANGE}{top}": None for top in resource.ranges},
+            **{f"{_TEXT}{name}": text for name, text in own_templates.items()},
         }
         for each in resource.templates:
-            parts[f"text of {each.dest}"] = [each.src, each.contents, each.for_each, each.delimiters]
+            parts[f"{_TEXT}{each.dest}"] = [each.src, each.contents, each.for_each, each.delimiters]
             parts[f"{_SETTINGS}{each.dest}"] = _given_settings(each)
         return {name: _hash(part) for name, part in parts.items()}
 
@@ -86,9 +112,17 @@ def _are_same_for(hold: Hold, before: Mapping[str, str], now: Mapping[str, str])
     """
     if not hold.is_by_hand or _KEYS not in before:
         return before == now
-    return all(
-        now.get(name, value) == value for name, value in before.items() if not name.startswith(_SETTINGS)
-    )
+    return before[_KEYS] == now[_KEYS] and _have_same_texts(before, now)
+
+
+def _ranges(inputs: Mapping[str, str]) -> set[str]:
+    """Return the subtrees of keys that the resource has read."""
+    return {name.removeprefix(_RANGE) for name in inputs if name.startswith(_RANGE)}
+
+
+def _have_same_texts(before: Mapping[str, str], now: Mapping[str, str]) -> bool:
+    """Whether each template that is in both has the same text."""
+    return all(now.get(name, value) == value for name, value in before.items() if name.startswith(_TEXT))
 
 
 def _hash(value: object) -> str:

@@ -128,13 +128,19 @@ class Planner:
     def hold(self, resource: Resource, target: Content) -> Hold | None:
         """Return the resource's hold, if any. It is of ``target`` if that has the held keys and templates."""
         state = self._context.state(resource)
-        hold = state.record().hold
-        if hold is None or hold.data_revision != target.data_revision:
-            return hold
+        if (hold := state.record().hold) is not None:
+            return self._holds.followed(hold, target, resource, self._own_templates(resource), state)
+        taken = target.files.keys() - state.manifest().owned.keys()
+        for hold in self._context.renames.holds_of_others(resource.name, taken):
+            if moved := self._holds.moved(hold, target, resource, self._own_templates(resource), state):
+                return moved
+        return None
+
+    def _own_templates(self, resource: Resource) -> dict[str, str]:
+        """Return the texts of the administrator's template files that the resource uses, by name."""
         of_plugins = tuple(f"{name}:" for name in self._plugins.templates())
         sources = self._renderers(resource.sources).sources(resource)
-        own = {name: text for name, text in sources.items() if not name.startswith(of_plugins)}
-        return self._holds.followed(hold, target, resource, own, state)
+        return {name: text for name, text in sources.items() if not name.startswith(of_plugins)}
 
     def survey(self, resource: Resource, destinations: Iterable[str]) -> dict[str, FileState | None]:
         """Claim the destinations as all files of the resource. Returns them, and those of the manifest, as

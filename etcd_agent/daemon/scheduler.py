@@ -18,6 +18,7 @@ import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 
+from etcd_agent.apply.rules.retries import is_pass_repeated
 from etcd_agent.errors import AgentError, ProbeError, ReplacedStoreError
 from etcd_agent.model.results import (
     DRIFTED,
@@ -112,18 +113,16 @@ class Pacer:
             self.retry_at = now + backoff_s(self.retry, self.warned, self.random)
 
     def failed(self, now: float, *, pending: bool = False, rolled_back: bool = False) -> None:
-        """Retry with backoff; with ``hold``, or after ``attempts`` failures, wait for a change instead.
+        """Schedule another pass with backoff, if the retry rules allow one. Otherwise wait for a change.
 
         ``pending``: a reload is pending. If it was too early for it, it stays due at its time.
-        ``rolled_back``: the pass has ended without an error, so ``exit`` does not end the agent.
         """
         self.failures += 1
         self.settled_once = True
         self.passed_at = now
         self.waits_for_slot = False
         self.reload_waits = self.reload_waits and pending and self.is_deferred
-        retries = self.on_error == "retry" or (rolled_back and self.on_error == "exit")
-        if retries and not 0 < self.retry.attempts <= self.failures:
+        if is_pass_repeated(self.failures, self.retry, self.on_error, has_rolled_back=rolled_back):
             self.retry_at = now + backoff_s(self.retry, self.failures, self.random)
 
     def due_at(self) -> float:

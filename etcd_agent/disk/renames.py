@@ -2,12 +2,13 @@
 
 A resource without a manifest takes over the folder of one that is no longer configured, if it writes that
 one's files from the same keys. A configuration is loaded whole or not at all, so a resource whose file is
-broken never counts as removed.
+broken never counts as removed. A resource that gets only some files of another learns of that one's hold.
 """
 
 from __future__ import annotations
 
 import contextlib
+import json
 import logging
 import os
 import threading
@@ -15,7 +16,9 @@ from collections.abc import Iterable
 
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.generations import Generations
-from etcd_agent.disk.record_file import read_manifest
+from etcd_agent.disk.manifest import Manifest
+from etcd_agent.disk.record import Hold
+from etcd_agent.disk.record_file import read_manifest, read_service
 from etcd_agent.errors import FilesError
 from etcd_agent.model.settings import Resource
 
@@ -31,6 +34,7 @@ class Renames:
         self._resources = {resource.name: resource for resource in resources}
         self._lock = threading.Lock()
         self._former: dict[str, str] | None = None
+        self._held: list[tuple[str, set[str], Hold]] = []  # folder, files and hold
 
     def folder_of(self, name: str) -> str:
         """Return the name of the folder that has the resource's state now. It changes nothing."""
@@ -48,35 +52,54 @@ class Renames:
                 self._files.rename_directory(f"{self._top}/{former}", f"{self._top}/{name}")
                 logger.info("%s: continues with the state of the former resource %s", name, former)
 
+    def holds_of_others(self, name: str, dests: Iterable[str]) -> list[Hold]:
+        """Return the holds that other resources had when the configuration was loaded, if on these files."""
+        with self._lock:
+            self._former_name(name)  # the first call reads the folders
+            wanted = set(dests) if self._held else set()
+            return [hold for folder, own, hold in self._held if folder != name and own & wanted]
+
     def _former_name(self, name: str) -> str | None:
         """Return the name under which the resource's state still lies; the running agent may move it."""
         if self._former is None:
-            self._former = self._find_former_names()
+            self._former = self._survey()
         former = self._former.get(name)
         if former is not None and (self._has_manifest(name) or not self._has_manifest(former)):
             del self._former[name]
             return None
         return former
 
-    def _find_former_names(self) -> dict[str, str]:
-        """Return the former name of each renamed resource. The latest apply wins, then the most files."""
+    def _survey(self) -> dict[str, str]:
+        """Note all holds, before any pass can end one, and return the former name of each renamed resource.
+
+        The latest apply wins, then the most files.
+        """
         candidates = []
         with contextlib.suppress(FilesError):  # reading the manifest reports it
-            for folder in set(self._files.names(self._top)) - self._resources.keys():
+            for folder in self._files.names(self._top):
                 with contextlib.suppress(FilesError, ValueError):  # damaged, or not a resource's folder
-                    candidates += self._successors(folder)
+                    manifest, hold = self._read(folder)
+                    if hold is not None:
+                        self._held.append((folder, set(manifest.owned), hold))
+                    if folder not in self._resources:
+                        candidates += self._successors(folder, manifest)
         former: dict[str, str] = {}
         for *_, name, folder in sorted(candidates, reverse=True):
             if name not in former and folder not in former.values():
                 former[name] = folder
         return former
 
-    def _successors(self, folder: str) -> list[tuple[float, int, str, str]]:
-        """Return each possible successor: time of the last apply, shared files, name and folder."""
+    def _read(self, folder: str) -> tuple[Manifest, Hold | None]:
+        """Return the manifest and the hold in a folder. Raises FilesError or ValueError."""
         stored = self._files.read(f"{self._top}/{folder}/manifest.json")
-        if stored is None:
-            return []
-        manifest, _ = read_manifest(stored.content)
+        manifest, record = read_manifest(stored.content if stored else b"")
+        if record.hold is not None and (stored := self._files.read(f"{self._top}/{folder}/service.json")):
+            with contextlib.suppress(ValueError):  # the manifest's part of the hold is enough
+                record = read_service(json.loads(stored.content), manifest, record)
+        return manifest, record.hold
+
+    def _successors(self, folder: str, manifest: Manifest) -> list[tuple[float, int, str, str]]:
+        """Return each possible successor: time of the last apply, shared files, name and folder."""
         dests, keys = {*manifest.owned, *manifest.changed}, manifest.on_disk.keys
         generations = Generations(self._files, f"{self._top}/{folder}/generations")
         for number in reversed(generations.numbers()):  # it may have gone back to before its first apply

@@ -261,6 +261,7 @@ class Host:
         self.down_since = 0.0
         self.pid = 1
         self.reloads: Counter[str] = Counter()
+        self.reloads_at_start: Counter[str] = Counter()
         self.attempts: Counter[tuple[str, str]] = Counter()  # reloads with new files, by resource and text
         self.crashes: Counter[str] = Counter()
         self.crashed: set[str] = set()
@@ -300,6 +301,7 @@ class Host:
     def begin_start(self) -> None:
         self.activity = Activity.STARTING
         self.pid = pid = self.pid + 1
+        self.reloads_at_start = self.reloads.copy()
         self.running = {each.name: self.world.text(each) for each in self.world.config.resources}
         seconds = self.world.random.choice([0.01, 1.0, 20.0])
         self.world.later(seconds, lambda: self.start() if self.pid == pid and not self.is_up else None)
@@ -489,6 +491,7 @@ class World:
         self.hanging = False
         self.keeps_stage = seed % 2 == 1
         self.wrong_stages: list[dict[str, str]] = []
+        self.violations: list[str] = []
         self.edits = self.edits_before_pass = 0
         self.host = Host(self)
         self.files = MemoryFiles(self.host.step)
@@ -553,6 +556,7 @@ class World:
                 self.agent.turn()
             except Killed:
                 self.restart()
+            assert not self.violations, self.violations[0]
             self.check_applied()
 
     def restart(self) -> None:
@@ -663,7 +667,11 @@ class World:
         self.host.running[resource.name] = text
         if resource.name == "top" and text and not applied.rollback:
             base, seen = self.host.running.get("base", ""), text.split()[1]
-            assert base >= seen, f"top runs with base {seen}, base itself with {base!r}"
+            if self.host.reloads["base"] == self.host.reloads_at_start["base"]:
+                # A service that was starting holds nothing back, since it may need the dependent's files.
+                base = max(base, *(self.text(each) for each in self.config.resources if each.name == "base"))
+            if base < seen:  # The agent would take an AssertionError here for a plugin's failure.
+                self.violations.append(f"top runs with base {seen}, base itself with {base!r}")
 
     def check_applied(self) -> None:
         """APPLIED is reported only while files and service agree with keys that the agent can follow.

@@ -10,7 +10,7 @@ from etcd_agent.apply.carry_out.load import load_current_files, load_new_files, 
 from etcd_agent.apply.carry_out.roll_back import reopen, way_back
 from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.files.plan import sha256
-from etcd_agent.apply.rules.loaded import lacks_files, loaded_by
+from etcd_agent.apply.rules.loaded import loaded_by
 from etcd_agent.apply.rules.retries import Now
 from etcd_agent.apply.rules.seen import AtRest, Failure, Seen
 from etcd_agent.apply.rules.steps import Watch
@@ -38,10 +38,23 @@ def observe_at_rest(work: Work, seen: Seen) -> None:
         services,
         has_files=bool(files),
         written_at=(work.files.modified_at(files) or None) if is_news else None,
+        are_from_last_apply=is_news and _are_from_last_apply(work),
         has_way_back=way_back(work) is not None,
         is_booting=inspector.is_booting,
         rest_of_start_s=inspector.rest_of_start_s(services),
         start_timeout_s=work.memory.start_timeout_s,
+    )
+
+
+def _are_from_last_apply(work: Work) -> bool:
+    """Whether the current files are those that the apply of the newest generation has written."""
+    manifest = work.state.manifest()
+    try:
+        written, files = work.state.generations.read(manifest.generation).written, manifest.current.files
+    except FilesError:  # there is no such generation
+        return False
+    return bool(written) and all(
+        dest in files and files[dest].sha256 == sha256(content) for dest, content in written.items()
     )
 
 
@@ -55,7 +68,6 @@ def do_missed_reload(work: Work, seen: Seen, permit: Now) -> PassOutcome | None:
     """Reload a service that lacks the files, from a new baseline. Those on probation can be rolled back."""
     state = work.state
     seen.missed_reloads += 1
-    _keep_way_back_for_new_unit(work, seen)
     work.service.record_baseline()
     if not reopen(work):
         manifest = state.manifest()
@@ -68,25 +80,6 @@ def do_missed_reload(work: Work, seen: Seen, permit: Now) -> PassOutcome | None:
         return outcome
     _note_reloaded(seen, outcome)
     return None
-
-
-def _keep_way_back_for_new_unit(work: Work, seen: Seen) -> None:
-    """Put files on probation that the resource's unit is about to get for the first time.
-
-    Not for a command: if that is mistyped, its failure must not bring older values back.
-    """
-    state, resource = work.state, work.resource
-    manifest, record = state.manifest(), state.record()
-    assert seen.at_rest is not None
-    is_first = lacks_files(record, resource, seen.at_rest, work.clock())
-    if not is_first or resource.reload.unit is None or record.probations or record.hold is not None:
-        return
-    with contextlib.suppress(FilesError):  # there is no such generation
-        written, files = state.generations.read(manifest.generation).written, manifest.current.files
-        if written and all(
-            dest in files and files[dest].sha256 == sha256(new) for dest, new in written.items()
-        ):
-            state.save_record(record.on_probation(manifest.current, manifest.generation, None))
 
 
 def _note_reloaded(seen: Seen, outcome: PassOutcome) -> None:

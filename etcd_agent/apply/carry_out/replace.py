@@ -12,7 +12,7 @@ from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.rules.seen import Seen
 from etcd_agent.apply.rules.steps import Replace
-from etcd_agent.disk.manifest import Content, Manifest, Phase
+from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.disk.record import Hold, ServiceRecord
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, PassOutcome, Snapshot
@@ -177,18 +177,7 @@ def keep_files(work: Work, plan: Plan, snapshot: Snapshot) -> PassOutcome:
         return PassOutcome(WRITTEN, target.revision, hash=target.hash)
     # The store's own revision also rises with keys of others, which is not worth a write.
     is_known = replace(manifest.current, revision=target.revision, hash=target.hash) == target
-    if work.resource.reload.unit is not None and _was_written_by_hand(manifest.current, target):
-        # The follow-up reloads the unit, unless it has started since.
-        record = record.after_load(record.owed, frozenset())
     if not is_known or record.hold is not None:
         state.save(replace(manifest, current=target), record.holding(None))
         state.acls.note(target.files)
     return PassOutcome(UNCHANGED, target.revision, hash=target.hash)
-
-
-def _was_written_by_hand(applied: Content, on_disk: Content) -> bool:
-    """Whether the keys give other files than the applied ones, and someone has put those on disk already."""
-    both = applied.files.keys() & on_disk.files.keys()
-    return applied.hash != on_disk.hash and any(
-        applied.files[dest].sha256 != on_disk.files[dest].sha256 for dest in both
-    )

@@ -10,11 +10,12 @@ import contextlib
 import os
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 
 from etcd_agent.apply.files.origins import owned_templates
 from etcd_agent.apply.files.plan import Plan, sha256
 from etcd_agent.apply.files.shared import with_lines_of_others
-from etcd_agent.apply.files.way_back import States, undone, without_wider_mode
+from etcd_agent.apply.files.way_back import States, undone, with_stricter_modes
 from etcd_agent.disk import paths
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.generations import Generation
@@ -60,38 +61,14 @@ class Swap:
         return True
 
     def restore(self, manifest: Manifest, *, keeps_stricter_modes: bool = False) -> None:
-        """Put back the files of the manifest's generation, except those that were released.
-
-        ``keeps_stricter_modes``: the agent's own files get no wider mode than they have now, unless the apply
-        has changed no content, so that only modes or owners can have failed.
-        """
+        """Put back the files of the manifest's generation, as far as ``way_back.py`` says."""
+        resource, read = self._resource, self._files.read
         saved = self._state.own(self._state.generations.read(manifest.generation).states)
-        if self._resource.drift != "repair":  # an edit of a file that the apply has not changed stays
-            old, new = manifest.current.files, manifest.on_disk.files
-            same = {dest for dest in old.keys() & new.keys() if old[dest] == new[dest]}
-            is_forced_repair = manifest.on_disk.hash == manifest.current.hash
-            saved = {dest: state for dest, state in saved.items() if dest not in same or is_forced_repair}
-        saved = undone(self._resource, manifest, self._without_drift(manifest, saved), self._files.read)
-        exact = states = with_lines_of_others(self._resource, self._plugins, self._files, saved)
-        if keeps_stricter_modes and _changes_contents(manifest):
-            states = {
-                dest: without_wider_mode(state, self._files.read(dest))
-                if state is not None and dest in manifest.current.files
-                else state
-                for dest, state in exact.items()
-            }
+        saved = undone(resource, manifest, saved, read, partial(self.as_applied, manifest))
+        exact = with_lines_of_others(resource, self._plugins, self._files, saved)
+        states = with_stricter_modes(manifest, exact, read) if keeps_stricter_modes else exact
         self._with_old_modes = {dest: state for dest, state in exact.items() if state != states[dest]}
         self.write(manifest, states)
-
-    def _without_drift(self, manifest: Manifest, saved: States) -> States:
-        """Return the saved files, but as the agent had applied them where someone had edited one since.
-
-        The service has probably never loaded that edit. It stays in the generation.
-        """
-        if self._resource.drift != "repair" or manifest.on_disk.hash == manifest.current.hash:
-            return saved  # the edit is the administrator's to keep, or its repair is what has failed
-        overwritten = {dest: saved[dest] for dest in saved.keys() & manifest.changed}
-        return {**saved, **self.as_applied(manifest, overwritten)}
 
     def as_applied(self, manifest: Manifest, found: States) -> States:
         """Return the applied content of each file that was ``found`` otherwise, if a generation has it."""
@@ -180,12 +157,3 @@ class Swap:
         known = owned_templates(self._resource, manifest)
         found = {dest: known.get(dest) or self._resource.template_of(dest) for dest in destinations}
         return {dest: template for dest, template in found.items() if template is not None}
-
-
-def _changes_contents(manifest: Manifest) -> bool:
-    """Whether the manifest's apply changes more than modes and owners."""
-    old, new = (
-        {dest: record.sha256 for dest, record in content.files.items()}
-        for content in (manifest.current, manifest.on_disk)
-    )
-    return old != new

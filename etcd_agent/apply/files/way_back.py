@@ -18,6 +18,7 @@ from etcd_agent.model.settings import Resource, Template
 
 States = Mapping[str, FileState | None]
 """What each destination is, or should be; None: no file."""
+Read = Callable[[str], FileState | None]
 
 
 def go_back(
@@ -112,13 +113,32 @@ def without_wider_mode(saved: FileState, present: FileState | None) -> FileState
     return FileState(saved.content, saved.mode & present.mode, present.uid, present.gid)
 
 
+def with_stricter_modes(manifest: Manifest, saved: States, read: Read) -> States:
+    """Return the saved files, of which the agent's own get no wider mode than they have now.
+
+    If the manifest's apply has changed no content, only modes or owners can have failed, so those go back.
+    """
+    old, new = (
+        {dest: record.sha256 for dest, record in content.files.items()}
+        for content in (manifest.current, manifest.on_disk)
+    )
+    if old == new:
+        return saved
+    return {
+        dest: without_wider_mode(state, read(dest)) if state is not None and dest in old else state
+        for dest, state in saved.items()
+    }
+
+
 def undone(
-    resource: Resource, manifest: Manifest, saved: States, read: Callable[[str], FileState | None]
+    resource: Resource, manifest: Manifest, saved: States, read: Read, as_applied: Callable[[States], States]
 ) -> States:
-    """Return those of the saved files that the rollback of the manifest's apply puts back.
+    """Return the files that the rollback of the manifest's apply puts back, from those that it has saved.
 
     A file that has lost its template is among them only while it is as this apply has left it.
+    ``as_applied`` gives those of some files that someone had edited, as the agent had written them.
     """
+    saved = _with_regard_to_drift(resource, manifest, saved, as_applied)
     templates = changed_templates(resource, manifest) | owned_templates(resource, manifest)
     written = manifest.target.files if manifest.target else {}
 
@@ -129,3 +149,16 @@ def undone(
         return dest in written and sha256(present.content) == written[dest].sha256
 
     return {dest: state for dest, state in saved.items() if templates.get(dest) or is_as_left(dest)}
+
+
+def _with_regard_to_drift(
+    resource: Resource, manifest: Manifest, saved: States, as_applied: Callable[[States], States]
+) -> States:
+    """Return the saved files so that a rollback treats an edit by hand as the setting ``drift`` does."""
+    if manifest.on_disk.hash == manifest.current.hash:
+        return saved  # the repair of the edit is what has failed
+    if resource.drift == "repair":  # the service has probably never loaded the edit; the generation keeps it
+        return {**saved, **as_applied({dest: saved[dest] for dest in saved.keys() & manifest.changed})}
+    old, new = manifest.current.files, manifest.on_disk.files
+    untouched = {dest for dest in old.keys() & new.keys() if old[dest] == new[dest]}
+    return {dest: state for dest, state in saved.items() if dest not in untouched}

@@ -111,7 +111,8 @@ def _for_same_files(situation: Situation, plan: Plan) -> Step:
         return steps.Save(record.without_failures())
     if _awaits_reload_now(situation):
         return _for_new_files(situation)
-    return steps.Keep(plan)
+    noted = loaded.after_finding(record, manifest.on_disk, plan.target)
+    return steps.Keep(plan) if noted == record else steps.Save(noted)
 
 
 def _held(situation: Situation, plan: Plan, reason: str, verdict: Verdict | None) -> Step:
@@ -297,10 +298,12 @@ def _for_missed_reload(situation: Situation, at_rest: AtRest) -> Step | None:
         error = ReloadError(f"{name} has not loaded the files after {seen.missed_reloads} reloads")
         return steps.FailReload(error, count=seen.missed_reloads)
     step = _if_reload_is_allowed(situation, steps.DoMissedReload)
-    # An edited resource file reaches all hosts of a group at once, so they take turns.
-    if is_other_reload and not seen.has_slot and isinstance(step, steps.DoMissedReload):
+    if not is_other_reload or not isinstance(step, steps.DoMissedReload):
+        return step
+    if not seen.has_slot:  # an edited resource file reaches all hosts of a group at once, so they take turns
         return steps.AskForSlot() if seen.waiting is None else steps.End(seen.waiting)
-    return step
+    noted = probation.before_first_load(record, situation.manifest, at_rest, situation.policy)
+    return step if noted == record else steps.Save(noted)
 
 
 def _bring_record_up_to_date(situation: Situation, at_rest: AtRest) -> Step | None:

@@ -1,7 +1,7 @@
 """Whether the services that the resource names today have loaded its files.
 
-The record says how the files were loaded last. If someone adds or changes ``[reload]`` afterwards, no file
-changes, and yet a service may run with older ones.
+The record says how the files were loaded last. If someone adds or changes ``[reload]`` afterwards, or writes
+a file just before its key, the agent changes no file, and yet a service may run with older ones.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import shlex
 from collections.abc import Iterable
 
 from etcd_agent.apply.rules.seen import AtRest
+from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Resource
@@ -30,6 +31,13 @@ def lacks_files(record: ServiceRecord, resource: Resource, at_rest: AtRest, now:
         return is_other_reload and at_rest.has_files
     missed = (each for each in at_rest.services if is_other_reload or _entry(each) not in record.loaded_by)
     return any(each.is_running and not _has_started_since(each, at_rest.written_at, now) for each in missed)
+
+
+def after_finding(record: ServiceRecord, applied: Content, found: Content) -> ServiceRecord:
+    """Return the record after files were ``found`` on disk. No reload has covered other than the applied."""
+    both = applied.files.keys() & found.files.keys() if applied.hash != found.hash else ()
+    is_same = all(applied.files[dest].sha256 == found.files[dest].sha256 for dest in both)
+    return record if is_same else record.after_load(record.owed, frozenset())
 
 
 def _reloads(resource: Resource) -> frozenset[str]:

@@ -44,6 +44,19 @@ def after_same_files(record: ServiceRecord, content: Content, until: float | Non
     return record.without_probations() if record.owed is Owed.NOTHING else record
 
 
+def before_first_load(
+    record: ServiceRecord, manifest: Manifest, at_rest: AtRest, policy: Policy
+) -> ServiceRecord:
+    """Return the record with the files on probation that a unit is about to get for the first time.
+
+    Not for a command: if that is mistyped, its failure must not bring older values back.
+    """
+    is_untested = policy.resource.reload.unit is not None and not record.probations and record.hold is None
+    if is_untested and at_rest.are_from_last_apply:
+        return record.on_probation(manifest.current, manifest.generation, None)
+    return record
+
+
 def overdue_s(record: ServiceRecord, content: Content, now: float) -> float | None:
     """Return how long ago the probation of these files has ended; None if it goes on, or there is none."""
     probation = record.probations.get(content.hash)

@@ -1,7 +1,7 @@
 """Answers whether something that has failed may disturb the service again.
 
 One change costs a service at most four restarts: the apply, its rollback, and one retry of both. The
-scheduler and the rollout group only decide when the next pass comes; each pass asks here.
+scheduler asks here whether a failed pass is followed by another, and each pass asks what it may try.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.record import FailedAttempts, FailedReload, ReloadFailureKind, ServiceRecord
 from etcd_agent.model.blame import MOST_ATTEMPTS
 from etcd_agent.model.service import ServiceState, are_left_alone
+from etcd_agent.model.settings import Retry
 
 # After a reload has failed with new and old files, the only retry must not come while the cause lasts.
 _PAUSE_S = 15.0
@@ -57,6 +58,15 @@ class Never:
 
 
 Answer = Now | WhenHealthy | Later | Never
+
+
+def is_pass_repeated(failures: int, retry: Retry, on_error: str, *, has_rolled_back: bool) -> bool:
+    """Whether another pass follows so many failed ones in a row, without a change of the keys.
+
+    ``on_error = "exit"`` ends the agent only after an error, and a rollback ends its pass without one.
+    """
+    is_wanted = on_error == "retry" or (has_rolled_back and on_error == "exit")
+    return is_wanted and not 0 < retry.attempts <= failures
 
 
 def earlier_attempts(

@@ -41,6 +41,8 @@ class AtRest:
     """The resource has files that a service must load."""
     written_at: float | None
     """When the newest of them was written. None if that is not known, or no rule needs it."""
+    are_from_last_apply: bool
+    """The newest generation has the files from just before them. False if no rule needs to know."""
     has_way_back: bool
     """The files are on probation, and the generation before them can be restored."""
     is_booting: bool

@@ -150,6 +150,15 @@ def test_an_added_or_changed_command_is_run_once(tmp_path):
     assert "echo" not in (tmp_path / "state/resources/app/service.json").read_text()
 
 
+def test_a_command_is_run_for_a_file_that_someone_has_written_before_its_key(tmp_path):
+    host = Host(tmp_path, configure(tmp_path))
+    with_command(host, "first")
+    host.apply("one")
+    (tmp_path / "a.conf").write_text(host.text.replace("one", "two"))
+    assert [host.apply("two"), host.again("two")] == [RESUMED, UNCHANGED]
+    assert (tmp_path / "reloads").read_text().split() == ["first", "first"]
+
+
 def test_an_upgrade_reloads_nothing(tmp_path):
     host = Host(tmp_path, configure(tmp_path))
     with_command(host, "first")

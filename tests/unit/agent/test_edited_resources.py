@@ -215,6 +215,43 @@ def test_another_resource_does_not_take_the_state(host: Host, other: str) -> Non
     assert host.states() == ["app", "shop"]
 
 
+@pytest.mark.parametrize("new_name", ["app", "shop"])
+@pytest.mark.parametrize("how", ["failure", "by hand"])
+def test_a_hold_follows_its_keys_when_a_resource_is_split(host: Host, how: str, new_name: str) -> None:
+    sites = host.each("*.conf")
+    host.edit(host.fixed("main"), sites)
+    host.apply()
+    host.apply({"/v": "BAD" if how == "failure" else "2", "/sites/a": "2"})
+    if how == "by hand":
+        host.roll_back()
+    entries, reloads = host.keys.entries, host.service.reloads
+    halves = {"/v": host.fixed("main"), "/sites/a": sites}
+    first, second = (
+        replace(host.resource, name=name, keys=(key.removesuffix("/a"),), templates=(template,))
+        for name, (key, template) in zip(("main", new_name), halves.items(), strict=True)
+    )
+    for _ in range(2):  # also after a restart of the agent
+        applier, _ = make_applier(replace(host.config, resources=(first, second)), host.service)
+        for resource, key in zip((second, first), reversed(halves), strict=True):
+            assert applier.run(resource, replace(host.keys, entries={key: entries[key]})).kind == HELD
+    assert (host.files(), host.service.reloads) == ({"main": "1", "a.conf": "1"}, reloads)
+    assert applier.run(first, snapshot({"/v": "3"}, 30)).kind == APPLIED
+
+
+@pytest.mark.parametrize(
+    ("changes", "kind"),
+    [({"keys": ("/v",)}, HELD), ({"keys": ("/v", "/sites", "/more")}, HELD), ({"prefix": "/shop"}, APPLIED)],
+)
+def test_other_ranges_end_a_hold_only_without_its_keys(
+    host: Host, changes: dict[str, Any], kind: str
+) -> None:
+    host.edit(withdrawn(host), **changes)
+    older = snapshot({"/more": "1", "/shop/v": "3"}, 5).entries
+    entries = {**host.keys.entries, **older}
+    wanted = {key: entries[key] for key in entries if key.startswith(host.resource.ranges)}
+    assert host.applier.run(host.resource, replace(host.keys, entries=wanted)).kind == kind
+
+
 def test_a_renamed_resource_waits_for_the_pass_under_its_former_name(host: Host) -> None:
     host.edit(host.fixed("main"))
     old, new = host.resource, replace(host.resource, name="shop")
