@@ -1,7 +1,8 @@
 """Puts the agent's lines into an environment or properties file that has other settings too. Pure.
 
-Two comments mark the agent's lines, so that a variable goes away with its key. An assignment of the same name
-elsewhere is removed, because readers disagree about which of two counts. All other bytes stay as they are.
+Two comments mark the agent's lines, and the second lists their names, so that a variable goes away with its
+key. An assignment of the same name elsewhere is removed, because readers disagree about which of two counts.
+Other lines between the comments move below them. All other bytes stay as they are.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from dataclasses import dataclass
 from etcd_agent import RenderError
 
 BEGIN = b"# BEGIN etcd-py-agent: the lines up to END come from keys"
-END = b"# END etcd-py-agent"
+END = b"# END etcd-py-agent:"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +61,7 @@ def merged(form: Format, dest: str, own: bytes, present: bytes) -> bytes:
     last = next(ends, len(statements))
     wanted = [found for found in form.statement.finditer(own) if found["name"]]
     names = {found["name"] for found in wanted}
-    replaced = set(_marked(dest, statements))
+    replaced = set(_own(dest, statements))
     replaced |= {number for number in range(last) if statements[number]["name"] in names}
 
     # A program that a shell starts gets only the exported variables.
@@ -71,36 +72,41 @@ def merged(form: Format, dest: str, own: bytes, present: bytes) -> bytes:
     after = b"".join(
         found[0] for number, found in enumerate(statements[place:], place) if number not in replaced
     )
-    return b"%s%s\n%s%s\n%s" % (_finished(before), BEGIN, lines, END, after)
+    end = b" ".join((END, *(found["name"] for found in wanted)))
+    return b"%s%s\n%s%s\n%s" % (_finished(before), BEGIN, lines, end, after)
 
 
 def restored(form: Format, dest: str, saved: bytes, present: bytes) -> bytes:
     """Return the file ``present`` with the agent's lines as they were in ``saved``. Raises RenderError."""
     old, now = list(form.statement.finditer(saved)), list(form.statement.finditer(present))
-    old_marks, marks = _marked(dest, old), _marked(dest, now)
+    old_marks, marks = _own(dest, old), _own(dest, now)
     own = b"".join(now[number][0].removeprefix(b"export ") for number in marks)
     if not marks or merged(form, dest, own, saved) == present:
         return saved  # nobody else has edited it
     # Before the agent's first apply, its variables stood anywhere.
     names = {now[number]["name"] for number in marks} - {None}
     lines = [old[number] for number in old_marks] or [found for found in old if found["name"] in names]
-    parts = (now[: marks.start], lines, now[marks.stop :])
+    rest = [found for number, found in enumerate(now) if number > marks[0] and number not in marks]
+    parts = (now[: marks[0]], lines, rest)
     before, middle, after = (b"".join(found[0] for found in part) for part in parts)
     return before + _finished(middle) + after
 
 
-def _marked(dest: str, statements: list[re.Match[bytes]]) -> range:
-    """Return the numbers of the statements from the first mark to the second. Raises RenderError."""
-    places = [number for number, found in enumerate(statements) if found[0].strip() in (BEGIN, END)]
+def _own(dest: str, statements: list[re.Match[bytes]]) -> list[int]:
+    """Return the numbers of the two marks, and of the agent's statements between them. Raises RenderError."""
+    texts = [found[0].strip() for found in statements]
+    places = [number for number, text in enumerate(texts) if text == BEGIN or text.startswith(END)]
     if not places:
-        return range(0)
-    if [statements[number][0].strip() for number in places] != [BEGIN, END]:
+        return []
+    if [texts[number] == BEGIN for number in places] != [True, False]:
         first = statements[places[0]]
         line = first.string.count(b"\n", 0, first.start()) + 1
         raise RenderError(
             f"{dest}:{line}: expected one line {BEGIN.decode()!r}, and then one {END.decode()!r}"
         )
-    return range(places[0], places[1] + 1)
+    begin, end = places
+    names = texts[end].removeprefix(END).split()
+    return [begin, *(number for number in range(begin, end) if statements[number]["name"] in names), end]
 
 
 def _finished(text: bytes) -> bytes:

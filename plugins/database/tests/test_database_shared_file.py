@@ -23,18 +23,26 @@ def merged(own: str, present: str, form: object = shared.ENVIRONMENT) -> str:
 
 def test_the_lines_take_the_place_of_the_old_ones_and_go_with_their_keys() -> None:
     first = merged("URL=new\nSSL=on\n", "# Café\r\nURL=old\nB=$URL\nURL=older\nC=1")
-    assert first == f"# Café\r\n{BEGIN}\nURL=new\nSSL=on\n{END}\nB=$URL\nC=1"
-    assert merged("URL=newer\n", first) == f"# Café\r\n{BEGIN}\nURL=newer\n{END}\nB=$URL\nC=1"
+    assert first == f"# Café\r\n{BEGIN}\nURL=new\nSSL=on\n{END} URL SSL\nB=$URL\nC=1"
+    assert merged("URL=newer\n", first) == f"# Café\r\n{BEGIN}\nURL=newer\n{END} URL\nB=$URL\nC=1"
 
 
 def test_exported_variables_stay_exported() -> None:
     first = merged("URL=a\n", "export URL=old\n")
-    assert merged("URL=b\nSSL=on\n", first) == f"{BEGIN}\nexport URL=b\nexport SSL=on\n{END}\n"
+    assert merged("URL=b\nSSL=on\n", first) == f"{BEGIN}\nexport URL=b\nexport SSL=on\n{END} URL SSL\n"
+
+
+def test_a_line_that_someone_adds_between_the_marks_stays() -> None:
+    first = merged("URL=a\n", "A=1\n")
+    edited = merged("URL=b\n", first).replace("URL=b\n", "URL=b\n# mine\nPOOL=5\n")
+    assert merged("URL=a\n", edited) == f"{first}# mine\nPOOL=5\n"
+    restored = shared.restored(shared.ENVIRONMENT, "/a", first.encode(), edited.encode())
+    assert restored.decode() == f"{first}# mine\nPOOL=5\n"
 
 
 def test_other_profiles_of_spring_stay() -> None:
     other = "#---\nspring.config.activate.on-profile=test\nurl=h2\n"
-    assert merged("url=a\n", f"a=1\n{other}", shared.PROPERTIES) == f"a=1\n{BEGIN}\nurl=a\n{END}\n{other}"
+    assert merged("url=a\n", f"a=1\n{other}", shared.PROPERTIES) == f"a=1\n{BEGIN}\nurl=a\n{END} url\n{other}"
 
 
 @pytest.mark.parametrize("marks", [BEGIN, END, f"{END}\n{BEGIN}", f"{BEGIN}\n{END}\n{BEGIN}\n{END}"])
