@@ -7,6 +7,7 @@ rollback. Times are seconds in fields that end in ``_s``; file modes are integer
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -164,6 +165,11 @@ class Health:
     def configured(self) -> bool:
         """Whether the resource has a check of its own, beside those of plugins."""
         return self.http is not None or self.cmd is not None or bool(self.upstreams)
+
+    @property
+    def longest_s(self) -> float:
+        """When the default retries end at the latest. While an upstream's server hangs, so do its clients."""
+        return 2 * self.timeout_s if self.upstreams and self.waits_for_start else math.inf
 
 
 @dataclass(frozen=True, slots=True)

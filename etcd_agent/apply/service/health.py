@@ -46,7 +46,9 @@ class HealthChecks:
         interval_s = self._resource.health.interval_s
         for retry in itertools.count():
             failing = check()
-            if not failing or (retry >= retries and max(slept_s, time.monotonic() - began_s) >= start_s):
+            spent_s = max(slept_s, time.monotonic() - began_s)
+            is_last = retry >= retries or spent_s >= self._resource.health.longest_s
+            if not failing or (is_last and spent_s >= start_s):
                 break
             if retry == retries:
                 logger.warning(
