@@ -89,10 +89,18 @@ class ProbeError(GuardError):
     """The change waits, because a probe fails. The text is fit for reports, even of a sensitive resource.
 
     ``targets`` are the public names of what fails, and ``pause_s`` is the time until the next attempt.
+    ``failures`` has the name, the address and the cause of each.
     """
 
-    def __init__(self, message: str = "", targets: tuple[str, ...] = (), pause_s: float = 0.0) -> None:
+    def __init__(
+        self,
+        message: str = "",
+        targets: tuple[str, ...] = (),
+        pause_s: float = 0.0,
+        failures: tuple[tuple[str, str, str], ...] = (),
+    ) -> None:
         super().__init__(message)
+        self.failures = failures
         self.targets = targets
         self.pause_s = pause_s
 

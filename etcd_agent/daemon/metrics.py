@@ -58,8 +58,21 @@ class _Certificates(Collector):
         yield days
 
 
+class _ProbeFailures(Collector):
+    def __init__(self) -> None:
+        self.by_resource: dict[str, tuple[tuple[str, str, str], ...]] = {}
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        labels = ("resource", "target", "address", "cause")
+        failing = GaugeMetricFamily("etcd_agent_probe_failing", "1: a change waits for it.", labels=labels)
+        for name, failures in self.by_resource.copy().items():
+            for failure in failures:
+                failing.add_metric((name, *failure), 1)
+        yield failing
+
+
 class Metrics:
-    """All metrics of the agent. Labels may contain names of resources, never values from the store."""
+    """All metrics of the agent. Labels have no values from the store, except addresses that fail a probe."""
 
     content_type = CONTENT_TYPE_LATEST
 
@@ -106,11 +119,14 @@ class Metrics:
         self._store_revision = Gauge("etcd_agent_store_revision", "Newest seen.", registry=registry)
         self._ready = Gauge("etcd_agent_ready", "1: the agent has reported READY.", registry=registry)
         ProcessCollector(registry=registry)
+        self._probes = _ProbeFailures()
+        registry.register(self._probes)
         registry.register(_Rollouts(rollouts))
         registry.register(_Certificates(expiries))
 
     def passed(self, name: str, result: PassOutcome | AgentError, duration_s: float) -> None:
         """Count a pass that has ended."""
+        self._probes.by_resource[name] = result.failures if isinstance(result, ProbeError) else ()
         if isinstance(result, ProbeError):
             self._passes.labels(WAITING).inc()
             return
@@ -135,6 +151,7 @@ class Metrics:
 
     def forget(self, name: str) -> None:
         """Remove the metrics of a resource that is no longer configured."""
+        self._probes.by_resource.pop(name, None)
         for each in (
             self._failures,
             self._reloads,

@@ -71,8 +71,9 @@ def _parsed(saved: Mapping[str, Any]) -> SavedTarget:
     """Return the value of one JSON object of the file."""
     target, probe = saved["target"], saved["probe"]
     lists = {name: tuple(target[name]) for name in ("addresses", "drained")}
+    doubts = tuple(probe.get("doubts", ())) if probe else ()
     return SavedTarget(
         Target(**{**target, **lists}),
         saved["digest"],
-        probe and Probe(**{**probe, "result": ProbeResult(probe["result"])}),
+        probe and Probe(**{**probe, "result": ProbeResult(probe["result"]), "doubts": doubts}),
     )

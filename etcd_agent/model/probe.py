@@ -59,6 +59,11 @@ class Probe:
     cause: str = ""
     is_rejected: bool = False
     """The server may count this attempt against the account or the host, so it is repeated rarely."""
+    doubts: tuple[str, ...] = ()
+    """What breaks most applications, but not all, such as a server that takes no writes.
+
+    The probe fails for a doubt that the value in force does not have.
+    """
 
     def __str__(self) -> str:
         return ": ".join(filter(None, (self.target, self.address, self.cause)))

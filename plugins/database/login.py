@@ -1,12 +1,13 @@
 """A program that logs in to databases and runs a trivial query. ``probe.py`` starts it; nothing imports it.
 
 So the drivers never stay in the agent's memory. Its input is JSON with ``path``, ``timeout_s`` and
-``targets``. Its last line is JSON: result, address, cause and ``is_rejected`` for each target. A cause never
-quotes a server or a driver, whose messages repeat parts of the login.
+``targets``. Its last line is JSON: result, address, cause, ``is_rejected`` and doubt for each target. A cause
+never quotes a server or a driver, whose messages repeat parts of the login.
 """
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import json
 import os
@@ -30,6 +31,7 @@ _POSTGRESQL_CAUSES = {
     "28000": _NOT_FROM_HERE,
     "3D000": _NO_DATABASE,
     "42501": _NO_ACCESS,
+    **dict.fromkeys(("22023", "42601", "42704"), "the server refuses what the option 'options' sets"),
 }
 _MYSQL_CAUSES = {
     1045: _WRONG_LOGIN, 1698: _WRONG_LOGIN, 1049: _NO_DATABASE, 1044: _NO_ACCESS, 1130: _NOT_FROM_HERE,
@@ -48,9 +50,11 @@ class Answer(NamedTuple):
     result: str
     cause: str = ""
     is_rejected: bool = False
+    doubt: str = ""
 
 
 _ANSWERS = Answer(CANNOT_BE_TRIED, "it answers, but no login was tried")
+_READ_ONLY = Answer(WORKS, doubt="the server takes no writes")
 
 
 def main() -> None:
@@ -62,19 +66,19 @@ def main() -> None:
     print("\n" + json.dumps(answers))
 
 
-def _try_target(target: Mapping[str, Any], timeout_s: float) -> tuple[str, str, str, bool]:
+def _try_target(target: Mapping[str, Any], timeout_s: float) -> tuple[str, str, str, bool, str]:
     """Try the addresses in order, as libpq does: until one works, or has rejected the login."""
     failed: dict[str, Answer] = {}
     for address in target["addresses"]:
         answer = _try_address(address, target["settings"], target["login"], timeout_s)
         if answer.result == CANNOT_BE_TRIED or answer.is_rejected:
-            return answer.result, address, answer.cause, answer.is_rejected
+            return answer.result, address, answer.cause, answer.is_rejected, answer.doubt
         if answer.result == WORKS:
             # A standby among several hosts is as intended.
             dead = {name: each for name, each in failed.items() if each is not _WRONG_ROLE}
-            return WORKS, ", ".join(dead), _causes(dead), False
+            return WORKS, ", ".join(dead), _causes(dead), False, answer.doubt
         failed[address] = answer
-    return FAILS, ", ".join(failed), _causes(failed), False
+    return FAILS, ", ".join(failed), _causes(failed), False, ""
 
 
 def _causes(answers: Mapping[str, Answer]) -> str:
@@ -104,7 +108,8 @@ def _failure_of(error: BaseException, settings: Text, timeout_s: float) -> Answe
     if isinstance(error, ssl.SSLCertVerificationError):
         # Without a CA in the keys, the application may have its own.
         result = FAILS if "ca" in settings or "ca_folder" in settings else CANNOT_BE_TRIED
-        return Answer(result, "the server's certificate is not trusted, or is for another name", is_counted)
+        cause = "the server's certificate is not trusted, or is for another name"
+        return Answer(result, cause, is_counted, doubt=cause)
     if isinstance(error, ssl.SSLError):
         return Answer(FAILS, "the handshake of TLS has failed", is_counted)
     if isinstance(error, TimeoutError):
@@ -181,6 +186,7 @@ def _postgresql(address: str, settings: Text, login: Text | None, timeout_s: flo
             ssl_context=tls,
             timeout=timeout_s,
             application_name=_NOBODY,
+            startup_params={"options": given["options"]} if "options" in given else None,
             **place,
         ) as connection:
             query = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only') = 'on'"
@@ -199,11 +205,18 @@ def _postgresql(address: str, settings: Text, login: Text | None, timeout_s: flo
     fits = {"read-write": not is_read_only, "read-only": is_read_only, "primary": not is_standby}
     if not {**fits, "standby": is_standby}.get(settings.get("role", ""), True):
         return _WRONG_ROLE
-    return Answer(WORKS) if login else _ANSWERS
+    return _logged_in(login, is_read_only=is_read_only and "role" not in settings)
+
+
+def _logged_in(login: Text | None, *, is_read_only: bool) -> Answer:
+    """Return the answer after a query has worked."""
+    if login is None:
+        return _ANSWERS
+    return _READ_ONLY if is_read_only else Answer(WORKS)
 
 
 def _mysql(address: str, settings: Text, login: Text | None, timeout_s: float) -> Answer:
-    """Log in to MySQL or MariaDB, and select a number."""
+    """Log in to MySQL or MariaDB, select a number, and ask whether the server takes writes."""
     import pymysql
 
     place: dict[str, Any] = {"unix_socket": address}
@@ -224,7 +237,11 @@ def _mysql(address: str, settings: Text, login: Text | None, timeout_s: float) -
             write_timeout=timeout_s,
             **place,
         ) as connection:
-            connection.cursor().execute("SELECT 1")
+            cursor, is_read_only = connection.cursor(), False
+            cursor.execute("SELECT 1")
+            with contextlib.suppress(pymysql.MySQLError):  # A proxy may not know the variable.
+                cursor.execute("SELECT @@global.read_only")
+                is_read_only = cursor.fetchone()[0] not in (0, "OFF")
     except pymysql.MySQLError as error:
         code = error.args[0] if error.args else None
         if code == _MYSQL_NO_PLUGIN:
@@ -235,11 +252,11 @@ def _mysql(address: str, settings: Text, login: Text | None, timeout_s: float) -
             return _ANSWERS
         cause = _MYSQL_CAUSES.get(code, f"the server answers with error {code}")
         return Answer(FAILS, cause, is_rejected=code != _MYSQL_TOO_MANY)
-    return Answer(WORKS) if login else _ANSWERS
+    return _logged_in(login, is_read_only=is_read_only)
 
 
 def _redis(address: str, settings: Text, login: Text | None, timeout_s: float) -> Answer:
-    """Log in to Redis, select the database, and send PING."""
+    """Log in to Redis, select the database, send PING, and ask for the server's role."""
     import redis
     from redis import exceptions
 
@@ -275,6 +292,10 @@ def _redis(address: str, settings: Text, login: Text | None, timeout_s: float) -
     try:
         connection.send_command("PING")
         connection.read_response()
+        is_replica = False
+        with contextlib.suppress(exceptions.RedisError):  # The user or a proxy may lack the command.
+            connection.send_command("ROLE")
+            is_replica = connection.read_response()[0] == b"slave"
     except exceptions.NoPermissionError:  # The login has worked, and the user may do little.
         return Answer(WORKS) if login else _ANSWERS
     except exceptions.AuthenticationError:
@@ -285,7 +306,7 @@ def _redis(address: str, settings: Text, login: Text | None, timeout_s: float) -
         return Answer(FAILS, "the server refuses the login or the database", True) if login else _ANSWERS
     finally:
         connection.disconnect()
-    return Answer(WORKS) if login else _ANSWERS
+    return _logged_in(login, is_read_only=is_replica)
 
 
 if __name__ == "__main__":

@@ -72,6 +72,8 @@ class Database:
     """Which of "port" and "database" a URL leaves to the driver's environment or files."""
     url_options: tuple[str, ...] = field(default=(), compare=False)
     """The names of the options that come from a URL."""
+    may_be_standby: bool = field(default=False, compare=False)
+    """Whether the keys ask Patroni for other members than its leader."""
 
     @property
     def stated_port(self) -> str:
@@ -249,6 +251,7 @@ class _Reader(Reader):
             has_default_user=has_url and "database" in data and not user and name != FALLBACK,
             left_open=_left_open(name, engine, data) if has_url and not notation.is_of_jdbc else (),
             url_options=url_options,
+            may_be_standby=data.get("role", "leader") != "leader",
             **groups,
         )
 

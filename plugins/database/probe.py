@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from etcd_agent import Probe, ProbeResult, RenderError, Target, View, commands
 
-from . import model, options
+from . import doubts, model, options
 from .model import MYSQL, POSTGRESQL, REDIS, Database
 from .option_names import is_about_security
 
@@ -59,6 +59,10 @@ def _target(database: Database) -> Target:
     names = _SETTINGS[database.engine]
     settings = {ours: given[theirs] for theirs, ours in names.items() if given.get(theirs)}
     settings |= {"engine": database.engine, "tls": _tls_mode(database, given)}
+    if database.may_be_standby:
+        settings.setdefault("role", "any")
+    if found := doubts.about(database, given):
+        settings["doubts"] = json.dumps(found)
     addresses = tuple(_address(database.engine, host, port) for host, port in database.hosts)
     return Target(model.PLUGIN, f"database {database.name}", addresses, settings, _login(database, given))
 
@@ -101,6 +105,7 @@ def _login(database: Database, given: Mapping[str, str]) -> dict[str, str] | Non
     if database.notation.scheme.endswith("+sentinel"):  # The login is for the server that it names.
         return None
     login = {"user": database.user, "password": database.password, "database": database.database}
+    login["options"] = given.get("options") if database.engine == POSTGRESQL else None
     login["key_password"] = next((given[name] for name in _KEY_PASSWORDS if name in given), None)
     return {name: value for name, value in login.items() if value}
 
@@ -124,10 +129,13 @@ def probe(wanted: Sequence[Target], timeout_s: float) -> list[Probe]:
         cause = f"the helper has ended with status {done.status}"
         return [_unanswered(target, ProbeResult.CANNOT_BE_TRIED, cause) for target in wanted]
     answers = json.loads(done.output.splitlines()[-1])
-    return [
-        Probe(target.name, ProbeResult(result), *details)
-        for target, (result, *details) in zip(wanted, answers, strict=True)
-    ]
+    return [_answered(target, *answer) for target, answer in zip(wanted, answers, strict=True)]
+
+
+def _answered(target: Target, result: str, address: str, cause: str, is_rejected: bool, doubt: str) -> Probe:
+    """Return the probe for the helper's answer, together with the doubts that the keys raise."""
+    found = filter(None, (doubt, *json.loads(target.settings.get("doubts", "[]"))))
+    return Probe(target.name, ProbeResult(result), address, cause, is_rejected, tuple(found))
 
 
 def _unanswered(target: Target, result: ProbeResult, cause: str) -> Probe:

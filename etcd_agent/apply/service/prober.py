@@ -139,8 +139,9 @@ class Prober:
             for name, each in targets.items()
             if (counts_unproven or name in worked) and each.digest not in same
         ]
-        found = self._try(wanted, contents, content.revision).values()
-        return [probe for probe in found if probe.result is ProbeResult.FAILS]
+        found = self._try(wanted, contents, content.revision)
+        compared = (probes.compared_with(each.probe, found[each.target.name], each.target) for each in wanted)
+        return [probe for probe in compared if probe.result is ProbeResult.FAILS]
 
     # --- finding targets ---
 
@@ -204,6 +205,8 @@ class Prober:
                 self.memory.working.remove(digest)
                 self.memory.allow_login(new[name].digest)
                 found |= try_new([new[name]])
+        for name in comparison.old.keys() & comparison.changed:
+            found[name] = probes.compared_with(comparison.old[name].probe, found[name], new[name].target)
         return found, worked | {name for name, probe in found.items() if probe.result is ProbeResult.WORKS}
 
     def _made_harmless(self, new: SavedTarget, old: SavedTarget | None) -> SavedTarget:
@@ -253,7 +256,9 @@ class Prober:
             each = comparison.new.get(probe.target) or SavedTarget(Target("", probe.target), probe.target)
             names.append(probes.public_name(each.target))
             waited_s.append(self.memory.note_wait(each.digest, self.clock()))
-        return ProbeError(probes.describe_wait(obstacles), tuple(names), probes.pause_s(min(waited_s)))
+        failures = tuple((probe.target, probe.address, probe.cause) for probe in obstacles)
+        pause_s = probes.pause_s(min(waited_s))
+        return ProbeError(probes.describe_wait(obstacles), tuple(names), pause_s, failures)
 
 
 def _is_open(saved: SavedTarget) -> bool:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcd_agent.model.probe import Probe, ProbeResult, Target
 from etcd_agent.model.results import Snapshot
@@ -49,6 +49,16 @@ def decide(
         elif probe.cause:
             warnings.append(str(probe))
     return Decision(tuple(obstacles), tuple(warnings))
+
+
+def compared_with(earlier: Probe | None, probe: Probe, target: Target) -> Probe:
+    """Return the probe of the target; a failed one if it has a doubt that the working ``earlier`` lacks."""
+    if earlier is None or earlier.result is not ProbeResult.WORKS or probe.result is ProbeResult.FAILS:
+        return probe
+    new = [doubt for doubt in probe.doubts if doubt not in earlier.doubts]
+    if not new:
+        return probe
+    return replace(probe, result=ProbeResult.FAILS, address=", ".join(target.addresses), cause=", ".join(new))
 
 
 def describe_wait(obstacles: Sequence[Probe]) -> str:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from redis import Redis
 
 from etcd_agent import Probe, ProbeResult, Target
 from etcd_agent.config.agent_file import load
@@ -115,6 +116,51 @@ def test_several_hosts(postgresql: Site) -> None:
     ]
 
 
+def test_the_doubts_about_postgresql(postgresql: Site) -> None:
+    """The server without TLS takes only reads."""
+    cases = [
+        ("good", {"connect_timeout": 5, "options": "-c search_path=app"}, ""),
+        ("no TLS", {}, "takes no writes"),
+        ("no TLS", {"target_session_attrs": "any"}, ""),
+        ("good", {"sslmode": "verify-full"}, "not trusted"),
+        ("good", {"conect_timeout": 5}, "does not know the option 'conect_timeout'"),
+        ("good", {"connect_timeout": "5s"}, "refuses the value of the option 'connect_timeout'"),
+    ]
+    databases = {number: postgresql.fields(name, given) for number, (name, given, _) in enumerate(cases)}
+    databases[-1] = {"url": f"postgresql://127.0.0.1:{postgresql.places['good'][1]}/app"}
+    databases[-2] = postgresql.fields("good", {"options": "-c serch_path=app"})
+    *found, without_user, refused = probes(databases).values()
+    for probe, (_, given, doubt) in zip(found, cases, strict=True):
+        assert probe.result is not FAILS and [doubt in each for each in probe.doubts] == [True] * bool(
+            doubt
+        ), given
+    assert without_user.doubts == ("the keys name no user",)
+    assert (refused.result, refused.cause) == (FAILS, "the server refuses what the option 'options' sets")
+
+
+def test_the_doubts_about_mariadb(tmp_path: Path) -> None:
+    if not mariadb.available():
+        pytest.skip("MariaDB is not installed")
+    server = mariadb.MariaDB(tmp_path / "data")
+    server.start()
+    try:
+        server.execute("CREATE DATABASE app; GRANT ALL ON app.* TO app IDENTIFIED BY 'x'")
+        fields = {
+            "engine": "mariadb",
+            "host": mariadb.ADDRESS,
+            "port": server.port,
+            "user": "app",
+            "password": "x",
+        }
+        names = ("connect_timeout", "connectTimeout", "read_timeout", "conect_timeout")
+        found = probes({name: fields | {"options": {name: 5}} for name in names})
+        assert [name for name in names if found[name].doubts] == ["conect_timeout"]
+        server.execute("SET GLOBAL read_only = 1")
+        assert probes({1: fields})[1].doubts == ("the server takes no writes",)
+    finally:
+        server.stop()
+
+
 def test_mariadb_sees_no_unfinished_handshake(tmp_path: Path) -> None:
     """It would block the host for those. A probe of an upstream of TCP may meet it too."""
     if not mariadb.available():
@@ -177,6 +223,10 @@ def test_redis(redis: tuple[int, int, Issuer], tmp_path: Path) -> None:
     found = probes({number: right | fields for number, (fields, _) in enumerate(cases)})
     assert [probe.result for probe in found.values()] == [result for _, result in cases]
     assert probes({1: right}, logs_in=False)[1].result is CANNOT_BE_TRIED
+    assert not found[0].doubts
+    with Redis("127.0.0.1", plain, password="right", socket_timeout=REQUEST_S) as client:
+        client.replicaof("127.0.0.1", free_ports(1)[0])
+    assert probes({1: right})[1].doubts == ("the server takes no writes",)
 
 
 def test_a_wrong_password_restarts_nothing(postgresql: Site, tmp_path: Path) -> None:

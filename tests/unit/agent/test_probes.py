@@ -13,6 +13,7 @@ from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.preview import Change, preview_of
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.apply.service.probes import decide
+from etcd_agent.daemon.metrics import Metrics
 from etcd_agent.errors import ProbeError, ReloadError
 from etcd_agent.fleet.plans import document_of
 from etcd_agent.hooks.builtin import BuiltinPlugin
@@ -40,6 +41,7 @@ class Database:
 
     def __init__(self) -> None:
         self.addresses, self.password = {"db1", "db2"}, "first-secret"
+        self.standbys: set[str] = set()
         self.logins: list[tuple[str, str]] = []
 
     @hookimpl
@@ -61,7 +63,7 @@ class Database:
         self.logins.append((address, login["password"]))
         if login["password"] != self.password:
             return Probe("database", FAILS, address, "wrong password", is_rejected=True)
-        return Probe("database", WORKS)
+        return Probe("database", WORKS, doubts=("it takes no writes",) if address in self.standbys else ())
 
     def count(self, password):
         return sum(sent == password for _, sent in self.logins)
@@ -138,6 +140,38 @@ def test_a_wrong_address_waits_until_it_works(host):
     host.waits()
     host.database.addresses = {"db3"}
     assert not host.put().findings.warnings and "db3" in host.file
+
+
+def test_a_standby_waits_for_its_promotion(host):
+    host.database.standbys = {"db2"}
+    error = host.waits(host="db2")
+    metrics = Metrics()
+    metrics.passed("app", error, 0.0)
+    labels = b'address="db2",cause="it takes no writes",resource="app",target="database"'
+    assert b"etcd_agent_probe_failing{%s} 1" % labels in metrics.page(None)
+    host.restart()
+    host.database.addresses = {"db2"}
+    host.waits()
+    host.database.standbys = set()
+    metrics.passed("app", host.put(), 0.0)
+    assert "db2" in host.file and labels not in metrics.page(None)
+
+
+def test_a_doubt_that_the_value_in_force_has_stops_nothing(host):
+    host.database.addresses.add("db3")
+    host.database.standbys = {"db2", "db3"}
+    host.put(host="db2", force=True)
+    assert not host.put().findings.warnings
+    host.restart()
+    assert not host.put(host="db3").findings.warnings and "db3" in host.file
+
+
+def test_an_old_primary_that_has_become_a_standby_is_no_way_back(host):
+    old = host.applier.manifest(host.resource).current
+    host.put(host="db2")
+    host.database.standbys = {"db1"}
+    (failure,) = host.context.prober(host.resource).failures(old, dict)
+    assert str(failure) == "database: db1: it takes no writes"
 
 
 def test_a_forced_change_warns_until_it_works_and_stops_no_other(host):
