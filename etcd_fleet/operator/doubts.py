@@ -30,7 +30,10 @@ class Doubt:
     """How long a command waits for it to pass; 0 if its end cannot be foreseen, as that of a pause."""
 
 
-NO_READER = Doubt("no running host reports that it reads these keys", _MOMENT_S)
+NO_READER = Doubt(
+    "no running host reports that it reads these keys; an agent needs `enabled = true` in [report] for that",
+    _MOMENT_S,
+)
 
 
 def find_doubts(group: Group, stored: StoredKeys, reports: Reports) -> Iterator[Doubt]:

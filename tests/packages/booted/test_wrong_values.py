@@ -324,3 +324,30 @@ def test_addresses_that_are_written_early(judge, servers):
         servers.start_backend(LATE)
         servers.start_databases(STANDBY)
         judge.values = values
+
+
+def test_a_database_that_takes_no_writes_yet(judge, servers):
+    """To a client, that is a standby before its promotion."""
+    switch = (
+        "ALTER ROLE blue SET default_transaction_read_only = {}",
+        "SET GLOBAL read_only = {}",
+    )
+    logins = judge.logins(user="blue", password=PASSWORD)
+    servers.execute(*(statement.format("on") for statement in switch))
+    with judge.event(waiting(*ENGINES)):
+        judge.put(logins)
+    with judge.event(starts=1, may_fail=ENGINES):
+        servers.execute(*(statement.format("off") for statement in switch))
+        judge.values |= logins
+
+
+def test_one_command_widens_the_sandbox_for_a_later_site(judge):
+    host, server = judge.host, f"{SERVERS}:{BLUE}"
+    host.write("/etc/nginx/conf.d/blog.conf", "server { listen 8090; access_log /home/blog/log; }\n")
+    host.shell("mkdir /home/blog && systemctl reload nginx")
+    with judge.event({"nginx": "FAILED"}):
+        judge.put({"nginx": server})
+    assert "`etcd-py-agent check-config --fix`" in host.refuses("etcd-py-agent status")
+    with judge.event():
+        host.shell("etcd-py-agent check-config --fix")
+        judge.values["nginx"] = server
