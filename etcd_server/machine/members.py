@@ -29,13 +29,13 @@ def member_id(peer_urls: Iterable[str], token: str, now_s: int | None = None) ->
     as all first members must compute the same IDs.
     """
     text = "".join(sorted(peer_urls)) + token + ("" if now_s is None else str(now_s))
-    return int.from_bytes(hashlib.sha1(text.encode()).digest()[:8], "big")
+    return int.from_bytes(hashlib.sha1(text.encode(), usedforsecurity=False).digest()[:8], "big")
 
 
 def cluster_id(member_ids: Iterable[int]) -> int:
     """The ID of a cluster with these first members, an unsigned 64-bit number."""
     data = b"".join(number.to_bytes(8, "big") for number in sorted(member_ids))
-    return int.from_bytes(hashlib.sha1(data).digest()[:8], "big")
+    return int.from_bytes(hashlib.sha1(data, usedforsecurity=False).digest()[:8], "big")
 
 
 class Members:

@@ -60,3 +60,8 @@ def test_the_units_of_agents_differ_only_in_names() -> None:
         for name in ("etcd-py-agent.service", "etcd-py-agent@.service")
     )
     assert one == several
+
+
+@pytest.mark.parametrize("unit", UNITS, ids=lambda path: path.name)
+def test_no_unit_needs_user_namespaces(unit: Path) -> None:
+    assert not re.search(r"^PrivateUsers=", unit.read_text(), re.MULTILINE)

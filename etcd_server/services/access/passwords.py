@@ -11,7 +11,7 @@ Source: etcd server/auth/store.go (CheckPassword); golang.org/x/crypto/bcrypt.
 from __future__ import annotations
 
 from collections import OrderedDict
-from hashlib import blake2b
+from hashlib import sha256
 from typing import NamedTuple
 
 from etcd_server.services.turn.events import PasswordResult, PasswordWork
@@ -63,9 +63,9 @@ class Attempt(NamedTuple):
 
 
 def attempt_of(user: str, address: str, password: bytes, password_hash: str) -> Attempt:
-    guesser = blake2b(repr((user, address)).encode(), digest_size=16).digest()
+    guesser = sha256(repr((user, address)).encode()).digest()
     guess = repr((password[:MAX_PASSWORD_BYTES], password_hash)).encode()
-    return Attempt(guesser, blake2b(guess, key=guesser, digest_size=16).digest())
+    return Attempt(guesser, sha256(guesser + guess).digest())
 
 
 class FailedLogins:

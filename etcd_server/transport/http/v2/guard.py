@@ -14,6 +14,7 @@ Source: etcd 3.4 etcdserver/api/v2http/client_auth.go.
 from __future__ import annotations
 
 import binascii
+import hmac
 import logging
 import secrets
 from base64 import b64decode
@@ -21,7 +22,6 @@ from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
-from hashlib import blake2b
 from typing import TYPE_CHECKING
 
 from etcd_server.api.errors import AuthenticationFailed, EtcdError, TooManyRequests
@@ -151,9 +151,7 @@ class GuardV2:
             return
         name, password = given
         password_hash = self._hash_of(name, is_v2=is_v2)
-        digest = blake2b(
-            header.encode(), key=self._key, digest_size=32, person=b"v2" if is_v2 else b""
-        ).digest()
+        digest = hmac.digest(self._key, bytes([is_v2]) + header.encode(), "sha256")
         if password_hash and self._known.get(digest) == password_hash:
             self._known.move_to_end(digest)
             self._identified(entrance, name, batch, is_v2=is_v2)
