@@ -6,7 +6,7 @@ import ipaddress
 import os
 import shutil
 import subprocess
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from etcd_common import zones
@@ -84,9 +84,20 @@ def open_services(zone_names: Iterable[str], services: Iterable[str]) -> None:
     _add(zone_names, [f"--add-service={service}" for service in services])
 
 
-def open_port(zone_names: Iterable[str], port: int, sources: Iterable[Network]) -> None:
+def open_port(zone_names: Sequence[str], port: int, sources: Iterable[Network]) -> None:
+    """Open a port to each source: in these zones, and in those to which its addresses are bound."""
     rule = '--add-rich-rule=rule family="ipv{}" source address="{}" port port="{}" protocol="tcp" accept'
-    _add(zone_names, [rule.format(source.version, source, port) for source in sources])
+    for source in sources if zone_names else ():
+        _add(sorted({*zone_names, *_zones_of(source)}), [rule.format(source.version, source, port)])
+
+
+def _zones_of(source: Network) -> Iterator[str]:
+    """Yield the zones with an address of the source. Its traffic never reaches the zone of the interface."""
+    for bound, zone in zones.bindings(run("firewall-cmd", "--get-active-zones"), "sources").items():
+        with suppress(ValueError):  # An ipset or a MAC address.
+            network = ipaddress.ip_network(bound, strict=False)
+            if source.network_address in network or network.network_address in source:
+                yield zone
 
 
 def _add(zone_names: Iterable[str], options: Sequence[str]) -> None:

@@ -173,7 +173,7 @@ def inspect(member: cluster.Member, metrics_sources: Sequence[str], *, firewall:
     if not variables.get("ETCD_DATA_DIR"):
         raise SetupError(f"{CONFIGURATION}/etcd-py.conf: expected ETCD_DATA_DIR")
     address = _own_address(member.hosts[0])
-    zones = host.firewall_zones([address]) if firewall else []
+    zones = host.firewall_zones(_reached_at(member.hosts[0], address)) if firewall else []
     unit = Unit(member, variables, zones, host.networks(metrics_sources))
     if not unit.is_running:
         for port in (cluster.CLIENT_PORT, cluster.PEER_PORT, METRICS_PORT):
@@ -191,13 +191,26 @@ def read_variables(path: Path) -> dict[str, str]:
 
 def _own_address(name: str) -> str:
     try:
-        address = str(socket.getaddrinfo(name.strip("[]"), None)[0][4][0])
+        found = [str(answer[4][0]) for answer in socket.getaddrinfo(name.strip("[]"), None)]
     except OSError as error:
         raise SetupError(f"{name}: {error.strerror}") from None
+    # nss-myhostname answers for the host's own name with a link-local address first.
+    address = min(found, key=lambda each: ipaddress.ip_address(each).is_link_local)
     if address in ("0.0.0.0", "::"):
         raise SetupError(f"{name}: expected the address at which other hosts reach this one")
     _try_to_listen(address, 0)
     return address
+
+
+def _reached_at(name: str, address: str) -> list[str]:
+    """Return the address at which other hosts arrive; none if it may be any of this host.
+
+    Debian's /etc/hosts gives the host's own name a loopback address, while others find it in DNS.
+    """
+    is_only_here = (
+        name.strip("[]") not in (address, "localhost") and ipaddress.ip_address(address).is_loopback
+    )
+    return [] if is_only_here else [address]
 
 
 def _is_own_address(name: str) -> bool:
