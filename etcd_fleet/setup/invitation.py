@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import zlib
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
@@ -63,16 +64,19 @@ class Invitation:
 
 
 def decode(content: bytes, kind: Kind) -> Invitation:
-    """Parse an invitation, also one that a mail program has wrapped. Raises SetupError."""
+    """Parse an invitation, also one that is wrapped or quoted in the text of a mail. Raises SetupError."""
     try:
-        text = "".join(text_of(content, wide=True).split())
+        text = re.sub(r"[\s>]", "", text_of(content, wide=True))
     except ValueError:
         text = "?"
-    if not text.startswith(_MARK):
+    encoded = re.findall(rf"(?={_MARK}([A-Za-z0-9+/]*))", text)
+    if not encoded:
         found = "not an invitation" if text else "empty"
         raise SetupError(f"the input is {found}: expected the output of `etcd-pyctl invite {kind}`")
+    if len(encoded) > 1:
+        raise SetupError(f"the input has {len(encoded)} invitations: expected only one")
     try:
-        fields = json.loads(zlib.decompress(base64.b64decode(text.removeprefix(_MARK), validate=True)))
+        fields = json.loads(_unpacked(encoded[0]))
         invitation = Invitation(**fields | {"kind": Kind(fields["kind"])})
         checked_name(invitation.name)
         if not all(str(url).startswith("https://") for url in invitation.endpoints):
@@ -83,3 +87,13 @@ def decode(content: bytes, kind: Kind) -> Invitation:
         command = f"{_PROGRAMS[invitation.kind]} join"
         raise SetupError(f"this invites the {invitation.kind} {invitation.name}: give it to `{command}`")
     return invitation
+
+
+def _unpacked(letters: str) -> bytes:
+    """Return the data that these letters of Base64 begin with. Raises ValueError or zlib.error."""
+    stream = zlib.decompressobj()
+    # A last letter that stands alone is no Base64, so it belongs to the text after the invitation.
+    data = stream.decompress(base64.b64decode(letters[: len(letters) - (len(letters) % 4 == 1)] + "=="))
+    if not stream.eof:
+        raise ValueError
+    return data
