@@ -39,7 +39,7 @@ def of_group(group: str, read: Sequence[str], write: Iterable[str]) -> list[Perm
         *(
             _below("read", PROPOSALS + prefix) for prefix in read if not prefix.startswith("/_")
         ),  # For --check.
-        *(_below("readwrite", prefix) for prefix in write),
+        *_named("readwrite", write),
     ]
 
 
@@ -60,8 +60,9 @@ def of_operator(
 ) -> list[Permission]:
     """Return the permissions of a person, who sees the fleet, and controls the rollouts of `groups`."""
     return [
-        *(_below("read", prefix) for prefix in (f"{REPORTS}/", f"{_ROLLOUTS}/", f"{SCHEMAS}/", *read)),
-        *(_below("readwrite", prefix) for prefix in write),
+        *(_below("read", prefix) for prefix in (f"{REPORTS}/", f"{_ROLLOUTS}/", f"{SCHEMAS}/")),
+        *_named("read", read),
+        *_named("readwrite", write),
         *(permission for group in groups for permission in _control(paths_of(group))),
         *(to_follow(AGENTS) if plans else ()),
     ]
@@ -77,6 +78,14 @@ def _read_subtree(prefix: str) -> Iterable[Permission]:
     yield _below("read", prefix)
     if top := prefix.rstrip("/"):
         yield Permission("read", Span(top.encode()))
+
+
+def _named(kind: str, prefixes: Iterable[str]) -> Iterable[Permission]:
+    """Yield the permissions for all keys below each prefix. One without a final slash is a key itself."""
+    for prefix in prefixes:
+        yield _below(kind, prefix)
+        if not prefix.endswith("/"):
+            yield Permission(kind, Span(prefix.encode()))
 
 
 def _below(kind: str, prefix: str) -> Permission:
