@@ -65,8 +65,9 @@ def group_show(caller: Caller, name: str, as_json: bool) -> None:
     """
     paths = paths_of(caller, name)
     with caller.connect() as client:
-        check_group_exists(client, paths, caller.report_prefix)
         records = read_group(client, paths)
+        if records.policy is None:
+            check_group_exists(client, paths, caller.report_prefix)
     if as_json:
         click.echo(json.dumps(_document(records), indent=1))
     else:

@@ -69,13 +69,13 @@ def read_revision(client: Client, paths: Paths) -> int:
 
 
 def has_records(client: Client, paths: Paths) -> bool:
-    """Whether a host has ever joined the group, or it has a policy."""
-    prefixes = (*map(paths.folder, ("member", "state", "good")), paths.policy_copy)
+    """Whether the records show that a host has ever joined the group."""
+    prefixes = map(paths.folder, ("member", "state", "good"))
     return any(client.get_prefix(prefix, count_only=True).count for prefix in prefixes)
 
 
 def check_group_exists(client: Client, paths: Paths, report_prefix: str) -> None:
-    """Raise NotApplicable if the group has no policy, and neither records nor reports show a host of it."""
+    """Raise NotApplicable if neither records nor reports show that a host has ever joined the group."""
     try:
         if has_records(client, paths):
             return

@@ -52,8 +52,8 @@ class HostReports:
 
     @property
     def well(self) -> bool:
-        """Whether it is alive, has accepted its configuration, and all its resources are well."""
-        return self.is_alive and not self.has_refused_reload and all(map(is_well, self.resources.values()))
+        """Whether it is alive, and all its resources are well."""
+        return self.is_alive and all(map(is_well, self.resources.values()))
 
 
 def hosts_of(prefix: str, kvs: Iterable[KeyValue]) -> list[HostReports]:

@@ -277,6 +277,7 @@ def test_only_a_new_group_gets_the_default_policy_and_only_people_change_it(admi
     page = read("docs/how-to/rollouts.md").split("```text\n")[1].partition("```")[0]
     assert textwrap.indent(page, "  ") in invited.stderr
     assert "policy" not in admin("invite agent f2 --group fresh").stderr
+    assert "no host has ever joined" in admin("rollout halt fresh").stderr
 
     path = str(tmp_path / "agent.toml")
     CliRunner().invoke(agent_cli, ["--config", path, "join"], input=invited.stdout, catch_exceptions=False)
