@@ -292,8 +292,10 @@ def rollout_promote(
         _check_group(client, caller, paths, is_refused=True)
         records = read_group(client, paths, resource)
         _check_number(records, resource, number)
-        changes = _changes_to_review(client, actions.promotable(records, to_all=to_all))
-        _review(caller, changes, "Release", is_sure=yes)
+        chosen = actions.promotable(records, to_all=to_all)
+        if _review(caller, _changes_to_review(client, chosen), "Release", is_sure=yes):
+            for each in chosen:  # The coordinator would ignore the request for a replaced rollout.
+                actions.check_is_latest(read_group(client, paths), each.resource, each.number)
         promoted = actions.promote(client, records, by=caller.signature(), to_all=to_all)
     if not promoted:
         remark = f"; the group is halted, see `rollout status {paths.group}`" if records.halt else ""
@@ -410,8 +412,10 @@ def rollout_undo(
 
 
 def _changes_to_review(client: Client, rollouts: Sequence[Progress]) -> list[Change]:
-    """Return the changes of these rollouts, and warn if some may be missing."""
+    """Return the changes of these rollouts, and say what else they carry, which has no author."""
     for each in rollouts:
+        if each.templates:
+            echo(f"change   the templates or the resource file of {each.resource}", err=True)
         if each.is_cut:
             echo(
                 f"warning: rollout {each.resource} #{each.number} may have keys that it does not list",

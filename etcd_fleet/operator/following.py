@@ -168,7 +168,8 @@ def _unfinished(views: Sequence[GroupView]) -> list[tuple[str, Progress]]:
 def _describe(group: str, rollout: Progress) -> str:
     """Return a line about a rollout."""
     hosts = f" ({rollout.done} of {rollout.hosts} hosts)" if rollout.hosts and not rollout.is_undone else ""
-    return f"{group}: rollout {rollout.resource} #{rollout.number}: {rollout.reason}{hosts}"
+    templates = "; it carries new templates or resource files" if rollout.templates else ""
+    return f"{group}: rollout {rollout.resource} #{rollout.number}: {rollout.reason}{hosts}{templates}"
 
 
 def _outcome(views: Sequence[GroupView], doubts: Sequence[Doubt]) -> Outcome:

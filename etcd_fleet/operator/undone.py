@@ -1,4 +1,4 @@
-"""Warns of undone or failed values that are still in the store, when an action sends them out again.
+"""Warns of undone or failed values, when an action sends them out again.
 
 The warnings are advice: without the permission or an answer there are none, and nothing is raised.
 """
@@ -15,7 +15,7 @@ from urllib.parse import unquote
 from etcd_client.admin.permissions import Span
 from etcd_client.admin.users import Users
 from etcd_client.client import Client
-from etcd_client.errors import EtcdError, FailedPrecondition, NotFound
+from etcd_client.errors import EtcdError, FailedPrecondition, NotFound, OutOfRange
 from etcd_client.ops import prefix_of
 from etcd_client.types import KeyValue, to_bytes
 from etcd_fleet.operator.groups import groups_in
@@ -51,17 +51,50 @@ def value_warnings(
     That key can be below another prefix, as when a value goes from staging to production.
     """
     wanted = {(_last_part(key), value) for key, value in values.items() if value is not None}
+    names = {name for name, _ in wanted}
     with suppress(EtcdError):
         for paths in groups_in(client, prefix, _permitted(client, user, Span(*prefix_of(f"{prefix}/")))):
-            for rollout in _stopped_rollouts(client, paths, 0):
-                fate = "was undone" if rollout.is_undo_in_force else "has failed"
-                for kv in _stored_changes(client, user, rollout):
-                    key = kv.key.decode("utf-8", "surrogateescape")
-                    if (_last_part(key), kv.value) in wanted:
-                        yield (
-                            f"Warning: the same value {fate} in group {paths.group}, as {key}; "
-                            f"see `rollout status {quote(paths.group)}`"
-                        )
+            warned = set()
+            for rollout, kv in _failed_values(client, user, paths, names):
+                key = kv.key.decode("utf-8", "surrogateescape")
+                if (_last_part(key), kv.value) in wanted and key not in warned:
+                    warned.add(key)
+                    fate = "was undone" if rollout.is_undone else "has failed"
+                    command = "status" if rollout.is_open_or_completed else "history"
+                    yield (
+                        f"Warning: the same value {fate} in group {paths.group}, as {key}; "
+                        f"see `rollout {command} {quote(paths.group)}`"
+                    )
+
+
+def _failed_values(
+    client: Client, user: str | None, paths: Paths, names: Collection[str]
+) -> Iterator[tuple[Progress, KeyValue]]:
+    """Yield the puts of a group's stopped rollouts; of earlier failed ones, those to keys of these names.
+
+    An earlier value is left out if its key has it now: it was not to blame, or its rollout is still stopped.
+    """
+    from etcd_fleet.operator.queries import read_history  # Slow to import, and seldom needed.
+
+    for rollout in _stopped_rollouts(client, paths, 0):
+        yield from ((rollout, kv) for kv in _stored_changes(client, user, rollout))
+    for rollout in read_history(client, paths):
+        if rollout.is_open_or_completed or not (rollout.has_failed or rollout.is_undone):
+            continue
+        for change in rollout.changes:
+            keys = sorted(to_bytes(key) for key in change.keys if _last_part(key) in names)
+            for span in _permitted(client, user, Span(keys[0], keys[-1] + b"\0")) if keys else ():
+                yield from ((rollout, kv) for kv in _replaced_puts(client, span, change.revision))
+
+
+def _replaced_puts(client: Client, span: Span, revision: int) -> list[KeyValue]:
+    """Return the puts of one revision whose keys have other values now; none after a compaction."""
+    end = span.range_end or None
+    with suppress(OutOfRange):
+        written = client.range(span.key, end, revision=revision, min_mod_revision=revision).kvs
+        present = {kv.key: kv.value for kv in client.range(span.key, end).kvs}
+        return [kv for kv in written if present.get(kv.key) != kv.value]
+    return []
 
 
 def _stored_changes(client: Client, user: str | None, rollout: Progress) -> Iterator[KeyValue]:

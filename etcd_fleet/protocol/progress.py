@@ -87,6 +87,8 @@ class Progress:
 
     is_undone: bool = False
     """An undo is in force, or has ended the rollout."""
+    has_failed: bool = field(default=False, kw_only=True)
+    """A host has rolled it back. Unlike ``failed``, this outlasts a correction of the keys."""
     templates: tuple[str, ...] = ()
     """The text hashes of the templates, if these or the resource files have changed."""
     targets: Mapping[str, Version] = field(default_factory=dict)

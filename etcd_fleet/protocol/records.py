@@ -216,6 +216,8 @@ class HostFailure:
     """The host is not sure that the change is to blame, and will ask to try it again."""
     rollout: int = 0
     template: str = ""
+    is_late: bool = field(default=False, kw_only=True)
+    """The service had passed its bake time. The host may then no longer know ``rollout``."""
 
 
 # --- written by the coordinator, or by operators ---

@@ -26,6 +26,7 @@ _PUBLIC_FIELDS = (
     "stage stages hosts done waiting failed exposed dead is_undone templates"
 )
 """The fields of ``Progress`` that ``--json`` shows, and on which scripts rely."""
+_FAILURE_FIELDS = "host resource revision change error at retries rollout template"
 
 
 def group_lines(view: GroupView) -> Iterator[str | Styled]:
@@ -172,10 +173,14 @@ def _local_time(seconds: float) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(seconds)) if 0 < seconds < 2**35 else ""
 
 
+def _fields_of(record: object, names: str) -> dict[str, Any]:
+    """Return these fields of a record."""
+    return {name: getattr(record, name) for name in names.split()}
+
+
 def rollout_document(rollout: Progress) -> dict[str, Any]:
     """Return a rollout for ``--json``, without the coordinator's bookkeeping."""
-    document = {name: getattr(rollout, name) for name in _PUBLIC_FIELDS.split()}
-    return document | {"changes": list(map(asdict, rollout.changes))}
+    return _fields_of(rollout, _PUBLIC_FIELDS) | {"changes": list(map(asdict, rollout.changes))}
 
 
 def group_document(view: GroupView) -> dict[str, Any]:
@@ -195,7 +200,7 @@ def group_document(view: GroupView) -> dict[str, Any]:
             }
             for index, slot in sorted(group.slots.items())
         },
-        "failures": [asdict(failure) for failure in view.failures],
+        "failures": [_fields_of(failure, _FAILURE_FIELDS) for failure in view.failures],
         "rollouts": [
             rollout_document(rollout) | {"versions": hosts_by_version(group, rollout.resource)}
             for rollout in view.rollouts

@@ -60,6 +60,8 @@ class Disk:
     current: Content | None = None
     target: Content | None = None
     held: tuple = ()
+    before_crash: Content | None = None  # the way back from files with which the service will crash
+    crashes_at: float = math.inf
     is_held_by_hand: bool = False
     version: bytes = field(default=b"", repr=False)
 
@@ -176,6 +178,8 @@ class Host:
             return
         for resource in self.config.resources if now >= self.accepts_at else ():
             name = resource.name
+            if now >= self.disks[name].crashes_at:
+                self.wake(name)
             if name not in self.passes and now >= self.due_at[name] and not self._is_blocked(resource):
                 self.due_at[name], self.passes[name] = math.inf, self._pass(resource, self.snapshots[name])
             if name in self.passes and next(self.passes[name], "end") == "end":
@@ -280,6 +284,8 @@ class Host:
         is_gated = step.kind not in (ApplyKind.FIRST_FILES, ApplyKind.URGENT)
         if snapshot is None:
             return PassOutcome(WRITTEN if disk.target else UNCHANGED, 0)
+        if self.world.now >= disk.crashes_at and disk.target is None:
+            return self._roll_back_late(name, snapshot.revision)
         keys = {key: entry.value.decode() for key, entry in snapshot.entries.items()}
         files = render(name, self.name, step.resource.sources[0][1], keys)
         content = Content(files, revisions_of(snapshot.entries), snapshot.revision)
@@ -305,14 +311,27 @@ class Host:
                 return PassOutcome(WRITTEN, snapshot.revision)
             yield
         disk.target = None
-        if has(files, "bad") and not service:
+        if has(files, "bad") and not service and files["a"] not in self.world.mended:
             disk.held, disk.files = (files, content.keys), disk.current and disk.current.files
-            self.world.rolled_back(name)
+            self.world.rolled_back(self, name)
             if disk.files:
                 self.world.ran(self, name, disk.files)
             return PassOutcome(ROLLED_BACK, snapshot.revision, error="unhealthy")
+        if not has(files, "late"):
+            disk.crashes_at = math.inf
+        elif disk.crashes_at == math.inf and disk.current:
+            disk.before_crash, disk.crashes_at = disk.current, self.world.now + self.world.crash_after_s
         disk.current, disk.held = content, ()
         return PassOutcome(APPLIED, snapshot.revision).with_findings(service=service)
+
+    def _roll_back_late(self, name, revision):
+        """The service has crashed after its apply had ended."""
+        disk = self.disks[name]
+        disk.held, disk.crashes_at = (disk.files, disk.current.keys), math.inf
+        disk.current, disk.files = disk.before_crash, disk.before_crash.files
+        self.world.rolled_back(self, name)
+        self.world.ran(self, name, disk.files)
+        return PassOutcome(ROLLED_BACK, revision, error="crashed", is_late=True)
 
     def _acquire(self, name, revision):
         tracked = self.member.tracked[name]
@@ -364,6 +383,9 @@ class Operator:
 
     def resume(self):
         resume_group(self._client, PATHS)
+
+    def retry(self):
+        actions.resume_and_retry(self._client, PATHS, by="ann")
 
     def promote(self, *, to_all=False):
         group = read_group(self._client, PATHS)

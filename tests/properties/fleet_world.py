@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import logging
+import math
 import random
 import sys
 from dataclasses import replace
@@ -54,6 +55,8 @@ class World:
         self.template = "template 0"
         self.hosts = []
         self.old_slot = None
+        self.mended = set()  # "bad" values whose cause of failure is gone
+        self.crash_after_s = math.inf  # so long a service runs with a value that begins with "late"
         self.active_at = self.died_at = 0.0
         if place == "store":
             self.store_policy(GroupPolicy(**{field: getattr(self.policy, field) for field in POLICY_FIELDS}))
@@ -121,7 +124,7 @@ class World:
         self.oracles[resource].ran(host.name, files, self.now, [each.joined_at for each in self.hosts])
         self.converge()
 
-    def rolled_back(self, resource):
+    def rolled_back(self, host, resource):
         if self.policy.on_failure == "undo":
             for oracle in self.oracles.values():  # the undo covers each resource of the change
                 oracle.undone()

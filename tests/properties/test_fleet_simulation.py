@@ -7,14 +7,17 @@ import os
 import pytest
 
 from etcd_agent.rollout.coordinator import driver
-from etcd_agent.rollout.coordinator.rules import extra_canary, undo
+from etcd_agent.rollout.coordinator.rules import extra_canary, failures, undo
 from etcd_agent.rollout.coordinator.rules.admission import Admission
+from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.slots import assignments_of
 from etcd_agent.rollout.host import known_versions
+from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_fleet.protocol.subtrees import split_urgent
 from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
 from tests.properties import fleet_host
+from tests.properties.fleet_failures import simulate_failures
 from tests.properties.fleet_team import simulate_team
 from tests.properties.fleet_world import simulate
 
@@ -24,6 +27,11 @@ SEEDS = int(os.environ.get("FLEET_SEEDS", "50"))
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_the_guarantees_hold(seed: int) -> None:
     (simulate_team if seed % 5 == 4 else simulate)(seed)
+
+
+@pytest.mark.parametrize("seed", range(SEEDS // 4))
+def test_failures_are_remembered_until_a_retry(seed: int) -> None:
+    simulate_failures(seed)
 
 
 def one_slot_more(group, decisions, before):
@@ -71,3 +79,20 @@ def test_a_team_misses_each_of_its_rules(module, rule, finding, monkeypatch):
     with pytest.raises(AssertionError, match=finding):
         for seed in range(30):
             simulate_team(seed)
+
+
+@pytest.mark.parametrize(
+    ("owner", "rule", "replacement", "finding"),
+    [
+        (failures, "undo_after_late_failures", lambda *_: None, "which has failed wherever it ran"),
+        (OwnRecords, "note_late_rollback", lambda *_: None, "which has failed wherever it ran"),
+        (failures, "has_rollout_failed", lambda *_: False, "which has failed wherever it ran"),
+        (ObservedState, "must_retry", lambda *_: False, "retry"),
+        (fleet_host.Operator, "resume", fleet_host.Operator.retry, "again unasked"),
+    ],
+)
+def test_each_rule_about_failures_is_missed(owner, rule, replacement, finding, monkeypatch):
+    monkeypatch.setattr(owner, rule, replacement)
+    with pytest.raises(AssertionError, match=finding):
+        for seed in range(30):
+            simulate_failures(seed)

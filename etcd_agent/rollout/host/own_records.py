@@ -67,7 +67,7 @@ class OwnRecords:
         self.attempt: GrantInUse | None = None
         self.is_retry_due = False
         """An operator wants another attempt with the present version, although it was rolled back."""
-        self._passed_attempt: GrantInUse | None = None
+        self._rollout_of_files = 0
         self._wall = wall
         self._last_rendered: HostVersion | None = None
         self._last_rendered_hash = ""
@@ -143,9 +143,9 @@ class OwnRecords:
         attempt = self.attempt
         self.drop_attempt()
         if attempt is None:
-            self._note_late_rollback(result, resource)
             return
-        self._passed_attempt = None if failure_text(result, resource) else attempt
+        if attempt.kind is not ApplyKind.REPAIR:
+            self._rollout_of_files = attempt.grant.rollout if attempt.kind is ApplyKind.CHANGE else 0
         if attempt.grant.verdict != GrantVerdict.GO:
             return
         if is_change_blamed(result):
@@ -157,18 +157,12 @@ class OwnRecords:
         elif isinstance(result, PassOutcome):  # A stopped service, say, leaves the bake to be repeated.
             self.exposure = replace(self.exposure, is_baking=result.kind != ROLLED_BACK)
 
-    def _note_late_rollback(self, result: PassResult, resource: Resource) -> None:
-        """Count a rollback against the last attempt, if the service has crashed after the end of that."""
-        passed = self._passed_attempt
-        if (
-            passed is None
-            or passed.kind is not ApplyKind.CHANGE
-            or passed.status.change != self.status.change
-        ):
-            return
-        if isinstance(result, PassOutcome) and result.is_late and is_change_blamed(result):
-            self.unwritten_failure = self._failure_of(passed, result, resource)
-            self._passed_attempt = None
+    def note_late_rollback(self, result: PassOutcome, resource: Resource) -> None:
+        """Count a rollback against the present version, with which the service has crashed after its bake."""
+        attempt = GrantInUse(
+            Grant(rollout=self._rollout_of_files), ApplyKind.CHANGE, self.status, result.revision, 0
+        )
+        self.unwritten_failure = replace(self._failure_of(attempt, result, resource), is_late=True)
 
     def _failure_of(self, attempt: GrantInUse, result: PassResult, resource: Resource) -> HostFailure:
         """Return the record of a failed attempt."""

@@ -11,15 +11,17 @@ from dataclasses import replace
 
 from etcd_agent.errors import AgentError, StoreError
 from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
+from etcd_agent.model.results import PassOutcome
 from etcd_agent.model.settings import Resource
+from etcd_agent.rollout.host.definitions import urgent_patterns
 from etcd_agent.rollout.host.known_versions import KnownVersions
-from etcd_agent.rollout.host.outcomes import failure_text, is_postponed
+from etcd_agent.rollout.host.outcomes import failure_text, is_change_blamed, is_postponed
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.version import HostVersion
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import revisions_of
 from etcd_fleet.protocol.records import Force
-from etcd_fleet.protocol.subtrees import version_name
+from etcd_fleet.protocol.subtrees import split_urgent, version_name
 
 _RESTORE_RETRY_S = 30.0
 """A host that could not return to the last good state tries again after this time."""
@@ -75,6 +77,8 @@ class StepRunner:
         """Yield a step without keys, which only completes what an earlier one has left, such as a reload."""
         self._version = None
         result = yield ApplyStep(resource, None, self.kind)
+        if self._records.status.state == HostState.DONE:
+            self._record_late_rollback(result)
         if not is_postponed(result):
             self._records.end_attempt(result, resource)
         return result
@@ -131,6 +135,8 @@ class StepRunner:
                 records.note_exposed_to(version.template)
         if not error and kind is ApplyKind.CHANGE and records.attempt:
             self._clear_restore_error()  # An undo of this change is another way back.
+        if version is versions.present and kind in (ApplyKind.REPAIR, ApplyKind.URGENT):
+            self._record_late_rollback(result)
         records.end_attempt(result, version.resource)
         if not error and versions.is_good(saved.current):
             records.note_back_at_last_good()
@@ -139,6 +145,15 @@ class StepRunner:
             saved.target = None
         saved.save()
         records.note_applied(versions.applied_names(records.member), saved.current)
+
+    def _record_late_rollback(self, result: PassResult) -> None:
+        """Record a failure if a host that ran the present version has gone back by more than urgent keys."""
+        if not (isinstance(result, PassOutcome) and result.is_late and is_change_blamed(result)):
+            return
+        present, restored = self._versions.present, self.observe().keys
+        staged = split_urgent(restored, urgent_patterns(present.resource)).staged
+        if staged != revisions_of(present.staged) or restored == revisions_of(present.entries):
+            self._records.note_late_rollback(result, present.resource)
 
     def _becomes_current(self, kind: ApplyKind) -> bool:
         """Whether a successful step makes its version the one that the host runs.

@@ -1,6 +1,8 @@
 """What the commands do and say after a host has failed with a change, or could not go back."""
 
 import json
+import re
+import signal
 from types import SimpleNamespace
 
 import pytest
@@ -38,7 +40,7 @@ def shop(tmp_path):
         ctl("put /shop/value first")
         fleet.start(fleet.canary)
         await_status("DONE")
-        yield SimpleNamespace(ctl=ctl, await_status=await_status, url=server.url)
+        yield SimpleNamespace(ctl=ctl, await_status=await_status, url=server.url, fleet=fleet)
 
 
 def test_a_host_that_once_could_not_go_back_follows_the_next_undo(shop, tmp_path):
@@ -54,6 +56,18 @@ def test_a_host_that_once_could_not_go_back_follows_the_next_undo(shop, tmp_path
     shop.ctl("rollout undo web --no-keys")
     shop.await_status("all hosts are in the last good state")
     assert (tmp_path / "app.conf").read_text() == "first"
+
+
+def test_an_undo_names_templates_and_a_refused_one_leaves_the_exit_status_of_fleet(shop, tmp_path):
+    resource = tmp_path / shop.fleet.canary / "conf.d/app.toml"
+    resource.write_text(resource.read_text().replace('contents = "', 'contents = "new '))
+    shop.fleet.signal(shop.fleet.canary, signal.SIGHUP)
+    shop.await_status("#2: DONE")
+    resource.write_text("[resource")
+    shop.fleet.signal(shop.fleet.canary, signal.SIGHUP)
+    wait_until(lambda: re.search("APPLIED .* has refused its new", shop.ctl("fleet")), "the report")
+    assert run_ctl(shop.url, "fleet").returncode == 0
+    assert "change   the templates or the resource file of app" in shop.ctl("rollout undo web --no-keys")
 
 
 def test_a_second_author_is_told_of_the_failed_value(shop):
@@ -81,3 +95,34 @@ def test_a_failed_change_of_many_keys_is_listed_with_each_note_and_put_back(shop
     assert "/shop/59, /shop/more, /shop/value. " in warning
     shop.ctl("put /shop/more 2 --wait")
     assert "62 keys put back" in shop.ctl("rollout undo web --keys")
+
+
+def test_a_renamed_resource_does_not_try_the_failed_value_again_although_its_file_is_lost(shop, tmp_path):
+    shop.ctl("put /shop/value bad")
+    shop.await_status("#2: HALTED")
+    (tmp_path / "refused").write_text("another word")  # An attempt would now leave the value in the file.
+    (tmp_path / "app.conf").unlink()
+    folder = tmp_path / shop.fleet.canary / "conf.d"
+    (folder / "app.toml").rename(folder / "renamed.toml")
+    shop.fleet.signal(shop.fleet.canary, signal.SIGHUP)
+    shop.await_status("renamed #1: HALTED")
+    assert (tmp_path / "app.conf").read_text() == "first"
+    shop.ctl("rollout resume web --retry")
+    shop.await_status("renamed #1: DONE")
+    assert (tmp_path / "app.conf").read_text() == "bad"
+
+
+@pytest.mark.parametrize(
+    "repair", ["put /shop/value first", "put /shop/value other", "rollout undo web --keys"]
+)
+def test_a_failed_value_is_remembered_after_its_key_has_been_repaired(shop, repair):
+    shop.ctl("put /other/more 1")
+    shop.ctl("put /other/value bad")
+    shop.ctl("copy /other/ /shop/ --yes")
+    shop.await_status("#2: HALTED")
+    shop.ctl(repair)
+    shop.await_status("state    running")
+    shop.await_status("DONE")
+    said = shop.ctl("copy /other/ /production/ --yes")
+    assert "in group web, as /shop/value; see `rollout history web`" in said
+    assert ("as /shop/more" in said) == ("undo" in repair)

@@ -15,7 +15,7 @@ from etcd_fleet.operator.review import may_revert, objection_to_undo
 from etcd_fleet.operator.status import template_remarks
 from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.operator.waiting import Patience
-from etcd_fleet.protocol.records import Change, HostFailure
+from etcd_fleet.protocol.records import Change
 from etcd_fleet.protocol.reports import HostReports
 from tests.properties import fleet_host
 from tests.properties.fleet_host import PATHS
@@ -43,16 +43,7 @@ def test_a_retry_is_one_more_attempt_of_the_canary(on_failure, is_cause_gone, mo
 
 def crash_late(world, host, earlier):
     """The service fails after the end of the rollout, and the host restores its earlier files."""
-    disk, own = host.disks["app"], host.member.tracked["app"].records
-    disk.held, disk.current, disk.files = (disk.files, disk.current.keys), earlier, earlier.files
-    own.unwritten_failure = HostFailure(
-        host.name,
-        "app",
-        change=own.status.change,
-        rollout=world.operator.rollout().number,
-        template=own.status.template,
-    )
-    host.wake("app")
+    host.disks["app"].before_crash, host.disks["app"].crashes_at = earlier, world.now
 
 
 @pytest.mark.parametrize(
@@ -72,6 +63,19 @@ def test_a_value_that_crashes_hosts_after_its_rollout_leaves_the_last_good_state
     world.join(has_layer=False)
     world.run(15)
     assert ("h3" in having(world, "good")) == is_dropped
+
+
+def test_a_crash_after_an_urgent_change_is_no_failure_of_the_rollout_before():
+    world = group(hosts=2, on_failure="undo")
+    world.put("/app/a", "innocent")
+    world.roll_out()
+    earlier = [host.disks["app"].current for host in world.hosts]
+    world.client.put("/services/harmful", "")
+    world.run(5)
+    for host, content in zip(world.hosts, earlier, strict=True):
+        crash_late(world, host, content)
+    world.run(15)
+    assert len(having(world, "innocent")) == 2 and not world.operator.is_applied()
 
 
 def objection(world):
@@ -113,6 +117,14 @@ def test_a_wait_counts_the_hosts_and_names_the_other_changes_of_its_rollout(monk
     assert (first.reach, first.other_changes) == (Reach(changed=1, behind=2), [])
     second = waited(world, monkeypatch, "/app/b", "new")
     assert [change.keys for change in second.other_changes] == [("/app/a",)]
+
+
+def test_a_wait_names_the_paused_templates_that_its_advice_would_release(monkeypatch):
+    world = group(hosts=3, waves=PAUSE, pause_templates=True)
+    world.deploy("template")
+    world.run(10)
+    outcome = waited(world, monkeypatch, "/app/a", "new")
+    assert "promote" in outcome.advice and "new templates" in outcome.reason
 
 
 def test_hosts_without_a_group_are_counted_by_their_reports():

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from etcd_agent.model.settings import Rollout, Wave
 from etcd_agent.rollout.coordinator.driver import Coordinator
 from etcd_client import PermissionDenied
+from etcd_fleet.operator.actions import forget_exposures
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.status import lacks_canary, policy_warnings
 from etcd_fleet.protocol.codec import dump
@@ -185,9 +186,30 @@ def test_the_rollout_of_a_removed_resource_ends_and_frees_the_group(value, on_fa
     for host in world.hosts:
         del host.disks["app"]
         host.configure(URGENT)
-    world.run(80)
+    world.run(20)
+    assert "ends within a minute" in world.operator.rollout().reason and not world.operator.rollout().next
+    world.run(60)
     assert records(world).resources["app"].progress.result == "abandoned"
     assert world.operator.is_applied()
+
+
+@pytest.mark.parametrize("value", ["bad", "new"])
+def test_the_advice_ends_the_rollout_of_a_removed_resource_whose_canary_is_gone(value):
+    world = group(3, ("app", "second"), waves=PAUSE, max_failures=0, deadline_s=600.0)
+    world.put("/app/b", value)
+    world.run(20)
+    (canary,) = world.operator.rollout().exposed
+    world.resources, world.oracles = ("second",), {"second": world.oracles["second"]}
+    for host in world.hosts:
+        del host.disks["app"]
+        host.is_alive = host.name != canary
+        if host.is_alive:
+            host.configure(URGENT)
+    world.run(90)
+    assert world.operator.rollout().next == f"etcd-py-agent fleet --forget {canary}"
+    forget_exposures(world.client, records(world), canary)
+    world.run(10)
+    assert world.operator.rollout().result == "abandoned" and world.operator.is_applied()
 
 
 WAVES = st.builds(Wave, st.integers(1, 99), st.booleans(), st.none() | st.integers(0, 10**5), st.booleans())

@@ -2,18 +2,41 @@
 
 from __future__ import annotations
 
+import shlex
+from dataclasses import replace
+
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import DEPLOYMENT_S
-from etcd_fleet.protocol.codes import Reason, RolloutResult
+from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult
 
 
 def is_removed(decision: Decision) -> bool:
-    """Whether no living host has the resource, although those that had or refused the change are alive."""
+    """Whether no living host has the resource, although one that has had it is alive."""
     observed, group = decision.observed, decision.group
-    if observed.statuses or not observed.exposures.keys() <= group.members.keys():
+    if observed.statuses:
         return False
-    failed = {*decision.failures, *decision.progress.failed}
-    return bool(observed.exposures or failed) and failed <= group.living_hosts()
+    has_had_it = any(
+        member in observed.exposures or decision.stored.good_template(member) for member in group.members
+    )
+    return has_had_it or not group.living_hosts().isdisjoint([*decision.failures, *decision.progress.failed])
+
+
+def _dead_exposed_hosts(decision: Decision) -> tuple[str, ...]:
+    """Return some exposed hosts whose agents do not run. They may still have the resource."""
+    observed = decision.observed
+    return observed.some_hosts(observed.exposures.keys() - decision.group.members.keys())
+
+
+def show_removal(decision: Decision) -> None:
+    """Show what the rollout of a removed resource waits for. Neither a promotion nor an undo would end it."""
+    dead = _dead_exposed_hosts(decision)
+    if dead:
+        text = f"no living host has this resource, and {dead[0]} has not come back since it took the change"
+        advice = shlex.join(["etcd-py-agent", "fleet", "--forget", dead[0]])
+    else:
+        text, advice = "no living host has this resource; the rollout ends within a minute", ""
+    decision.progress = replace(decision.progress, dead=dead)
+    decision.set_phase(RolloutPhase.BLOCKED, Reason.TOO_FEW_HOSTS, text, advice=advice)
 
 
 def is_abandoned(decision: Decision) -> bool:
@@ -23,7 +46,7 @@ def is_abandoned(decision: Decision) -> bool:
     """
     observed = decision.observed
     if is_removed(decision):
-        return decision.stalled_s > DEPLOYMENT_S
+        return decision.stalled_s > DEPLOYMENT_S and not _dead_exposed_hosts(decision)
     is_untouched = not (observed.statuses or observed.exposures or decision.failures)
     return is_untouched and decision.stalled_s > decision.policy.deadline_s
 

@@ -44,6 +44,9 @@ def advance(decision: Decision) -> None:
     if abandonment.is_abandoned(decision):
         abandonment.end(decision)
         return
+    if abandonment.is_removed(decision):
+        abandonment.show_removal(decision)
+        return
     if decision.progress.is_undone:
         undo.send_members_back(decision)
         undo.extend_to_other_resources(decision)
@@ -168,8 +171,6 @@ def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
     advice = decision.command("promote" if _would_promotion_help(stage.tally, obstacle) else "undo")
     if obstacle.reason is Reason.PROBE_FAILS:
         advice = decision.command("force")
-    if abandonment.is_removed(decision):
-        advice = ""  # It ends by itself.
     decision.set_phase(
         RolloutPhase.BLOCKED, obstacle.reason, obstacle.text, advice=advice, waiting=obstacle.hosts
     )

@@ -7,6 +7,7 @@ of their resource, which shows only in its phase.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import is_of_present_version
@@ -31,6 +32,8 @@ def update_failures_and_halt(decision: Decision) -> None:
         return
     if decision.stored.failures:
         _sort_out_failures(decision)
+    if decision.has_begun_rollout:
+        _take_failures_before_renaming(decision)
     are_too_many = len(decision.failures) > decision.policy.max_failures
     if are_too_many and decision.halt is None:
         _halt_group(decision)
@@ -52,6 +55,20 @@ def _sort_out_failures(decision: Decision) -> None:
             decision.failures[host] = failure
         else:
             decision.delete(decision.paths.failure(decision.resource, host), is_guarded=True)
+
+
+def _take_failures_before_renaming(decision: Decision) -> None:
+    """Let the failures of a former resource with the same keys count, so that no host tries them again."""
+    observed = decision.observed
+    roots = observed.roots(observed.statuses)
+    for former in observed.former_resources():
+        for host, failure in former.failures.items() if not roots.isdisjoint(former.last_good) else ():
+            own = [status for member, status in observed.statuses.items() if observed.host_of(member) == host]
+            if all(not status.change or is_of_present_version(failure, status) for status in own):
+                decision.failures[host] = replace(
+                    failure, resource=decision.resource, rollout=decision.progress.number
+                )
+                decision.put(decision.paths.failure(decision.resource, host), decision.failures[host])
 
 
 def _counts_without_its_host(decision: Decision, failure: HostFailure, others: Iterable[HostStatus]) -> bool:
@@ -125,20 +142,21 @@ def stop_failed_rollout(decision: Decision, tally: Tally) -> None:
 def undo_after_late_failures(decision: Decision) -> None:
     """Request the undo of a completed rollout whose hosts have rolled it back after their bake time.
 
-    If all have, the undo moves no host. It only keeps the version from those that join or return.
+    If all its hosts have, the undo moves none. It only keeps the version from those that join or return.
     """
     progress, observed = decision.progress, decision.observed
     if progress.result != RolloutResult.COMPLETED or decision.stored.undo or decision.is_halted_by_operator:
         return
-    blaming = {
-        host
-        for host, failure in decision.failures.items()
-        if failure.rollout == progress.number and not failure.retries
-    }
+    final = [failure for failure in decision.failures.values() if not failure.retries]
+    late = {failure.host for failure in final if failure.is_late}
+    # Only hosts that took part in the rollout count against it. One that has restarted names no rollout.
+    blaming = {failure.host for failure in final if failure.rollout == progress.number}
+    blaming |= late.intersection(progress.exposed)
     if not blaming or not is_undoable(decision.group, progress):
         return
     is_asked_for = decision.policy.on_failure == "undo"
-    have_all_failed = set(map(observed.host_of, observed.statuses)) <= blaming
+    living = set(map(observed.host_of, observed.statuses))
+    have_all_failed = len(blaming) >= progress.hosts or living <= blaming | late
     if have_all_failed or (is_asked_for and len(blaming) > decision.policy.max_failures):
         to = progress.number - 1
         request = undo_request(decision.group, decision.resource, to, by="on_failure", is_whole=is_asked_for)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.settings import settings_in_force
@@ -12,7 +12,7 @@ from etcd_fleet.protocol.entries import in_subtree
 from etcd_fleet.protocol.records import MOST_NAMES, Exposure, HostFailure, HostStatus, Version
 from etcd_fleet.protocol.subtrees import root_of
 from etcd_fleet.protocol.template_names import may_render_differently, templates_root, text_hash
-from etcd_fleet.state.group import Group
+from etcd_fleet.state.group import Group, ResourceState
 
 
 class ObservedState:
@@ -72,22 +72,24 @@ class ObservedState:
         }
 
     def _exposures_before_renaming(self) -> dict[str, Exposure]:
-        """Return, for a new resource, the exposures of each resource that its members no longer have.
+        """Return the exposures of the ``former_resources``.
 
         The resource file may have been renamed during a rollout, which must not release the change.
         """
-        is_new = not self._stored.progress.number and not self._stored.last_good
-        if not is_new:
-            return {}
-        exposures = {}
+        return {
+            member: replace(exposure, ticket=0, rollout=0)
+            for former in self.former_resources()
+            for member, exposure in former.exposures.items()
+        }
+
+    def former_resources(self) -> Iterator[ResourceState]:
+        """Yield, for a new resource, the records of each resource that its members no longer have."""
+        if self._stored.progress.number or self._stored.last_good:
+            return
         for other in self._group.resources.values():
             without_other = self.statuses.keys() - other.statuses.keys()
-            have_had_it = any(
-                member in other.exposures or other.good_template(member) for member in without_other
-            )
-            if have_had_it:
-                exposures.update(other.exposures)
-        return {member: replace(exposure, ticket=0, rollout=0) for member, exposure in exposures.items()}
+            if any(member in other.exposures or other.good_template(member) for member in without_other):
+                yield other
 
     def _exposures_of_old_members(self) -> dict[str, Exposure]:
         """Return the exposures of the members whose agents do not record their own."""

@@ -99,6 +99,7 @@ def with_counts(decision: Decision, tally: Tally) -> Progress:
         exposed=observed.some_hosts(observed.exposures),
         dead=observed.some_hosts(observed.exposed_dead),
         failed=tuple(failed[:MOST_NAMES]) if observed.statuses else progress.failed,
+        has_failed=progress.has_failed or bool(tally.failed),
     )
 
 
