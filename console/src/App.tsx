@@ -2,18 +2,22 @@
 
 import { useEffect, useErrorBoundary, useLayoutEffect } from "preact/hooks";
 import { mustSignIn, signIn } from "./api/gateway";
-import { begin, identify, identity } from "./api/identity";
+import { begin, identify, identity, user } from "./api/identity";
+import { readable } from "./api/keys";
 import { endpoint, linkState } from "./api/link";
 import icon from "./icon.svg";
+import { EMPTY, unescaped } from "./model/bytes";
+import { below, without } from "./model/spans";
 import { type Text, t, setLanguage } from "./strings";
 import { ask, Dialog, Overlays } from "./ui/dialogs";
 import { useCell, useLoad } from "./ui/hooks";
 import { Field, Problem, Table, Wait } from "./ui/parts";
-import { language, link, place, theme } from "./ui/place";
+import { language, link, place, servicesPrefix, theme } from "./ui/place";
 import { Access } from "./views/access/Access";
 import { Audit } from "./views/Audit";
 import { Cluster } from "./views/cluster/Cluster";
 import { Fleet } from "./views/fleet/Fleet";
+import { prefixOf } from "./views/fleet/hosts";
 import { Keys } from "./views/keys/Keys";
 import { Layers } from "./views/layers/Layers";
 import { Leases } from "./views/Leases";
@@ -33,6 +37,27 @@ const VIEWS = [
   { name: "leases", title: "Leases", View: Leases },
   { name: "audit", title: "Audit", View: Audit },
 ] as const;
+
+/** Whether the user's roles let a view show anything. One that is not in the menu still opens by its URL. */
+function mayOpen(view: (typeof VIEWS)[number]["name"]): boolean {
+  switch (view) {
+    case "audit":
+      return user().isRoot;
+    case "leases": // The list is refused for one unreadable key with a lease.
+      return !user().readable.reduce(without, [below(EMPTY)]).length;
+    case "fleet":
+      return [prefixOf("status"), prefixOf("rollout"), unescaped(servicesPrefix.value)].some(
+        (prefix) => readable(below(prefix)).length,
+      );
+    case "keys":
+    case "search":
+    case "layers":
+    case "watch":
+      return user().readable.length > 0;
+    default:
+      return true;
+  }
+}
 
 const SHORTCUTS: [string, Text][] = [
   ["/", "Go to the search field"],
@@ -100,7 +125,7 @@ export function App() {
           <img src={icon} alt="" width={22} height={22} /> etcd-py
         </strong>
         <nav>
-          {VIEWS.map((each) => (
+          {VIEWS.filter((each) => !who || mayOpen(each.name)).map((each) => (
             <a href={link(each.name)} aria-current={each.name === name ? "page" : undefined}>
               {t(each.title)}
             </a>

@@ -8,12 +8,13 @@ import {
   canPromote,
   canUndo,
   haltRecord,
-  hasStateBefore,
   promoteRequest,
   resumeDeletions,
   undoRequest,
 } from "../src/model/rolloutActions";
 import { type Group, groupsOf, stateOf } from "../src/model/rollouts";
+import { readersOf } from "../src/model/running";
+import { stagesOf } from "../src/model/stages";
 
 const TOP = "/fleet/web/" as Bytes;
 const { by, reason, now } = shared.operator;
@@ -93,8 +94,40 @@ test("a request for plans goes only to the groups that have read the key", () =>
   expect(planFolders(hostsOf(TOP, reports), ["/app/a"])).toEqual(["group/web"]);
 });
 
-test("a completed rollout can be undone while the state before it is recorded", () => {
-  const [before, ...older] = [8, 7, 6, 5, 4].map((rollout) => ({ name: "v", rollout }));
-  const lastGood = [{ rollout: 9, before, older }, { rollout: 1 }];
-  expect([9, 5, 4, 1].map((number) => hasStateBefore(lastGood, number))).toEqual([true, true, false, false]);
+test("a stage has its own bake time, or else those of the policy", () => {
+  const waves = [
+    { hosts: 50, is_percent: true, bake_s: 300, pause: true },
+    { hosts: 100, is_percent: true },
+  ];
+  const settings = { canary: ["a", "b"], waves, bake_s: 30, reload_bake_s: 3 };
+  expect(stagesOf(groupOf({ "settings/app": { settings } }), "app")).toEqual([
+    { kind: "canaries", size: "a, b", bakeS: 30, reloadBakeS: 3, pauses: false },
+    { kind: "wave", size: "50%", bakeS: 300, reloadBakeS: 300, pauses: true },
+    { kind: "all", size: "100%", bakeS: 30, reloadBakeS: 3, pauses: false },
+  ]);
+  expect(stagesOf(groupOf({ "settings/app": {} }), "app")).toMatchObject([{ kind: "all" }]);
+});
+
+test("a stored policy is shown before a coordinator has copied it", () => {
+  const stored = { key: fromText("/fleet/web"), value: fromText('{"canaries": 2}') };
+  for (const copy of [[], pairsOf({ policy: { canaries: 1 } })])
+    expect(groupsOf("/fleet/" as Bytes, [...copy, stored], [])[0]?.policy).toEqual({ canaries: 2 });
+});
+
+test("a member's version tells what it runs, and a report only without a rollback", () => {
+  const reported = (state: string, revision: number) => ({ state, revision, keys: ["/app"] });
+  const reports = pairsOf({
+    "a/app": reported("ROLLED_BACK", 9),
+    "b/app": reported("ROLLED_BACK", 9),
+    "c/app": reported("WAITING_PROBE", 6),
+    "d/app": reported("UNKNOWN", 0),
+    "e/other": { ...reported("APPLIED", 9), keys: ["/apple"] },
+  });
+  const group = groupOf({
+    "member/a~1": { host: "a" },
+    "position/app/a~1": { parts: { "/app": { name: "new", revision: 9 } }, applied: { "/app": "old" } },
+    "good/app/%2Fapp": { version: { name: "old", revision: 4 } },
+  });
+  const readers = readersOf("/app/key", hostsOf(TOP, reports), [group]);
+  expect(readers.map(({ readAt }) => readAt)).toEqual([4, "unknown", 6, "unknown"]);
 });

@@ -123,11 +123,12 @@ def test_a_user_who_reads_one_prefix_receives_nothing_else(site: Site) -> None:
     site.put("/team/classified", "classified")
     site.put("/team/a/key", "changed")
     expect(row(page, "changed")).to_be_visible()
+    expect(page.get_by_role("link", name=re.compile("Fleet|Leases|Audit"))).to_have_count(0)
     for view, text in {
         "Cluster": "reachable: 1", "Fleet": "permission to read /_agents/status/", "Access": "/team/a/…",
         "Leases": "permission denied", "Audit": "m1: permission denied",
     }.items():  # fmt: skip
-        page.get_by_role("link", name=view).click()
+        page.evaluate("(view) => (location.hash = view)", f"#/{view.lower()}")
         expect(page.get_by_text(text)).to_be_visible()
         texts.append(page.content())
     page.unroute_all(behavior="wait")

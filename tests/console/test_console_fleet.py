@@ -75,7 +75,9 @@ def test_a_plan_changes_nothing(site: Site, shown: tuple[Site, AgentFleet]) -> N
 
 def test_a_key_shows_its_author_and_its_readers(site: Site) -> None:
     expect(site.open(key="/shop/database").get_by_text("by alice: db1 is being replaced")).to_be_visible()
-    expect(site.open(key="/app/value").get_by_text("Used by app on h00, h01")).to_be_visible()
+    readers = site.open(key="/app/value").get_by_role("list", name="What the hosts run")
+    expect(readers).to_contain_text("Used by app on h00the stored value")
+    expect(readers).to_contain_text("upstream 10.0.0.11:8080")
 
 
 def test_save_asks_after_a_plan_with_refusals(site: Site, shown: tuple[Site, AgentFleet]) -> None:
@@ -162,7 +164,7 @@ def test_a_rollout_is_halted_and_resumed(site: Site, shown: tuple[Site, AgentFle
     wait_until(lambda: all("harmful" in fleet.content(name) for name in fleet.names), "the harmful value")
     expect(page.get_by_text("up to date", exact=True)).to_be_visible()
     page.get_by_text("Earlier rollouts").click()
-    button(page, "Undo").nth(1).click()
+    button(page.get_by_role("list", name="Earlier rollouts"), "Undo").first.click()
     confirm(page, "Undo")
     wait_until(
         lambda: (

@@ -1,25 +1,49 @@
 /** What the store knows about rollouts besides their records: values, authors, and which are undone. */
 
-import { type Bytes, escaped, fromText, join } from "../model/bytes";
+import { type Bytes, escaped, fromText, join, toText } from "../model/bytes";
 import { changeOf, type KeyChange } from "../model/changeSet";
-import { documentOf, numberOf, objectOf, partOf } from "../model/fleet";
+import { type Document, documentOf, numberOf, objectOf, partOf } from "../model/fleet";
 import {
   type Change,
   type Group,
   groupsOf,
   isUndoInForce,
   type Progress,
+  progressOf,
   type Target,
 } from "../model/rollouts";
 import { below, rangeOf, single } from "../model/spans";
 import { t } from "../strings";
 import { stored } from "./changeSet";
-import { call, Code, hasCode } from "./gateway";
+import { call, Code, hasCode, post } from "./gateway";
+import { user } from "./identity";
 import { readable, readAll, readKey } from "./keys";
 import { authorsOf } from "./log";
+import { mayWrite } from "./proposals";
+
+/** Whether the user may write a key of the group, such as "halt". */
+export const mayRequest = ({ top }: Group, path: string) => mayWrite([`${top}${path}` as Bytes]);
+
+/** Throws unless these are the numbers of the resources' latest rollouts, which the operator has reviewed. */
+export async function checkIsLatest({ top }: Group, numbers: Record<string, number>): Promise<void> {
+  for (const [part, number] of Object.entries(numbers)) {
+    const latest = await readKey(`${top}state/${part}` as Bytes);
+    if (!latest || documentOf(latest.value).number !== number)
+      throw new Error(t("A newer change has replaced this rollout. Review it first."));
+  }
+}
+
+/** Which rollouts of a resource can be undone, and all that goes back with one. The member works that out. */
+export async function undoScope({ top }: Group, part: string, rollout: number) {
+  const question = { group: toText(top.slice(0, -1) as Bytes), resource: part, rollout };
+  const answer: { undoable: number[]; rollouts: [string, Document][]; latest: Record<string, number> } =
+    await (await post("/console/undo", question)).json();
+  return { ...answer, rollouts: answer.rollouts.map(([part, record]) => progressOf(part, record)) };
+}
 
 /** The changes with their authors. The coordinator lacks those of layers that it may not read. */
-export function withAuthors(changes: Change[]): Promise<Change[]> {
+export async function withAuthors(changes: Change[]): Promise<Change[]> {
+  if (!user().name) return changes; // Without users it may read all.
   return Promise.all(
     changes.map(async (change) => {
       const [key, revision] = [fromText(change.keys[0] ?? ""), BigInt(change.revision)];

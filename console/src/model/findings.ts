@@ -53,7 +53,7 @@ const at = (level: Finding["level"]) => (check: string, text: string, fix: strin
 });
 const [warning, critical] = [at("warning"), at("critical")];
 const metric = ({ metrics }: Seen, name: string) => metrics[name] ?? 0;
-const quoted = (word: string) =>
+export const quoted = (word: string) =>
   /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'"'"'`)}'`;
 /** As Python rounds: a half to the even number. */
 const rounded = (number: number) => (Math.abs(number % 2) === 0.5 ? Math.trunc(number) : Math.round(number));
@@ -453,7 +453,9 @@ function byGroup(rollouts: Facts["rollouts"]): Map<string, [string, Document][]>
   return groups;
 }
 
-function* hosts({ agents, rollouts }: Facts): Findings {
+type Fleet = Pick<Cluster, "agents" | "rollouts">;
+
+function* hosts({ agents, rollouts }: Fleet): Findings {
   const all = Object.keys(agents).sort();
   const absent = all.filter((host) => !agents[host]?.running);
   if (absent[0] !== undefined) {
@@ -537,7 +539,7 @@ function* groups({ rollouts }: Facts): Findings {
 const KNOWS_POLICY = 4;
 const MOST_OLDER_AGENTS = 10;
 
-function* policies({ rollouts }: Facts): Findings {
+function* policies({ rollouts }: Fleet): Findings {
   for (const [part, records] of byGroup(rollouts)) {
     const group = nameOf(part);
     const fix = `etcd-pyctl group show ${quoted(group)}  # \`group set\` settles a disagreement; upgrade older agents`;
@@ -568,11 +570,16 @@ const CHECKS = [
   archives, snapshots, access, hosts, agentCertificates, groups, policies,
 ];
 
+/** Names come from members and agents. A line break in one would end the comment of a command. */
+const onOneLine = (each: Finding) => ({ ...each, fix: each.fix.replace(/[\0-\x1f\x7f]/g, "?") });
+
+/** Those about agents and their settings, which need no examination of the members. */
+export const findingsOfAgents = (fleet: Fleet) => [...hosts(fleet), ...policies(fleet)].map(onOneLine);
+
 /** The critical ones first. */
 export function findingsOf(cluster: Cluster): Finding[] {
   const facts = { ...cluster, ...standingOf(cluster.members) };
-  // Names come from members and agents. A line break in one would end the comment of a command.
   return CHECKS.flatMap((check) => [...check(facts)])
-    .map((each) => ({ ...each, fix: each.fix.replace(/[\0-\x1f\x7f]/g, "?") }))
+    .map(onOneLine)
     .sort((one, other) => one.level.localeCompare(other.level));
 }

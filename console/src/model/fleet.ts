@@ -14,6 +14,9 @@ export interface Resource {
   error: string;
   reloadPending: boolean;
   drift: string[];
+  warnings: string[];
+  /** It has neither a probe nor a health check. */
+  isUntested: boolean;
   keys: string[];
 }
 
@@ -118,6 +121,8 @@ function resourceOf(name: string, document: Document): Resource {
     error: textOf(document.error),
     reloadPending: document.reload_pending === true,
     drift: listOf(document.drift).map(textOf),
+    warnings: listOf(document.warnings).map(textOf),
+    isUntested: document.untested === true,
     keys: listOf(document.keys).map(textOf),
   };
 }

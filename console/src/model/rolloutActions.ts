@@ -2,7 +2,6 @@
 
 import { type Bytes, fromText } from "./bytes";
 import type { Pair } from "./files";
-import { type Document, listOf, numberOf, objectOf } from "./fleet";
 import type { Group, Progress } from "./rollouts";
 import { below, rangeOf } from "./spans";
 
@@ -13,24 +12,8 @@ function record({ top }: Group, path: string, fields: object): Pair {
 export const canPromote = ({ state, isUndone, lacksCoordinator }: Progress) =>
   !isUndone && !lacksCoordinator && (state === "paused" || state === "blocked");
 
-/** So many versions are recorded before the last good one. */
-export const UNDO_DEPTH = 5;
-
-export const canUndo = ({ state, isUndone, isCompleted, number }: Progress) =>
-  !isUndone && (state !== "done" || (isCompleted && number > 1));
-
-/** Whether the records `good/RESOURCE/` have the whole state before a completed rollout. */
-export function hasStateBefore(lastGood: Document[], number: number): boolean {
-  const histories = lastGood.map(({ rollout, before, older }) => [
-    numberOf(rollout),
-    ...[before, ...listOf(older)]
-      .map(objectOf)
-      .filter(({ name }) => name)
-      .map((version) => numberOf(version.rollout)),
-  ]);
-  const hasDropped = (numbers: number[]) => numbers.length > UNDO_DEPTH && Math.min(...numbers) >= number;
-  return histories.some((numbers) => numbers.slice(0, -1).includes(number)) && !histories.some(hasDropped);
-}
+export const canUndo = ({ state, isUndone, result, number }: Progress) =>
+  !isUndone && (state !== "done" || (result === "completed" && number > 1));
 
 /** The key that keeps all hosts of the group from starting a change. */
 export const haltRecord = (group: Group, by: string, reason: string, nowS: number) =>

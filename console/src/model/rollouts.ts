@@ -53,7 +53,10 @@ export interface Progress {
   reason: string;
   next: string;
   isUndone: boolean;
-  isCompleted: boolean;
+  /** How it has ended; "" while it is open. */
+  result: string;
+  endedS: number;
+  waitsForProbe: boolean;
   /** It is blocked only because no agent coordinates the group. */
   lacksCoordinator?: boolean;
   hosts: number;
@@ -76,14 +79,13 @@ export interface Progress {
 export interface Group {
   name: string;
   top: string;
+  /** With those that are not alive, and have been its members. */
   hosts: Host[];
   slots: Incident[];
   failures: Incident[];
   rollouts: Progress[];
-  /** The records of the ended rollouts, for `earlierRollouts`. */
-  history: { part: string; value: Bytes }[];
-  /** The long lists of keys that rollouts refer to, by resource and name. */
-  keyLists: Map<string, Bytes>;
+  /** All its keys, without `top`. `recordOf` and `recordsOf` parse them. */
+  records: Map<string, Pair>;
   hasCoordinator: boolean;
   hasUndoRequest: boolean;
   halt?: Incident;
@@ -107,10 +109,7 @@ function targetOf([id, version]: [string, unknown]): Target {
   return { id, root: nameOf(root), revision, hasTrigger: !!trigger, hasUrgentKeys: urgent.length > 0 };
 }
 
-function progressOf(part: string, value: Bytes, keyLists: Group["keyLists"]): Progress {
-  const stored = documentOf(value);
-  const keyList = keyLists.get(`${part}/${textOf(stored.key_list)}`);
-  const document = keyList ? { ...stored, ...documentOf(keyList) } : stored;
+export function progressOf(part: string, document: Document): Progress {
   const names = (list: unknown) => listOf(list).map(textOf);
   return {
     resource: nameOf(part),
@@ -120,8 +119,10 @@ function progressOf(part: string, value: Bytes, keyLists: Group["keyLists"]): Pr
     state: STATES.find((state) => state === document.state) ?? "blocked",
     reason: textOf(document.reason),
     // Records name the agent's program, which a person's machine does not have.
-    next: textOf(document.next).replace(/^etcd-py-agent /, "etcd-pyctl "),
-    isCompleted: document.result === "completed",
+    next: textOf(document.next).replace(/(^|&& )etcd-py-agent /g, "$1etcd-pyctl "),
+    result: textOf(document.result),
+    endedS: numberOf(document.ended),
+    waitsForProbe: document.reason_code === "probe fails",
     isUndone: document.is_undone === true,
     hosts: numberOf(document.hosts),
     done: numberOf(document.done),
@@ -146,6 +147,9 @@ function progressOf(part: string, value: Bytes, keyLists: Group["keyLists"]): Pr
   };
 }
 
+/** The host in the key of its last good templates, which is @HOST~HASH escaped twice; "" for other keys. */
+const ownerOf = (part: string) => nameOf(/^%40([^~]*)/.exec(part.replaceAll("%25", "%"))?.[1] ?? "");
+
 /** The groups that have hosts, or keys that begin with `prefix`, which ends with "/". */
 export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
   const groups = new Map<string, Group>();
@@ -157,8 +161,7 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
       slots: [],
       failures: [],
       rollouts: [],
-      history: [],
-      keyLists: new Map(),
+      records: new Map(),
       hasCoordinator: false,
       hasUndoRequest: false,
     };
@@ -166,23 +169,27 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
     return found;
   };
   for (const host of hosts) if (host.group) group(partOf(host.group)).hosts.push(host);
-  for (const { key, value } of pairs) {
-    const [part = "", kind, resource, name] = key.slice(prefix.length).split("/");
-    if (kind === "keys") group(part).keyLists.set(`${resource}/${name}`, value);
-  }
-  for (const { key, value } of pairs) {
-    const [part = "", kind, resource = ""] = key.slice(prefix.length).split("/");
+  const stopped = new Map(hosts.filter(({ isAlive }) => !isAlive).map((host) => [host.name, host]));
+  for (const pair of pairs) {
+    const { key, value } = pair;
+    const [part = "", kind, , root = ""] = key.slice(prefix.length).split("/");
+    group(part).records.set(key.slice(group(part).top.length), pair);
     if (kind === "halt") group(part).halt = incidentOf(value);
-    if (kind === "policy") group(part).policy = documentOf(value);
+    // Only a coordinator keeps the copy up to date, but some roles may read nothing else.
+    if (kind === undefined) group(part).policy = documentOf(value);
+    if (kind === "policy") group(part).policy ??= documentOf(value);
+    // A host names its group only while it is alive.
+    const former = kind === "good" && stopped.get(ownerOf(root));
+    if (former && !group(part).hosts.includes(former)) group(part).hosts.push(former);
     if (kind === "slot") group(part).slots.push(incidentOf(value));
     if (kind === "failed") group(part).failures.push(incidentOf(value));
-    if (kind === "state") group(part).rollouts.push(progressOf(resource, value, group(part).keyLists));
-    if (kind === "history") group(part).history.push({ part: resource, value });
     if (kind === "undo") group(part).hasUndoRequest = true;
     if (kind === "coordinator") group(part).hasCoordinator = true;
   }
   for (const found of groups.values())
-    found.rollouts = found.rollouts.map((rollout) => asObserved(rollout, found.hasCoordinator));
+    found.rollouts = recordsOf(found, "state/").map(([part, record]) =>
+      asObserved(rolloutOf(found, part, record), found.hasCoordinator),
+    );
   return [...groups.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
 }
 
@@ -198,13 +205,48 @@ export function asObserved<T extends { state?: unknown }>(rollout: T, hasCoordin
   };
 }
 
-/** The completed rollouts of a resource before its latest one, newest first. */
-export function earlierRollouts({ history, keyLists }: Group, latest: Progress): Progress[] {
-  return history
-    .filter(({ part }) => part === latest.part)
-    .map(({ part, value }) => progressOf(part, value, keyLists))
-    .filter(({ number, isCompleted }) => isCompleted && number < latest.number)
+/** A group has several records for each host, and each change leaves all but a few as they were. */
+const documents = new WeakMap<Pair, Document>();
+
+/** The record at a path such as "state/nginx"; empty if there is none. */
+export function recordOf({ records }: Group, path: string): Document {
+  const pair = records.get(path);
+  if (pair && !documents.has(pair)) documents.set(pair, documentOf(pair.value));
+  return (pair && documents.get(pair)) ?? {};
+}
+
+/** The records in a folder such as "member/", each with the rest of its path. */
+export const recordsOf = (group: Group, folder: string): [string, Document][] =>
+  [...group.records.keys()]
+    .filter((path) => path.startsWith(folder))
+    .map((path) => [path.slice(folder.length), recordOf(group, path)]);
+
+/** A rollout with all its keys. If they are many, its record only names their list. */
+const rolloutOf = (group: Group, part: string, record: Document) =>
+  progressOf(part, { ...record, ...recordOf(group, `keys/${part}/${textOf(record.key_list)}`) });
+
+/** The rollouts of a resource before its latest one, newest first. */
+export function earlierRollouts(group: Group, { part, number }: Progress): Progress[] {
+  return recordsOf(group, `history/${part}/`)
+    .map(([, record]) => rolloutOf(group, part, record))
+    .filter((rollout) => rollout.number < number)
     .sort((one, other) => other.number - one.number);
+}
+
+/** The hosts whose templates the coordinator has found to differ from those of most. A rollout may end that. */
+export function otherTemplates(group: Group): { resource: string; hosts: string[] }[] {
+  return recordsOf(group, "settings/").flatMap(([part, { other_templates }]) => {
+    const hosts = listOf(other_templates).map(textOf);
+    const isOpen = group.rollouts.some((each) => each.part === part && each.state !== "done");
+    return hosts.length && !isOpen ? [{ resource: nameOf(part), hosts }] : [];
+  });
+}
+
+/** Whether two agents have one id, so that one hides the other's reports. */
+export function hasSharedName(group: Group): boolean {
+  const names = recordsOf(group, "member/").map(([, { host }]) => textOf(host));
+  const reporting = new Set(group.hosts.map(({ name }) => name));
+  return names.sort().some((name, at) => name === names[at + 1] && reporting.has(name));
 }
 
 export const isUndoInForce = ({ isUndone, state }: Progress) => isUndone && state !== "done";

@@ -6,6 +6,7 @@ import { Cell } from "../model/cell";
 import { t } from "../strings";
 import { useCell } from "./hooks";
 import { Problem } from "./parts";
+import { place } from "./place";
 
 export interface DialogProps {
   title: string;
@@ -89,17 +90,23 @@ export function Dialog({
 }
 
 const shown = new Cell<((onClose: () => void) => ComponentChildren) | undefined>(undefined);
-const message = new Cell<{ text: string; isError: boolean } | undefined>(undefined);
+const message = new Cell<{ text: string; isError: boolean; links?: ComponentChildren } | undefined>(
+  undefined,
+);
 const MESSAGE_MS = 5000;
 
 /** Show a dialog that has state of its own. */
 export const show = (draw: (onClose: () => void) => ComponentChildren) => void (shown.value = draw);
 export const ask = (props: DialogProps) => show((onClose) => <Dialog {...props} onClose={onClose} />);
 
-export function notify(text: string): void {
+/** Returns a function that adds links. The message then stays until it is dismissed, or the view changes. */
+export function notify(text: string): (links: ComponentChildren) => void {
   const own = (message.value = { text, isError: false });
   setTimeout(() => message.value === own && (message.value = undefined), MESSAGE_MS);
+  return (links) => void ((message.value ?? own) === own && (message.value = { ...own, links }));
 }
+
+place.subscribe(() => message.value?.links && (message.value = undefined));
 
 /** It stays until it is dismissed. */
 export const warn = (text: string) => void (message.value = { text, isError: true });
@@ -120,7 +127,10 @@ export function Overlays() {
         {told && (
           <p class={told.isError ? "note bad" : "note"}>
             {told.text}
-            {told.isError && <button onClick={() => (message.value = undefined)}>{t("Close")}</button>}
+            {told.links}
+            {(told.isError || told.links) && (
+              <button onClick={() => (message.value = undefined)}>{t("Close")}</button>
+            )}
           </p>
         )}
       </div>

@@ -3,14 +3,16 @@
 import { useState } from "preact/hooks";
 import { readable } from "../../api/keys";
 import { type Bytes, escaped, unescaped } from "../../model/bytes";
+import { findingsOfAgents } from "../../model/findings";
 import { documentOf, type Host, isWell, type Offer, type Resource, textOf } from "../../model/fleet";
 import { groupsOf } from "../../model/rollouts";
-import { below } from "../../model/spans";
+import { below, single } from "../../model/spans";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";
 import { useCell, useFollow, useNowS } from "../../ui/hooks";
 import { Badge, Section, Setting, Table, Wait } from "../../ui/parts";
 import { agentsPrefix, link, place, servicesPrefix } from "../../ui/place";
+import { FindingList, fleetOf } from "./FleetFindings";
 import { prefixOf, useHosts } from "./hosts";
 import { Rollout } from "./Rollout";
 import { State } from "./State";
@@ -35,6 +37,7 @@ export function Fleet() {
           <a href={link("fleet")}>{t("Show all groups")}</a>
         </p>
       )}
+      <FindingList findings={findingsOfAgents(fleetOf(hosts.value ?? [], rollouts.value ?? []))} />
       <div class="tiles">
         <Wait of={rollouts}>
           {(pairs) =>
@@ -50,9 +53,9 @@ export function Fleet() {
   );
 }
 
-function notesOf({ error, reloadPending, drift }: Resource): string {
+function notesOf({ error, reloadPending, drift, warnings }: Resource): string {
   const changed = drift.length > 0 && t("changed on the host: {files}", { files: drift.join(", ") });
-  return [error, reloadPending && t("reload pending"), changed].filter(Boolean).join("; ");
+  return [error, reloadPending && t("reload pending"), changed, ...warnings].filter(Boolean).join("; ");
 }
 
 function Hosts({ hosts }: { hosts: Host[] }) {
@@ -112,6 +115,7 @@ function Hosts({ hosts }: { hosts: Host[] }) {
             <bdi class="long">{host.name}</bdi>
             {host.isCanary && <Badge>{t("canary")}</Badge>}
             {!host.isAlive && <Badge tone="bad">{t("not alive")}</Badge>}
+            {host.hasRefusedReload && <Badge tone="bad">{t("reload refused")}</Badge>}
           </div>,
           host.group,
           resource?.name,
@@ -168,7 +172,7 @@ function Services({ hosts }: { hosts: Host[] }) {
             {([key, { address, metadata, host, offer }]) => [
               <bdi class="literal">{key}</bdi>,
               address,
-              metadata === undefined ? (
+              !readable(single(unescaped(key))).length ? undefined : metadata === undefined ? (
                 <Badge tone="bad">{t("not registered")}</Badge>
               ) : (
                 <Badge tone="good">{t("registered")}</Badge>

@@ -26,10 +26,10 @@ import { named, prefixOf, useHosts } from "./hosts";
 const REQUEST_TTL_S = 60n;
 const SHOWN_ANSWERS = 50;
 
+export const mayPlan = () => readable(below(prefixOf("plan/answer"))).length > 0;
+
 /** Returns the ID of the request, which is that of its lease. */
 async function send(request: object, keys: Bytes[]): Promise<bigint> {
-  if (!readable(below(prefixOf("plan/answer"))).length)
-    throw new Error(t("You may not read the plans of the hosts."));
   const { ID } = await call("LeaseGrant", { TTL: REQUEST_TTL_S });
   const document = fromText(JSON.stringify(request));
   const { kvs } = await readAll(readable(below(prefixOf("status"))));

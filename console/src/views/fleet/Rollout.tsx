@@ -1,27 +1,14 @@
 /** One group of hosts. Its buttons write the same keys as `etcd-pyctl rollout`. */
 
-import { useState } from "preact/hooks";
 import { call } from "../../api/gateway";
-import { user } from "../../api/identity";
-import { readAll, readKey } from "../../api/keys";
-import type { Bytes } from "../../model/bytes";
-import type { Pair } from "../../model/files";
-import { documentOf, isChanging, isWell, textOf } from "../../model/fleet";
+import { mayRequest } from "../../api/rollouts";
+import { quoted } from "../../model/findings";
+import { isChanging, isWell, textOf } from "../../model/fleet";
 import { policyOptions } from "../../model/policy";
+import { canPromote, canUndo, haltRecord, resumeDeletions } from "../../model/rolloutActions";
 import {
-  canPromote,
-  canUndo,
-  haltRecord,
-  hasStateBefore,
-  promoteRequest,
-  resumeDeletions,
-  UNDO_DEPTH,
-  undoRequest,
-  undoSinceRequest,
-} from "../../model/rolloutActions";
-import {
-  earlierRollouts,
   type Group,
+  hasSharedName,
   type Incident,
   isUndoInForce,
   type Progress,
@@ -29,14 +16,18 @@ import {
   stateOf,
   withoutErrors,
 } from "../../model/rollouts";
-import { below } from "../../model/spans";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";
 import { ask, show } from "../../ui/dialogs";
 import { useNowS } from "../../ui/hooks";
 import { Badge, Field, Section, type Tone } from "../../ui/parts";
 import { link } from "../../ui/place";
-import { ChangeList, RestoreDialog, Returning, RolloutDiff } from "./RolloutChanges";
+import { Earlier } from "./Earlier";
+import { templateRemarks } from "./FleetFindings";
+import { named } from "./hosts";
+import { PromoteDialog, signature, UndoDialog } from "./Review";
+import { ChangeList, mayRestore, RestoreDialog, Returning, RolloutDiff } from "./RolloutChanges";
+import { Stages } from "./Stages";
 import { stateName } from "./State";
 
 const SHOWN_INCIDENTS = 10;
@@ -70,19 +61,18 @@ function Policy({ group: { policy } }: { group: Group }) {
 }
 
 function Course({ group, rollout, reason }: { group: Group; rollout: Progress; reason: string }) {
-  const { resource, number, state, next, isUndone } = rollout;
+  const { resource, part, number, state, next, isUndone } = rollout;
+  const asked = { group, latest: rollout };
+  // A promotion does not make a probe pass. It would only take the canary's stage away.
+  const mayPromote = canPromote(rollout) && !rollout.waitsForProbe && mayRequest(group, `promote/${part}`);
   const lists = [
-    [t("Keys"), rollout.keys],
-    [t("Templates"), rollout.templates],
-    [t("User"), rollout.author && !rollout.changes.length ? [rollout.author] : []],
-    [t("Note"), rollout.note && !rollout.changes.length ? [rollout.note] : []],
     [t("Has reached"), state === "done" ? [] : rollout.exposed],
     [t("Not alive since it reached them"), rollout.dead],
     [t("Waits for"), rollout.waiting],
     [t("Not applied on"), rollout.failed],
   ] as const;
   return (
-    <div>
+    <div class="course">
       <div class="bar">
         <strong>
           <a href={link("fleet", { group: group.name })}>
@@ -93,14 +83,26 @@ function Course({ group, rollout, reason }: { group: Group; rollout: Progress; r
         <StateBadge state={state} />
         {isUndone && <Badge tone="warn">{state === "in progress" ? t("being undone") : t("undone")}</Badge>}
         <span class="grow long">{reason}</span>
-        {canPromote(rollout) && <button onClick={() => askToPromote(group, rollout)}>{t("Promote")}</button>}
-        {canUndo(rollout) && <button onClick={() => askToUndo(group, rollout)}>{t("Undo")}</button>}
-        {isUndoInForce(rollout) && rollout.targets.length > 0 && (
+        {mayPromote && (
+          <button onClick={() => show((onClose) => <PromoteDialog {...asked} onClose={onClose} />)}>
+            {t("Promote")}
+          </button>
+        )}
+        {canUndo(rollout) && mayRequest(group, `undo/${part}`) && (
+          <button
+            onClick={() => show((onClose) => <UndoDialog {...asked} first={number} onClose={onClose} />)}
+          >
+            {t("Undo")}
+          </button>
+        )}
+        {isUndoInForce(rollout) && mayRestore(rollout) && (
           <button onClick={() => show((onClose) => <RestoreDialog {...{ group, onClose }} />)}>
             {t("Restore the keys")}
           </button>
         )}
       </div>
+      <Stages group={group} rollout={rollout} />
+      <ChangeList rollout={rollout} />
       {lists.map(
         ([title, names]) =>
           names.length > 0 && (
@@ -109,33 +111,31 @@ function Course({ group, rollout, reason }: { group: Group; rollout: Progress; r
             </p>
           ),
       )}
-      <ChangeList rollout={rollout} />
       {state === "paused" && <RolloutDiff group={group} rollout={rollout} />}
       {next && <p class="literal long">{next}</p>}
+      <Probing group={group} rollout={rollout} />
       <Earlier group={group} latest={rollout} />
     </div>
   );
 }
 
-function Earlier({ group, latest }: { group: Group; latest: Progress }) {
-  const [isOpen, setOpen] = useState(false);
-  if (latest.number < 2) return null;
-  const rollouts = isOpen ? earlierRollouts(group, latest) : [];
+/** The hosts that wait for a probe although the rollout goes on, or has ended. Its record names no command then. */
+function Probing({ group, rollout }: { group: Group; rollout: Progress }) {
+  const waiting = group.hosts.flatMap(({ name, isAlive, resources }) =>
+    resources
+      .filter((each) => isAlive && each.name === rollout.resource && each.state === "WAITING_PROBE")
+      .map(({ error }) => ({ name, error })),
+  );
+  if (!waiting[0] || rollout.waitsForProbe || rollout.isUndone) return null;
   return (
-    <details onToggle={(event) => setOpen(event.currentTarget.open)}>
-      <summary>{t("Earlier rollouts")}</summary>
-      {rollouts.slice(0, UNDO_DEPTH).map((rollout, at) => (
-        <div class="bar" key={rollout.number}>
-          <strong>#{rollout.number}</strong>
-          <div class="grow">
-            <ChangeList rollout={rollout} />
-          </div>
-          {canUndo(rollout) && (
-            <button onClick={() => askToUndo(group, latest, rollouts.slice(0, at + 1))}>{t("Undo")}</button>
-          )}
-        </div>
-      ))}
-    </details>
+    <>
+      <p class="note warn">
+        {named(waiting.map(({ name }) => name))}: {waiting[0].error}
+      </p>
+      <p class="literal long">
+        etcd-pyctl rollout force {quoted(group.name)} --resource {quoted(rollout.resource)}
+      </p>
+    </>
   );
 }
 
@@ -168,18 +168,24 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
       ? ""
       : error;
   };
+  const remarks = templateRemarks(group);
+  const stopped = hosts.filter(({ isAlive }) => !isAlive).map(({ name }) => name);
   const actions = (
     <>
       {state ? (
         <StateBadge state={state} />
-      ) : done < hosts.length ? (
+      ) : !hosts.length ? (
+        <Badge tone="warn">{t("no reports")}</Badge>
+      ) : done < hosts.length || remarks.length || hasSharedName(group) ? (
         <Badge tone="warn">{t("not up to date")}</Badge>
       ) : (
         <Badge tone="good">{t("up to date")}</Badge>
       )}
-      <button onClick={() => (isStopped ? askToResume : askToHalt)(group)}>
-        {isStopped ? t("Resume") : t("Halt")}
-      </button>
+      {mayRequest(group, "halt") && (
+        <button onClick={() => (isStopped ? askToResume : askToHalt)(group)}>
+          {isStopped ? t("Resume") : t("Halt")}
+        </button>
+      )}
     </>
   );
   return (
@@ -194,6 +200,14 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
         {t("{done} of {total} hosts", { done: count(done), total: count(hosts.length) })}
       </div>
       {!isBesideFindings && <Policy group={group} />}
+      {stopped.length > 0 && (
+        <p class="note warn">
+          {t("These hosts have no running agent, and may have an older version: {hosts}", {
+            hosts: named(stopped),
+          })}
+        </p>
+      )}
+      {!isBesideFindings && remarks.map((text) => <p class="note warn">{text}</p>)}
       {rollouts.map((rollout) => (
         <Course key={rollout.part} group={group} rollout={rollout} reason={reasonOf(rollout)} />
       ))}
@@ -226,67 +240,6 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
   );
 }
 
-const author = () => `${user().name || "someone"}@console`;
-
-/** The coordinator ignores a request for a rollout that has been replaced. This tells the operator so. */
-async function send({ top }: Group, { part, number }: Progress, request: Pair) {
-  const latest = await readKey(`${top}state/${part}` as Bytes);
-  if (!latest || documentOf(latest.value).number !== number)
-    throw new Error(t("A newer change has replaced this rollout. Review it first."));
-  await call("Put", request);
-}
-
-function askToPromote(group: Group, rollout: Progress) {
-  ask({
-    title: t("Promote the rollout of {name}?", { name: rollout.resource }),
-    action: t("Promote"),
-    children: (
-      <>
-        <p>{t("It goes on with its next stage.")}</p>
-        <ChangeList rollout={rollout} />
-      </>
-    ),
-    run: () => send(group, rollout, promoteRequest(group, rollout, author())),
-  });
-}
-
-/** `earlier`: the completed rollouts that go back with the latest one, newest first. */
-function askToUndo(group: Group, latest: Progress, earlier: Progress[] = []) {
-  const first = earlier.at(-1) ?? latest;
-  async function run() {
-    // The coordinator would drop the request without a word.
-    if (first.isCompleted) {
-      const { kvs } = await readAll([below(`${group.top}good/${first.part}/` as Bytes)]);
-      const lastGood = kvs.map(({ value }) => documentOf(value));
-      if (!hasStateBefore(lastGood, first.number))
-        throw new Error(t("The group has no record of the state before this rollout."));
-    }
-    const request =
-      first === latest
-        ? undoRequest(group, latest, author())
-        : undoSinceRequest(group, latest, first.number, author());
-    await send(group, latest, request);
-  }
-  ask({
-    title: t("Undo the rollout of {name}?", { name: latest.resource }),
-    action: t("Undo"),
-    children: (
-      <>
-        <p>
-          {t("All hosts return at once to the state before #{number}. The keys stay as they are.", {
-            number: first.number,
-          })}
-        </p>
-        <p>{t("Other resources with a part of these changes go back too.")}</p>
-        {[latest, ...earlier].toReversed().map((rollout) => (
-          <ChangeList key={rollout.number} rollout={rollout} />
-        ))}
-      </>
-    ),
-    run,
-  });
-}
-
 function askToHalt(group: Group) {
   ask({
     title: t("Halt group {name}?", { name: group.name }),
@@ -299,7 +252,7 @@ function askToHalt(group: Group) {
         </Field>
       </>
     ),
-    run: (field) => call("Put", haltRecord(group, author(), field("reason"), Date.now() / 1000)),
+    run: (field) => call("Put", haltRecord(group, signature(), field("reason"), Date.now() / 1000)),
   });
 }
 

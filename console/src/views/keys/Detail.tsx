@@ -6,24 +6,26 @@ import { call } from "../../api/gateway";
 import type { KeyValue } from "../../api/generated";
 import { readable, readKey } from "../../api/keys";
 import { mayWrite, mustPropose } from "../../api/proposals";
-import { type Bytes, escaped, toArray } from "../../model/bytes";
+import { type Bytes, escaped, toArray, toText } from "../../model/bytes";
 import { changeOf } from "../../model/changeSet";
-import type { Host } from "../../model/fleet";
+import { follows, type Host } from "../../model/fleet";
 import { single } from "../../model/spans";
 import { duration, hexId, size } from "../../model/units";
 import { formatted, type Mode, modeOf } from "../../model/values";
 import { t } from "../../strings";
 import { Code } from "../../ui/Code";
-import { ask, notify } from "../../ui/dialogs";
+import { ask } from "../../ui/dialogs";
 import { useCell, useFollow, useLoad, useNowS } from "../../ui/hooks";
 import { download, Facts, Literal, NoteField, Problem, Wait } from "../../ui/parts";
 import { Reveal, useMasking } from "../../ui/secrets";
 import { Changes } from "../../ui/ValueDiff";
 import { UndoneWarning } from "../fleet/RolloutChanges";
-import { LastChange, Readers } from "./About";
+import { notifyWritten } from "../fleet/saved";
+import { LastChange } from "./About";
 import { beginDraft, drafts, editable, keysChanged } from "./drafts";
 import { Editor, ModeChoice } from "./Editor";
 import { History } from "./History";
+import { OnHosts } from "./OnHosts";
 import { askToPropose } from "./proposing";
 
 /** `revision` 0 is the present. */
@@ -33,6 +35,7 @@ export function Detail({ name, revision, hosts }: { name: Bytes; revision: bigin
   const past = useLoad(async () => (revision ? [await readKey(name, revision)] : []), [revision]);
   const draft = useCell(drafts).get(name);
   const mayChange = mayWrite([name]) || mustPropose([name]);
+  const readers = useMemo(() => hosts.filter((host) => follows(host, toText(name) ?? "")), [hosts]);
 
   function content() {
     if (!readable(single(name)).length) return <Problem error={t("You may not read this key.")} />;
@@ -61,7 +64,9 @@ export function Detail({ name, revision, hosts }: { name: Bytes; revision: bigin
         </div>
       </div>
       {content()}
-      <Readers name={name} hosts={hosts} />
+      {readers.length > 0 && present.value && readable(single(name)).length > 0 && (
+        <OnHosts name={name} stored={present.value[0]} hosts={readers} />
+      )}
     </section>
   );
 }
@@ -147,7 +152,7 @@ function askToDelete(stored: KeyValue) {
     async run(field) {
       await deleteUnchanged([single(key)], mod_revision, field("note"));
       keysChanged.value++;
-      notify(t("Deleted. The history has the value until the next compaction."));
+      notifyWritten(t("Deleted. The history has the value until the next compaction."), [single(key)]);
     },
   });
 }

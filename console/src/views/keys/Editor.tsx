@@ -11,12 +11,13 @@ import type { KeyChange } from "../../model/changeSet";
 import { formatted, type Mode, modeOf, MODES, problemOf, valueOf } from "../../model/values";
 import { t } from "../../strings";
 import { Code } from "../../ui/Code";
-import { act, ask, notify, show } from "../../ui/dialogs";
+import { act, ask, show } from "../../ui/dialogs";
 import { Field, Problem, Upload } from "../../ui/parts";
 import { Changes, ValueDiff } from "../../ui/ValueDiff";
 import { UndoneWarning } from "../fleet/RolloutChanges";
 import { named } from "../fleet/hosts";
-import { PlanDialog } from "../fleet/Plan";
+import { mayPlan, PlanDialog } from "../fleet/Plan";
+import { notifySaved } from "../fleet/saved";
 import { type Draft, drafts, editable, keysChanged, setDraft } from "./drafts";
 import { submitProposal } from "./proposing";
 
@@ -66,7 +67,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
       else {
         const revision = await write([{ ...change, lease }], saved.note);
         if (!saved.seen) keysChanged.value++;
-        notify(t("Saved at revision {revision}.", { revision }));
+        notifySaved(revision, [change]);
       }
       setDraft(name, undefined);
     } catch (error) {
@@ -186,7 +187,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
         <button class="primary" onClick={submit}>
           {isProposal ? t("Propose") : t("Save")}
         </button>
-        <button onClick={() => act(async () => plan(value()))}>{t("Plan")}</button>
+        {mayPlan() && <button onClick={() => act(async () => plan(value()))}>{t("Plan")}</button>}
         {(draft.mode === "json" || draft.mode === "yaml") && (
           <button onClick={() => change({ text: formatted(draft.text, draft.mode) })}>{t("Format")}</button>
         )}

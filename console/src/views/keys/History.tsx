@@ -11,12 +11,13 @@ import { changeOf } from "../../model/changeSet";
 import { single } from "../../model/spans";
 import { moment } from "../../model/units";
 import { t } from "../../strings";
-import { act, ask, notify } from "../../ui/dialogs";
+import { act, ask } from "../../ui/dialogs";
 import { useLoad } from "../../ui/hooks";
 import { Badge, NoteField, Table, Wait } from "../../ui/parts";
 import { Reach } from "../../ui/Reach";
 import { Changes, ValueDiff } from "../../ui/ValueDiff";
 import { UndoneWarning } from "../fleet/RolloutChanges";
+import { notifySaved } from "../fleet/saved";
 import { keysChanged } from "./drafts";
 import { askToPropose } from "./proposing";
 
@@ -135,7 +136,7 @@ async function askToRestore(name: Bytes, version: Version, onDone: () => void) {
     async run(field) {
       const revision = await write(changes, field("note")).finally(onDone);
       keysChanged.value++;
-      notify(t("Saved at revision {revision}.", { revision }));
+      notifySaved(revision, changes);
     },
   });
 }

@@ -13,6 +13,7 @@ import { Field, NoteField, Upload } from "../../ui/parts";
 import { useMasking } from "../../ui/secrets";
 import { Changes, SeveralTransactions } from "../../ui/ValueDiff";
 import { UndoneWarning } from "../fleet/RolloutChanges";
+import { notifyWritten, spansOf } from "../fleet/saved";
 import { useProgress } from "./bulk";
 import { keysChanged } from "./drafts";
 import { partsOf, submitProposal } from "./proposing";
@@ -66,7 +67,8 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
     try {
       if (isProposal) return await submitProposal(changes, note);
       await writeAll(parts, note, onProgress);
-      notify(t("Keys written: {done} of {total}.", { done: changes.length, total: changes.length }));
+      const numbers = { done: changes.length, total: changes.length };
+      notifyWritten(t("Keys written: {done} of {total}.", numbers), spansOf(changes));
     } catch (error) {
       setCompared(undefined);
       notify((error as Error).message); // The dialog may have been closed.

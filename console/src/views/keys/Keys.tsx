@@ -6,14 +6,14 @@ import { identify, identity, user } from "../../api/identity";
 import { revisionAt } from "../../api/keys";
 import { type Bytes, escaped, unescaped } from "../../model/bytes";
 import type { Child } from "../../model/listing";
-import { below, merged, single } from "../../model/spans";
+import { below, merged, single, without } from "../../model/spans";
 import { count } from "../../model/units";
 import { t } from "../../strings";
 import { act, ask, show } from "../../ui/dialogs";
 import { useCell } from "../../ui/hooks";
 import { Field, Literal, Setting } from "../../ui/parts";
 import { go, keyLink, place, separator } from "../../ui/place";
-import { useHosts } from "../fleet/hosts";
+import { agentsPrefixes, useHosts } from "../fleet/hosts";
 import { Reach } from "../../ui/Reach";
 import { DeleteDialog, ExportDialog } from "./bulk";
 import { ImportDialog } from "./Import";
@@ -28,7 +28,11 @@ export function Keys() {
   const revision = BigInt(/^\d{1,18}$/.exec(query.get("at") ?? "")?.[0] ?? 0);
   const split = unescaped(useCell(separator));
   const unsaved = [...useCell(drafts).keys()].filter((key) => key !== chosen);
-  const mayWrite = useCell(identity)?.writable.length !== 0 && !revision;
+  // Who only steers rollouts writes no key by hand.
+  const writable = agentsPrefixes()
+    .map(below)
+    .reduce(without, useCell(identity)?.writable ?? []);
+  const mayWrite = writable.length > 0 && !revision;
   const [marked, setMarked] = useState<Child[]>([]);
   const spans = merged(marked.map(({ key, isFolder }) => (isFolder ? below(key) : single(key))));
   const changes = useCell(keysChanged);

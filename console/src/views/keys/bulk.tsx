@@ -12,12 +12,13 @@ import { MAX_KEYS } from "../../model/proposals";
 import { describe, type Span } from "../../model/spans";
 import { count } from "../../model/units";
 import { t } from "../../strings";
-import { Dialog, notify, warn } from "../../ui/dialogs";
+import { Dialog, warn } from "../../ui/dialogs";
 import { useLoad } from "../../ui/hooks";
 import { download, NoteField, Table, Wait } from "../../ui/parts";
 import { Changes } from "../../ui/ValueDiff";
 import { UndoneWarning } from "../fleet/RolloutChanges";
 import { named } from "../fleet/hosts";
+import { notifyWritten } from "../fleet/saved";
 import { keysChanged } from "./drafts";
 import { submitProposal } from "./proposing";
 
@@ -58,7 +59,7 @@ export function DeleteDialog({ spans: marked, onClose }: Props) {
       throw error;
     });
     keysChanged.value++;
-    notify(t("Deleted. The history has the value until the next compaction."));
+    notifyWritten(t("Deleted. The history has the value until the next compaction."), spans);
   }
 
   return (

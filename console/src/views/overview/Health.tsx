@@ -6,12 +6,15 @@ import type { KeyValue } from "../../api/generated";
 import { user } from "../../api/identity";
 import { readable } from "../../api/keys";
 import { findingsOf } from "../../model/findings";
-import { documentOf, type Host } from "../../model/fleet";
+import type { Host } from "../../model/fleet";
 import { type Cluster, standingOf, votersAmong } from "../../model/observed";
+import type { Group } from "../../model/rollouts";
 import { below } from "../../model/spans";
 import { t } from "../../strings";
 import { useLoad } from "../../ui/hooks";
 import { Badge, Section, Wait } from "../../ui/parts";
+import { link } from "../../ui/place";
+import { FindingList, fleetOf, remarksOn, risksOf } from "../fleet/FleetFindings";
 import { prefixOf } from "../fleet/hosts";
 
 const INTERVAL_S = 5;
@@ -20,30 +23,16 @@ const INTERVAL_S = 5;
 interface Props {
   hosts?: Host[];
   rollouts?: KeyValue[];
+  groups: Group[];
 }
 
-function fleetOf({ hosts = [], rollouts = [] }: Props): Pick<Cluster, "agents" | "rollouts"> {
-  const agentOf = ({ isAlive, resources, certificateExpires, hasRefusedReload }: Host) => ({
-    running: isAlive,
-    reload_refused: hasRefusedReload,
-    certificate_expires: certificateExpires,
-    failed: resources
-      .filter(({ state }) => state === "FAILED" || state === "ROLLED_BACK")
-      .map(({ name }) => name),
-    waiting: resources
-      .filter(({ state }) => state === "WAITING_PROBE")
-      .map(({ name, error }): [string, string] => [name, error]),
-  });
-  const records = rollouts
-    .map(({ key, value }) => [key.slice(prefixOf("rollout").length), value] as const)
-    .filter(([key]) => /^[^/]*\/(state|halt|coordinator|policy|settings|member)(\/|$)/.test(key));
-  return {
-    agents: Object.fromEntries(hosts.map((host) => [host.name, agentOf(host)])),
-    rollouts: Object.fromEntries(records.map(([key, value]) => [key, documentOf(value)])),
-  };
-}
-
-function Findings({ cluster, hasFleet }: { cluster: Cluster; hasFleet: boolean }) {
+function Findings({
+  cluster,
+  hasFleet,
+  hosts = [],
+  groups,
+}: Props & { cluster: Cluster; hasFleet: boolean }) {
+  const remarks = remarksOn(hosts, groups);
   const findings = findingsOf(cluster);
   const { running, unasked, survives } = standingOf(cluster.members);
   const numbers = {
@@ -61,7 +50,7 @@ function Findings({ cluster, hasFleet }: { cluster: Cluster; hasFleet: boolean }
   return (
     <>
       <p>
-        {!findings.length && running.length > 0 && (
+        {!findings.length && !remarks.length && running.length > 0 && (
           <Badge tone={unchecked.length ? "plain" : "good"}>{t("No findings")}</Badge>
         )}{" "}
         {t(
@@ -69,11 +58,14 @@ function Findings({ cluster, hasFleet }: { cluster: Cluster; hasFleet: boolean }
           numbers,
         )}
       </p>
-      {findings.map(({ level, check, text, fix }) => (
-        <div class={`finding ${level === "critical" ? "bad" : "warn"}`} data-check={check}>
-          <p>{text}</p>
-          <p class="literal">{fix}</p>
-        </div>
+      <FindingList findings={findings} />
+      {remarks.map((text) => (
+        <p class="note warn">
+          {text} <a href={link("fleet")}>{t("Fleet")}</a>
+        </p>
+      ))}
+      {risksOf(hosts, groups).map((text) => (
+        <p class="note">{text}</p>
       ))}
       {unchecked.length > 0 && (
         <p class="note">{t("Not checked: {what}.", { what: unchecked.join("; ") })}</p>
@@ -101,7 +93,8 @@ export function Health(props: Props) {
           return (
             <>
               <Findings
-                cluster={{ ...cluster, ...fleetOf(props), members }}
+                {...props}
+                cluster={{ ...cluster, ...fleetOf(props.hosts ?? [], props.rollouts ?? []), members }}
                 hasFleet={mayRead && !!props.hosts && !!props.rollouts}
               />
               <Wait of={hashes}>

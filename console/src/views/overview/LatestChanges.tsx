@@ -4,12 +4,12 @@ import { writeAll } from "../../api/changeSet";
 import { user } from "../../api/identity";
 import type { Change } from "../../api/generated";
 import { latestChanges, MOST_LISTED, planUndo } from "../../api/log";
-import { mustPropose } from "../../api/proposals";
+import { mayWrite, mustPropose } from "../../api/proposals";
 import { INTERNAL } from "../../model/internalKeys";
 import { below, type Span, without } from "../../model/spans";
 import { count, moment } from "../../model/units";
 import { t } from "../../strings";
-import { Dialog, notify, show } from "../../ui/dialogs";
+import { Dialog, show } from "../../ui/dialogs";
 import { useCell, useLoad } from "../../ui/hooks";
 import { Literal, NoteField, Problem, Section, Table, Wait } from "../../ui/parts";
 import { keyLink } from "../../ui/place";
@@ -17,17 +17,23 @@ import { Reach } from "../../ui/Reach";
 import { Changes, SeveralTransactions } from "../../ui/ValueDiff";
 import { UndoneWarning } from "../fleet/RolloutChanges";
 import { agentsPrefixes } from "../fleet/hosts";
+import { notifySaved } from "../fleet/saved";
 import { keysChanged } from "../keys/drafts";
 import { partsOf, submitProposal } from "../keys/proposing";
 
 const SHOWN_CHANGES = 20;
 const SHOWN_KEYS = 3;
 
+function mayRevert({ events }: Change): boolean {
+  const keys = events.map(({ kv }) => kv.key);
+  return mayWrite(keys) || mustPropose(keys);
+}
+
 export function LatestChanges() {
   const spans = [...INTERNAL, ...agentsPrefixes()].map(below).reduce(without, user().readable);
   const changes = useLoad(() => latestChanges(spans, SHOWN_CHANGES), [useCell(keysChanged)]);
-  const askToUndo = ({ revision }: Change) =>
-    show((onClose) => <UndoDialog {...{ spans, revision, onClose }} />);
+  const askToRevert = ({ revision }: Change) =>
+    show((onClose) => <RevertDialog {...{ spans, revision, onClose }} />);
   return (
     <Section title={t("Latest changes")} actions={<button onClick={changes.reload}>{t("Refresh")}</button>}>
       <Wait of={changes}>
@@ -44,7 +50,7 @@ export function LatestChanges() {
               change.user,
               <ChangedKeys change={change} />,
               change.note && <bdi class="long">{change.note}</bdi>,
-              user().writable.length > 0 && <button onClick={() => askToUndo(change)}>{t("Revert")}</button>,
+              mayRevert(change) && <button onClick={() => askToRevert(change)}>{t("Revert")}</button>,
             ]}
           </Table>
         )}
@@ -77,7 +83,7 @@ function ChangedKeys({ change: { events } }: { change: Change }) {
   );
 }
 
-function UndoDialog({ spans, revision, onClose }: { spans: Span[]; revision: bigint; onClose(): void }) {
+function RevertDialog({ spans, revision, onClose }: { spans: Span[]; revision: bigint; onClose(): void }) {
   const planned = useLoad(async () => {
     const keys = await planUndo(spans, revision);
     const parts = await partsOf(keys.filter(({ obstacle }) => !obstacle));
@@ -94,7 +100,7 @@ function UndoDialog({ spans, revision, onClose }: { spans: Span[]; revision: big
   async function run(field: (name: string) => string) {
     if (isProposal) return submitProposal(parts.flat(), field("note"));
     const saved = await writeAll(parts, field("note")).finally(() => keysChanged.value++);
-    notify(t("Saved at revision {revision}.", { revision: saved }));
+    notifySaved(saved, parts.flat());
   }
 
   const undo = hasConflict ? t("Revert only the others") : t("Revert");

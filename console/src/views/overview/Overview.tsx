@@ -17,7 +17,7 @@ export function Overview() {
   return (
     <>
       <div class="tiles">
-        <Health hosts={hosts.value} rollouts={rollouts.value} />
+        <Health hosts={hosts.value} rollouts={rollouts.value} groups={groups} />
         {groups.filter(needsAttention).map((group) => (
           <Rollout key={group.top} group={group} isBesideFindings />
         ))}

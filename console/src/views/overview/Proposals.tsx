@@ -15,14 +15,15 @@ import { escaped } from "../../model/bytes";
 import { caveatOf, MAX_OPEN, type Verb } from "../../model/proposals";
 import { count, moment } from "../../model/units";
 import { t } from "../../strings";
-import { Dialog, notify, show } from "../../ui/dialogs";
+import { Dialog, show } from "../../ui/dialogs";
 import { useCell, useLoad } from "../../ui/hooks";
 import { Badge, Facts, Field, Literal, Problem, Section, Table, Wait } from "../../ui/parts";
 import { go, link, place } from "../../ui/place";
 import { Changes, PAGE_CHANGES } from "../../ui/ValueDiff";
 import { named } from "../fleet/hosts";
-import { Plans } from "../fleet/Plan";
+import { mayPlan, Plans } from "../fleet/Plan";
 import { UndoneWarning } from "../fleet/RolloutChanges";
+import { notifyWritten, spansOf } from "../fleet/saved";
 import { keysChanged } from "../keys/drafts";
 
 const INTERVAL_S = 5;
@@ -98,7 +99,7 @@ function ReviewDialog({ proposal, onClose }: { proposal: Open; onClose(): void }
 
   const closing = (verb: Verb, told: string) => async (field: (name: string) => string) => {
     await close(verb, review as Review, field("comment")).finally(() => keysChanged.value++);
-    notify(told);
+    notifyWritten(told, verb === "approved" ? spansOf(changes) : []);
   };
   const other = mayWithdraw
     ? { action: t("Withdraw"), run: closing("withdrew", t("Proposal {number} was withdrawn.", { number })) }
@@ -171,7 +172,8 @@ function Details({ review }: { review: Review }) {
           />
         </div>
       ) : (
-        changes.length > 0 && (
+        changes.length > 0 &&
+        mayPlan() && (
           <div class="bar">
             <button type="button" onClick={() => setPlanned(true)}>
               {t("Ask the hosts")}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from functools import partial
 
@@ -13,7 +14,7 @@ from etcd_server.transport.connections import Connection
 from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.http import gateway
 from etcd_server.transport.http.access import AccessRules
-from etcd_server.transport.http.console import files
+from etcd_server.transport.http.console import files, undos
 from etcd_server.transport.http.console.imports import Imports, StartThread
 from etcd_server.transport.http.protojson import dump
 from etcd_server.transport.http.routes import Route
@@ -51,6 +52,7 @@ class Console:
             Route((client,), "POST", f"{PREFIX}session", self._session),
             Route((client,), "POST", f"{PREFIX}audit", self._audit),
             Route((client,), "POST", f"{PREFIX}import", self._import),
+            Route((client,), "POST", f"{PREFIX}undo", self._undo),
             Route((client,), "GET, HEAD", f"{PREFIX}*", self._file),
         )
 
@@ -84,6 +86,23 @@ class Console:
                 self._imports.start(request.body, respond)
 
         exchange.ask(batch, FOR_ANY_USER, history_pb2.SecretsRequest(), checked, request.caller())
+
+    def _undo(self, request: Request, exchange: Exchange, batch: Batch) -> None:
+        question = undos.parse_question(request.body)
+        if question is None:
+            exchange.respond(error_text(400, undos.EXPECTED))
+            return
+
+        def answer(response: bytes) -> HttpAnswer:
+            return HttpAnswer(200, [JSON, _NOT_STORED], json.dumps(undos.answer(question, response)).encode())
+
+        def read(result: bytes | EtcdError) -> None:
+            if isinstance(result, EtcdError):
+                exchange.respond(gateway.failure(result))
+            else:
+                exchange.respond_beside(self._beside, partial(answer, result))
+
+        exchange.ask(batch, undos.TXN, undos.reads_for(question), read, request.caller())
 
     def _audit(self, request: Request, exchange: Exchange, batch: Batch) -> None:
         tail = self._audit_tail
