@@ -456,6 +456,7 @@ export const CHINESE = {
     "{total} 个代理中有 {count} 个已停止、失联或被拒绝访问：{names}",
   "{name} on {host}": "{host} 上的 {name}",
   "failed or rolled back: {names}": "失败或已回滚：{names}",
+  "the service fails during a change: {names}": "服务在变更期间出现故障：{names}",
   "the group {group} is halted: {error}": "分组 {group} 已中止：{error}",
   "the hosts of {group} disagree on the rollout settings of {name}; these are overruled: {names}":
     "{group} 的主机对 {name} 的发布设置不一致；以下主机的设置被覆盖：{names}",

@@ -91,6 +91,10 @@ class ResourceApplier:
         """How long a pass may wait for the start of the resource's service."""
         return self._context.memory(resource).start_timeout_s
 
+    def is_service_failing(self, resource: Resource) -> bool:
+        """Whether the running pass waits for a service that fails. From any thread."""
+        return self._context.memory(resource).is_service_failing
+
     def stop(self) -> None:
         """The agent stops: rendering ends, and later calls are refused."""
         self._planner.stop()
@@ -324,6 +328,8 @@ class ResourceApplier:
         """Return what the gate must know of the files on disk."""
         manifest = self.manifest(resource)
         current, hold = manifest.current, self.record(resource).hold
+        if hold and not (snapshot and hold.data_revision == snapshot.data_revision):
+            hold = None  # it is about other keys
         is_repaired = resource.drift == "repair" and manifest.target is None
         return HostFiles(
             current.hash,
@@ -332,9 +338,8 @@ class ResourceApplier:
             is_unfinished=manifest.target is not None,
             is_missing=is_repaired and not all(map(os.path.lexists, current.files)),
             is_service_stopped=is_stopped,
-            is_held_by_hand=bool(
-                hold and hold.is_by_hand and snapshot and hold.data_revision == snapshot.data_revision
-            ),
+            is_held_by_hand=bool(hold and hold.is_by_hand),
+            hold_error=hold.error if hold else "",
         )
 
 

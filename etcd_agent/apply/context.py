@@ -178,6 +178,7 @@ class ApplyContext:
     def end(self, resource: Resource) -> None:
         """End a pass, so that other resources no longer wait for the result of its reload."""
         self._reloads.note_result(resource)
+        self.memory(resource).is_service_failing = False
 
     def _tidy(self, resource: Resource) -> None:
         """Remove the stage and the generations that the settings do not keep."""

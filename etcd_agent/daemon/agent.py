@@ -312,6 +312,7 @@ class Agent:
         self._turned_at = time.monotonic()
         self._watch_groups.relist_if_due(self._turned_at, self._config.interval_s)
         self._start_passes()
+        self._scheduler.show_health(self._applier.is_service_failing)
         self._publish()
 
     def _messages(self, wait_s: float) -> Iterator[Message]:

@@ -34,6 +34,7 @@ from etcd_agent.model.settings import Resource, Retry
 from etcd_agent.process.backoff import backoff_s
 
 NEVER = math.inf
+_FAILING = "the service fails at present; it may still be starting"
 
 
 @dataclass(slots=True)
@@ -279,6 +280,13 @@ class Scheduler:
             State.WAITING_PROBE,
         ):
             self._put(replace(self.statuses[name], state=State.APPLYING, error=""))
+
+    def show_health(self, is_failing: Callable[[Resource], bool]) -> None:
+        """Give each resource that is APPLYING an error while its service fails, and none otherwise."""
+        for name in self._running:
+            if name in self.statuses and self.statuses[name].state is State.APPLYING:
+                error = _FAILING if is_failing(self._pacers[name].resource) else ""
+                self._put(replace(self.statuses[name], error=error))
 
     def wake(self, name: str, *, goes_back: bool = False) -> None:
         """Make a resource due, because the slot that the resource waited for is available, or it has an

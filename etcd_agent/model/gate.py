@@ -48,6 +48,8 @@ class HostFiles:
     is_held_by_hand: bool = False
     is_service_stopped: bool = False
     """The agent is starting, and the service has not started yet."""
+    hold_error: str = ""
+    """Why the present keys were rolled back, if they are held."""
 
 
 class Gate(Protocol):

@@ -342,6 +342,11 @@ def _agents(client: Client, prefix: str) -> dict[str, Agent]:
             if report.get("state") == State.WAITING_PROBE
         ]
         untested = [name for name, report in host.resources.items() if report.get("untested")]
+        failing = [
+            name
+            for name, report in host.resources.items()
+            if report.get("state") == State.APPLYING and report.get("error")
+        ]
         agents[host.name] = Agent(
             host.is_alive,
             failed,
@@ -349,6 +354,7 @@ def _agents(client: Client, prefix: str) -> dict[str, Agent]:
             unproven,
             waiting=waiting,
             untested=untested,
+            failing=failing,
             reload_refused=host.has_refused_reload,
         )
     return agents

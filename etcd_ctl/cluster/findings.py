@@ -445,6 +445,9 @@ def _agents(cluster: Cluster) -> Iterator[Finding]:
     if failed := [f"{name} on {host}" for host, agent in agents if agent.running for name in agent.failed]:
         fix = "etcd-pyctl fleet  # shows the error of each, such as a wrong key or a restored store"
         yield Finding(WARNING, "resources", f"failed or rolled back: {_listed(failed)}", fix)
+    if failing := [f"{name} on {host}" for host, agent in agents if agent.running for name in agent.failing]:
+        fix = "etcd-pyctl fleet --watch  # it becomes healthy, or the agent rolls the change back"
+        yield Finding(WARNING, "resources", f"the service fails during a change: {_listed(failing)}", fix)
     if refusing := [host for host, agent in agents if agent.reload_refused]:
         text = f"these agents have refused their new configuration or templates: {_listed(refusing)}"
         yield Finding(
@@ -515,8 +518,9 @@ def notices(cluster: Cluster) -> Iterator[str]:
     for group in cluster.groups:
         name = shlex.quote(group.paths.group)
         for rollout in rollouts_of(group):
-            if rollout.state == RolloutPhase.PAUSED:
-                yield f"the rollout of {rollout.resource} is paused; see etcd-pyctl rollout status {name}"
+            if rollout.state in (RolloutPhase.PAUSED, RolloutPhase.IN_PROGRESS):
+                show = f"etcd-pyctl rollout status {name}"
+                yield f"the rollout of {rollout.resource} is {rollout.state}; see {show}"
         yield from template_remarks(group)
         if lacks_canary(group):
             yield f"the group {name} has no canary; see etcd-pyctl group set {name} --canary 1 --bake 30s"

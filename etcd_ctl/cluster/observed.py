@@ -35,6 +35,8 @@ class Agent(NamedTuple):
     """Its resources whose change waits for a probe, each with the reason."""
     untested: Sequence[str] = ()
     """Its resources with neither a probe nor a health check."""
+    failing: Sequence[str] = ()
+    """Its resources that are APPLYING, and whose service fails at present."""
 
 
 @dataclass(slots=True)

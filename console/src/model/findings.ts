@@ -475,6 +475,15 @@ function* hosts({ agents, rollouts }: Fleet): Findings {
   const fix = "etcd-pyctl fleet  # shows the error of each, such as a wrong key or a restored store";
   if (failed.length)
     yield warning("resources", t("failed or rolled back: {names}", { names: listed(failed) }), fix);
+  const failing = all
+    .filter((host) => agents[host]?.running)
+    .flatMap((host) => (agents[host]?.failing ?? []).map((name) => t("{name} on {host}", { name, host })));
+  if (failing.length)
+    yield warning(
+      "resources",
+      t("the service fails during a change: {names}", { names: listed(failing) }),
+      "etcd-pyctl fleet --watch  # it becomes healthy, or the agent rolls the change back",
+    );
   const refusing = all.filter((host) => agents[host]?.reload_refused);
   if (refusing.length)
     yield warning(

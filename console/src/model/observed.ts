@@ -63,6 +63,7 @@ export interface Cluster {
       waiting?: [string, string][];
       certificate_expires?: number;
       reload_refused?: boolean;
+      failing?: string[];
     }
   >;
   rollouts: Record<string, Document>;

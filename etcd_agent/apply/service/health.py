@@ -46,6 +46,7 @@ class HealthChecks:
         interval_s = self._resource.health.interval_s
         for retry in itertools.count():
             failing = check()
+            self.note_failing(bool(failing))
             spent_s = max(slept_s, time.monotonic() - began_s)
             is_last = retry >= retries or spent_s >= self._resource.health.longest_s
             if not failing or (is_last and spent_s >= start_s):
@@ -81,6 +82,10 @@ class HealthChecks:
             if state.is_running and state.age_s is not None and state.pid not in self._memory.started_pids
         ]
         return max([0.0, *rests_s]) if self._resource.health.waits_for_start else 0.0
+
+    def note_failing(self, is_failing: bool) -> None:
+        """Let the status show whether the service fails, because the pass may wait long for its result."""
+        self._memory.is_service_failing = is_failing
 
     def note_started(self, states: States) -> None:
         """Record that these processes are healthy, or have had their time."""

@@ -260,7 +260,9 @@ class Load:
     def _check_while_baking(self) -> States:
         """Check health, unless a unit awaits its restart after a first crash. Returns the services."""
         states = self.reloading.look_now()
-        if not any(state.awaits_restart and not state.stays_broken for state in states):
+        if any(state.awaits_restart and not state.stays_broken for state in states):
+            self._checks.note_failing(True)
+        else:
             # Another resource, or a person, may have restarted the service.
             self._await_health(self._checks.rest_of_start(states), is_baking=True)
         return states

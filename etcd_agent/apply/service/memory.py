@@ -16,6 +16,8 @@ class Memory:
     """Someone has run ``once`` or ``apply``, or has started or reloaded the agent, since the last failure."""
     has_watched: bool = False
     """This process has seen the services, and so notices a crash at once."""
+    is_service_failing: bool = False
+    """The running pass has last seen the service crashed, or failing a health check."""
     failures_of_others: int = 0
     """What ``Reloads.failures_of_others`` returned before the last change."""
     started_pids: frozenset[int] = frozenset()

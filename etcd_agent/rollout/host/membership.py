@@ -81,6 +81,8 @@ class Membership:
         self._must_write_all = True
         """The store may lack the member's record or a status, even though they have not changed."""
         self._may_copy = True
+        self._earlier_slots: dict[str, int] = {}
+        """By resource, the lease of a slot that the agent before a restart has not released."""
         self.tracked = {
             resource.name: self._track(resource, wake)
             for resource in config.resources
@@ -101,9 +103,12 @@ class Membership:
 
     def _open_version_file(self, resource: Resource) -> VersionFile:
         """Read the host's record of the version that the resource runs. Raises FilesError."""
-        return VersionFile(
+        saved = VersionFile(
             self._state_file(resource.name), resource, keeps_values=self._may_keep_values(resource)
         )
+        if saved.slot_lease:
+            self._earlier_slots[resource.name] = saved.slot_lease
+        return saved
 
     def _may_keep_values(self, resource: Resource) -> bool:
         """Whether the settings allow copies of the resource's keys, on the disk and in the store."""
@@ -190,6 +195,8 @@ class Membership:
         records.exposure = exposure or records.exposure
         tracked.publisher.mark_exposure_written()
         records.begin_attempt(grant, runner.kind, revision)
+        assert self.slot.lease is not None
+        tracked.versions.saved.slot_lease = self.slot.lease.id
         runner.save_target()
         return None
 
@@ -279,6 +286,17 @@ class Membership:
             self._write_records()
         if not self.is_changing:
             self.slot.release()
+        self._release_earlier_slots()
+
+    def _release_earlier_slots(self) -> None:
+        """Free a slot from before a restart, once the host has asked for a new one, or needs none.
+
+        Its change is unfinished, so the coordinator must know of it before another host can get the slot.
+        """
+        is_asking = any(tracked.records.is_waiting for tracked in self.tracked.values())
+        for name in list(self._earlier_slots):
+            if is_asking or self.tracked[name].records.status.state in (HostState.DONE, HostState.REFUSED):
+                revoke_or_let_expire(self._client.existing_lease(self._earlier_slots.pop(name)))
 
     def _copy_applied_keys(self) -> None:
         """Save the copies for the last good state. If that is not permitted, warn once and make no more."""

@@ -6,9 +6,10 @@ the present version. New hosts, lost files, urgent keys and undo are all that fi
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Generator, Iterator, Sequence
 
-from etcd_agent.errors import AgentError
+from etcd_agent.errors import AgentError, StoreError
 from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, WRITTEN, PassOutcome, Snapshot
 from etcd_agent.model.settings import Resource
@@ -28,6 +29,8 @@ from etcd_agent.rollout.host.version import HostVersion
 from etcd_agent.store.apis import is_of_v2
 from etcd_client import EtcdError
 from etcd_fleet.protocol.codes import ApplyKind, HostState
+
+logger = logging.getLogger(__name__)
 
 _Plan = Iterator[tuple[ApplyKind, HostVersion]]
 """Versions to apply. It is lazy: each is chosen when the one before has its result."""
@@ -49,6 +52,10 @@ class Reconciler:
         """The resource has files, and is at its base, waits for a slot, or bakes. Its dependants may run."""
         self.is_bake_interrupted = False
         """Urgent keys or an undo need a new pass, so the running one must stop baking."""
+        self._forced: tuple[HostVersion, bool] | None = None
+        """The version of an ``apply --force`` that still waits, and whether that was held by hand then."""
+        self._refused: tuple[HostVersion, PassResult] | None = None
+        """The version that has failed in its latest step, and the result of that."""
 
     def run_pass(
         self, resource: Resource, snapshot: Snapshot | None, observe: Callable[[], HostFiles], force: bool
@@ -83,6 +90,7 @@ class Reconciler:
         is_sent_back = records.grant is not None and records.grant.is_undo
         if is_sent_back:
             records.drop_attempt()
+        is_forced = self._update_force(is_ordered=force)
         earlier = yield from self._apply_plan(self._plan_interrupted_attempt())
         if _ends_postponed(earlier):
             return earlier[-1]
@@ -91,18 +99,20 @@ class Reconciler:
         needs_stage = base.version is None or not base.version.equals(versions.present)
         records.note_needs_stage(needs_stage or self._must_repeat_bake)
 
-        self._update_manual_hold(is_overruled=force or is_sent_back)
+        self._update_manual_hold(is_overruled=is_forced or is_sent_back)
         if versions.saved.held and not versions.files.is_held_by_hand:
             return (yield from self._keep_manual_hold(needs_stage))
 
         self._withdraw_premature_request()
         had_grant = self._has_grant_for_present
+        # Only the ordered pass skips the base. A force that waits must not keep the host from an undo.
         if not (force or had_grant or versions.files.is_held_by_hand):
             earlier += yield from self._apply_plan(self._plan_base(base, needs_stage))
             if _ends_postponed(earlier):
-                return earlier[-1]
+                return self._unless_present_has_failed(earlier[-1])
 
-        result = yield from self._try_present(needs_stage=needs_stage, had_grant=had_grant, force=force)
+        result = yield from self._try_present(needs_stage=needs_stage, had_grant=had_grant, force=is_forced)
+        self._remember(result)
         return result_of_pass(earlier, result)
 
     def _apply_plan(self, plan: _Plan) -> Generator[ApplyStep, PassResult, list[PassResult]]:
@@ -114,6 +124,47 @@ class Reconciler:
             if is_postponed(result):
                 break
         return results
+
+    # --- what outlasts a pass that waits ---
+
+    def _update_force(self, *, is_ordered: bool) -> bool:
+        """Return whether the present version is forced, by this pass's order or by one that still waits.
+
+        A force skips the guards, so it ends with any other value. So it does with a later rollback by hand.
+        """
+        present, is_held = self._versions.present, self._versions.files.is_held_by_hand
+        if is_ordered:
+            self._forced = (present, is_held)
+        elif self._forced is not None:
+            version, was_held = self._forced
+            if not version.equals(present) or (is_held and not was_held):
+                logger.warning(
+                    "%s: apply --force has ended, because of a newer change", present.resource.name
+                )
+                self._forced = None
+        return self._forced is not None
+
+    def _remember(self, result: PassResult) -> None:
+        """Note the result of the present version. Unless that still waits, it ends a force."""
+        if isinstance(result, StoreError):  # That says nothing about the version.
+            return
+        if not has_kind(result, WAITING):
+            self._forced = None
+        present = self._versions.present
+        self._refused = (present, result) if failure_text(result, present.resource) else None
+
+    def _unless_present_has_failed(self, postponed: PassResult) -> PassResult:
+        """Return the result of a pass that has not come to the present version. A wait hides no failure."""
+        present, files = self._versions.present, self._versions.files
+        if not has_kind(postponed, WAITING):
+            return postponed
+        error = files.hold_error
+        if self._refused is not None and self._refused[0].equals_except_urgent(present):
+            result = self._refused[1]
+            if isinstance(result, AgentError):
+                return result
+            error = result.error or result.findings.held
+        return PassOutcome(HELD, present.revision, error=error, hash=files.hash) if error else postponed
 
     # --- before the present version ---
 
@@ -139,9 +190,7 @@ class Reconciler:
     def _may_restore(self, base: BaseVersion) -> bool:
         """Whether the base is the last good state, and neither a requirement nor a failed try delays it."""
         return (
-            base.is_from_group
-            and self.runner.may_try_restore
-            and not self._awaits_required(ApplyKind.RESTORE)
+            base.is_from_group and self.runner.is_restore_due and not self._awaits_required(ApplyKind.RESTORE)
         )
 
     def _plan_urgent_keys(self) -> _Plan:

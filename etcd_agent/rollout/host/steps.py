@@ -24,7 +24,12 @@ from etcd_fleet.protocol.records import Force
 from etcd_fleet.protocol.subtrees import split_urgent, version_name
 
 _RESTORE_RETRY_S = 30.0
-"""A host that could not return to the last good state tries again after this time."""
+"""The time from a failed return to the last good state until a pass includes that step again.
+
+``apply/rules/retries.py`` then decides whether the service may be disturbed. The scheduler's backoff cannot
+replace this timer: the pass succeeds if the host runs the present version, and the answer to each request
+starts a pass at once.
+"""
 
 Steps = Generator[ApplyStep, PassResult, PassResult]
 """Yields steps, is sent the result of each, and returns one result for them all."""
@@ -46,7 +51,7 @@ class StepRunner:
         self._version: HostVersion | None = None
 
     @property
-    def may_try_restore(self) -> bool:
+    def is_restore_due(self) -> bool:
         """Whether no return to the last good state has failed lately."""
         return self._clock() >= self.retry_restore_at
 

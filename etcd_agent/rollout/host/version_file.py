@@ -57,6 +57,8 @@ class VersionFile:
         """The hash of those files."""
         self.target: HostVersion | None = None
         """The version of a step that has begun and is not finished."""
+        self.slot_lease = 0
+        """The lease of the slot that was taken for ``target``."""
         self.held = ""
         """Names the version that an operator has rolled back on this host."""
         self._definitions: dict[str, Definition] = {}
@@ -79,6 +81,7 @@ class VersionFile:
         """Set the attributes from the file's JSON."""
         self.held = document.get("held", "")
         self.files_hash = document.get("hash", "")
+        self.slot_lease = int(document.get("slot_lease", 0))
         self._definitions = document.get("definitions", {})
         self.current = self._parse_version(document.get("current"), present)
         self.target = self._parse_version(document.get("target"), present)
@@ -103,6 +106,8 @@ class VersionFile:
     def save(self) -> None:
         """Write the file if its content has changed. Raises FilesError."""
         document: dict[str, Any] = {"hash": self.files_hash, "held": self.held}
+        if self.target is not None and self.slot_lease:
+            document["slot_lease"] = self.slot_lease
         for name, version in (("current", self.current), ("target", self.target)):
             if version is None:
                 continue

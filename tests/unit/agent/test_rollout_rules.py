@@ -36,6 +36,7 @@ from etcd_fleet.protocol.records import (
 )
 from etcd_fleet.protocol.subtrees import KeySubtree, is_urgent, subtree_of, version_name
 from etcd_fleet.state.last_good import LastGoodStore
+from tests.properties import fleet_host
 from tests.properties.fleet_host import PATHS, Disk
 from tests.properties.fleet_oracle import Oracle
 from tests.properties.fleet_world import URGENT, World
@@ -1129,3 +1130,32 @@ def test_the_former_module_of_the_records_forwards():
     failure = records.load(records.Failure, b'{"host": "h1", "resource": "app", "revision": 7}')
     assert records.rolled_back(failure) == "halted: app of revision 7 was rolled back on h1"
     assert (records.By.AGENT, records.Verdict.GO, records.Phase.DONE) == ("agent", "go", "done")
+
+
+@pytest.mark.parametrize("off_s", [0, 20])
+@pytest.mark.parametrize("is_canary", [True, False])
+def test_a_host_that_is_killed_in_its_bake_time_goes_on_first_and_at_once(off_s, is_canary):
+    world = World(1, Rollout("web", canaries=1, bake_s=5.0, lease_ttl_s=600.0), 3, ("app",))
+    world.roll_out()
+    world.put("/app/a", "new")
+    until(world, lambda: changing(world) and len(having(world, "new")) == (1 if is_canary else 2))
+    (host,), before = changing(world), having(world, "new")
+    host.is_alive = False
+    world.run(off_s)
+    host.start()
+    until(world, lambda: host.holds_slot, limit_s=20)
+    assert having(world, "new") == before
+    until(world, world.operator.is_applied, limit_s=30)
+
+
+def test_a_host_that_could_not_go_back_tries_again_by_itself(monkeypatch):
+    """Its pass succeeds, because it runs the present keys. So the scheduler would not repeat it."""
+    world = group(hosts=2)
+    world.put("/app/a", "new")
+    world.settle()
+    with monkeypatch.context() as patch:
+        patch.setattr(fleet_host, "has", lambda files, kind: kind == "invalid" and "good" in files["a"])
+        world.undo(keys=False)
+        until(world, lambda: "cannot go back" in world.operator.rollout().reason)
+        world.run(10)
+    until(world, lambda: len(having(world, "good")) == 2)

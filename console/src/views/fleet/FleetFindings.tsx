@@ -18,6 +18,7 @@ export function fleetOf(hosts: Host[], rollouts: KeyValue[]): Pick<Cluster, "age
     failed: resources
       .filter(({ state }) => state === "FAILED" || state === "ROLLED_BACK")
       .map(({ name }) => name),
+    failing: resources.filter(({ state, error }) => state === "APPLYING" && error).map(({ name }) => name),
     waiting: resources
       .filter(({ state }) => state === "WAITING_PROBE")
       .map(({ name, error }): [string, string] => [name, error]),
