@@ -5,11 +5,12 @@ CONSOLE := console/node_modules etcd_server/transport/http/console/static
 BOOTED := tests/packages/booted
 NO_HARM_TESTS := $(BOOTED)/test_no_harm.py $(BOOTED)/test_several_units.py $(BOOTED)/test_rotate_password.py \
 	$(BOOTED)/test_wrong_values.py
+GROUP_TESTS := $(BOOTED)/test_group_mistakes.py
 PLUGIN_TESTS := $(BOOTED)/test_plugin_contract.py
 SETUP_TESTS := $(BOOTED)/test_lifetime.py $(BOOTED)/test_ansible_setup.py
 ON_MACHINES := TEST_PACKAGES=1 $(PYTHON) -m pytest
 PACKAGE_TESTS := $(ON_MACHINES) -n 3 --dist loadfile --durations 10 $(BOOTED) \
-	$(addprefix --ignore=,$(NO_HARM_TESTS) $(PLUGIN_TESTS) $(SETUP_TESTS))
+	$(addprefix --ignore=,$(NO_HARM_TESTS) $(GROUP_TESTS) $(PLUGIN_TESTS) $(SETUP_TESTS))
 REBUILT := $(CURDIR)/build/rebuilt
 .DEFAULT_GOAL := help
 
@@ -117,6 +118,9 @@ test-packages: machines deb ## install, run, upgrade and remove the packages on 
 
 test-no-harm: machines rpm ## each kind of service under each event, and the rotation of a password, on booted machines (root)
 	@$(ON_MACHINES) $(NO_HARM_TESTS)
+
+test-groups: machines rpm ## everyday mistakes on the three hosts of the first hour, under traffic (root)
+	@$(ON_MACHINES) $(GROUP_TESTS)
 
 test-plugins: machines rpm ## each plugin with its real service, set up as init and its README say, on booted machines (root)
 	@$(ON_MACHINES) $(PLUGIN_TESTS)

@@ -2,49 +2,17 @@
 
 from __future__ import annotations
 
-import doctest
-import re
 from concurrent.futures import ThreadPoolExecutor
 
 from tests import markdown
-from tests.packages.booted.computer import ETCDCTL, LONGEST_PAUSE_S, Computer
-from tests.waiting import SCENARIO_S, wait_until
+from tests.packages.booted.computer import ETCDCTL
+from tests.packages.booted.first_hour import PAGE, PLACES, follow_blocks, prepare
 
-PAGE = markdown.read("docs/tutorials/first-hour.md").replace(
-    "https://packages.example.com/etcd-py/rpm", "file:///srv/etcd-py"
-)
-PLACES = {"On `m1`:": ("m1",), "On each host:": ("m1", "m2", "m3")}
 CA = "/etc/etcd-py-agent/agent.login/ca.crt"
 AS_AGENT = (
     "env ETCDCTL_USER=agent-app1:$(cat /etc/etcd-py-agent/agent.login/password) "
     f"{ETCDCTL} --cacert {CA} --endpoints https://10.0.0.2:2379"
 )
-
-
-def follow(computer: Computer, text: str) -> None:
-    """Run the commands of a block, as in one shell: its folder and variables are kept in a file.
-
-    A command that is shown with its output changes nothing, and is repeated until it prints this output.
-    """
-    for entry in re.split(r"^\$ ", text.replace("\\\n", " "), flags=re.MULTILINE)[1:]:
-        command, _, expected = entry.partition("\n")
-        script = f'set -e; . /srv/shell; cd "$FOLDER"; {command}'
-        if expected:
-            wait_for_output(computer, f"exec 2>&1; {script}", expected)
-        else:
-            print(computer.shell(f'{script} || exit; export FOLDER="$PWD"; export -p >/srv/shell'))
-
-
-def wait_for_output(computer: Computer, script: str, expected: str) -> None:
-    def printed() -> str:
-        return computer.run("sh", "-c", script).stdout
-
-    wait_until(
-        lambda: doctest.OutputChecker().check_output(expected, printed(), doctest.ELLIPSIS),
-        lambda: f"{computer.name}: {script}\n{printed()}",
-        SCENARIO_S,
-        LONGEST_PAUSE_S,
-    )
 
 
 def test_the_number_of_commands():
@@ -56,20 +24,11 @@ def test_the_number_of_commands():
 
 
 def test_the_first_hour(site):
-    def prepare(computer):
-        computer.write("/srv/shell", "FOLDER=/srv\n")
-        computer.shell("rm /etc/yum.repos.d/etcd-py.repo")
-        if computer.name != "admin":
-            computer.shell("systemctl start nginx firewalld")
-            computer.wait_for("firewall-cmd --state")
-
     with ThreadPoolExecutor() as at_once:
         list(at_once.map(prepare, site.values()))
-        site["m2"].shell("firewall-cmd --zone=internal --change-interface=eth0")
-        site["m2"].shell("firewall-cmd --zone=internal --add-service=http")
-        for block in markdown.blocks(PAGE):
-            for run in [at_once.submit(follow, site[name], block.text) for name in PLACES[block.before]]:
-                run.result()
+    site["m2"].shell("firewall-cmd --zone=internal --change-interface=eth0")
+    site["m2"].shell("firewall-cmd --zone=internal --add-service=http")
+    follow_blocks(site, PAGE)
 
 
 def test_the_monitoring(site):

@@ -14,9 +14,9 @@ last_answers = {}
 def ask(port):
     connection = http.client.HTTPConnection("127.0.0.1", int(port))
     try:
-        connection.request("GET", "/")
+        connection.request("GET", "/", headers={"Host": "example.com"})
         response = connection.getresponse()
-        return response.read().decode() if response.status == 200 else "down"
+        return response.read().decode().strip() if response.status == 200 else "down"
     except (OSError, http.client.HTTPException):
         return "down"
     finally:
