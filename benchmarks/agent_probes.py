@@ -29,6 +29,7 @@ NGINX = "/usr/sbin/nginx"
 _INTERVAL_S = 5
 """Between two checks of all files, so that the idle time has some."""
 _REST_S = 0.3
+_DATABASES = ("postgres", "template1")
 _KEYS = {"nginx": "/nginx/upstreams/app/servers/1", "dsn": "/dsn/databases/main"}
 _AGENT = """\
 nodes = ["{url}"]
@@ -134,6 +135,9 @@ def _postgresql(programs: Path, port: int, log: Path) -> Iterator[None]:
         flags = f"-D data -h 127.0.0.1 -p {port} -k {folder} -c log_connections=on -c lc_messages=C"
         with _process([programs / "postgres", *flags.split()], log, cwd=folder, user=user):
             seconds_until(lambda: "ready to accept" in log.read_text(), time.monotonic(), "PostgreSQL starts")
+            for name in _DATABASES:  # The probe of an empty database also tries the old value.
+                dsn = f"postgresql://app:secret@127.0.0.1:{port}/{name}"
+                subprocess.run([programs / "psql", "-q", "-c", "CREATE TABLE orders ()", dsn], check=True)
             yield
 
 
@@ -177,7 +181,7 @@ def measure(program: Path, programs: Path, server: Server, changes: int, idle_s:
         backends = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
         values = {
             "nginx": [f"127.0.0.1:{backend.getsockname()[1]}" for backend in backends],
-            "dsn": [f"postgresql://app:secret@127.0.0.1:{port}/{name}" for name in ("postgres", "template1")],
+            "dsn": [f"postgresql://app:secret@127.0.0.1:{port}/{name}" for name in _DATABASES],
         }
         agents = [
             stack.enter_context(_agent(program, folder / name, server.url, probe))

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from etcd_agent.model.access import Access, ServiceAccess, Use
     from etcd_agent.model.omissions import warn
     from etcd_agent.model.probe import Probe, ProbeResult, Target
-    from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged, StagedFile
+    from etcd_agent.model.results import Applied, Entry, Event, Problem, Snapshot, Staged, StagedFile
     from etcd_agent.model.service import Activity, ServiceState
     from etcd_agent.model.settings import Resource, UpstreamCheck
     from etcd_agent.process import commands, procfs
@@ -36,6 +36,7 @@ __all__ = [
     "AgentError",
     "Applied",
     "CheckError",
+    "Entry",
     "Event",
     "HealthError",
     "Probe",
@@ -93,6 +94,7 @@ _PLACES = {
     "ProbeResult": "model.probe:ProbeResult",
     "Target": "model.probe:Target",
     "Applied": "model.results:Applied",
+    "Entry": "model.results:Entry",
     "Event": "model.results:Event",
     "Problem": "model.results:Problem",
     "Snapshot": "model.results:Snapshot",

@@ -34,7 +34,7 @@ from etcd_agent import (
 )
 
 from ..common import envfile, extra_lines, processes
-from . import drivers, formats, model, option_file, pool, probe, shared_file, spring
+from . import drivers, existing_login, formats, model, option_file, pool, probe, shared_file, spring
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -222,10 +222,15 @@ def agent_restore(resource: Resource, dest: str, saved: bytes, present: bytes) -
 
 
 @hookimpl
-def agent_targets(resource: Resource, snapshot: Snapshot) -> list[Target] | None:
-    """Name the databases of the keys."""
-    settings = settings_of(resource)
-    return None if settings is None else list(probe.targets(View(resource, snapshot), settings.name))
+def agent_targets(resource: Resource, files: Mapping[str, bytes], snapshot: Snapshot) -> list[Target] | None:
+    """Name the databases of the keys; if those are not known, the one that the files show."""
+    if (settings := settings_of(resource)) is None:
+        return None
+    if not snapshot.entries:
+        snapshot = existing_login.as_keys(
+            resource, files, snapshot, name=settings.name, env_prefix=settings.env_prefix
+        )
+    return list(probe.targets(View(resource, snapshot), settings.name))
 
 
 @hookimpl

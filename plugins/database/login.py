@@ -1,8 +1,8 @@
 """A program that logs in to databases and runs a trivial query. ``probe.py`` starts it; nothing imports it.
 
 So the drivers never stay in the agent's memory. Its input is JSON with ``path``, ``timeout_s`` and
-``targets``. Its last line is JSON: result, address, cause, ``is_rejected`` and doubt for each target. A cause
-never quotes a server or a driver, whose messages repeat parts of the login.
+``targets``. Its last line is JSON: result, address, cause, ``is_rejected`` and doubts for each target. A
+cause never quotes a server or a driver, whose messages repeat parts of the login.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import json
 import os
 import socket
 import ssl
+import stat
 import sys
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -26,6 +27,20 @@ _WRONG_LOGIN = "the user or the password is wrong"
 _NO_DATABASE = "the database does not exist"
 _NO_ACCESS = "the user may not use the database"
 _NOT_FROM_HERE = "the server does not admit this user from this host"
+_READ_ONLY = "the server takes no writes"
+_NO_TABLE = "the user sees no table in it"
+_NO_WRITABLE_TABLE = "the user may write no table in it"
+_ONLY_FOR_ROOT = "only root can read a file of its TLS settings"
+# PostgreSQL's own objects have lower numbers.
+_ANY_TABLE = "EXISTS (SELECT FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p', 'v') AND {})"
+_POSTGRESQL_TABLES = "SELECT {}, {}".format(
+    _ANY_TABLE.format("pg_table_is_visible(oid) AND has_table_privilege(oid, 'SELECT, INSERT')"),
+    _ANY_TABLE.format("has_table_privilege(oid, 'INSERT, UPDATE')"),
+)
+_MYSQL_STATE = (
+    "SELECT @@global.read_only, "
+    "EXISTS (SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE())"
+)
 _POSTGRESQL_CAUSES = {
     "28P01": _WRONG_LOGIN,
     "28000": _NOT_FROM_HERE,
@@ -50,11 +65,10 @@ class Answer(NamedTuple):
     result: str
     cause: str = ""
     is_rejected: bool = False
-    doubt: str = ""
+    doubts: tuple[str, ...] = ()
 
 
 _ANSWERS = Answer(CANNOT_BE_TRIED, "it answers, but no login was tried")
-_READ_ONLY = Answer(WORKS, doubt="the server takes no writes")
 
 
 def main() -> None:
@@ -66,19 +80,19 @@ def main() -> None:
     print("\n" + json.dumps(answers))
 
 
-def _try_target(target: Mapping[str, Any], timeout_s: float) -> tuple[str, str, str, bool, str]:
+def _try_target(target: Mapping[str, Any], timeout_s: float) -> tuple[str, str, str, bool, tuple[str, ...]]:
     """Try the addresses in order, as libpq does: until one works, or has rejected the login."""
     failed: dict[str, Answer] = {}
     for address in target["addresses"]:
         answer = _try_address(address, target["settings"], target["login"], timeout_s)
         if answer.result == CANNOT_BE_TRIED or answer.is_rejected:
-            return answer.result, address, answer.cause, answer.is_rejected, answer.doubt
+            return answer.result, address, answer.cause, answer.is_rejected, answer.doubts
         if answer.result == WORKS:
             # A standby among several hosts is as intended.
             dead = {name: each for name, each in failed.items() if each is not _WRONG_ROLE}
-            return WORKS, ", ".join(dead), _causes(dead), False, answer.doubt
+            return WORKS, ", ".join(dead), _causes(dead), False, answer.doubts
         failed[address] = answer
-    return FAILS, ", ".join(failed), _causes(failed), False, ""
+    return FAILS, ", ".join(failed), _causes(failed), False, ()
 
 
 def _causes(answers: Mapping[str, Answer]) -> str:
@@ -109,7 +123,7 @@ def _failure_of(error: BaseException, settings: Text, timeout_s: float) -> Answe
         # Without a CA in the keys, the application may have its own.
         result = FAILS if "ca" in settings or "ca_folder" in settings else CANNOT_BE_TRIED
         cause = "the server's certificate is not trusted, or is for another name"
-        return Answer(result, cause, is_counted, doubt=cause)
+        return Answer(result, cause, is_counted, doubts=(cause,))
     if isinstance(error, ssl.SSLError):
         return Answer(FAILS, "the handshake of TLS has failed", is_counted)
     if isinstance(error, TimeoutError):
@@ -164,7 +178,7 @@ _WRONG_ROLE = Answer(FAILS, "the server's role does not fit target_session_attrs
 
 
 def _postgresql(address: str, settings: Text, login: Text | None, timeout_s: float) -> Answer:
-    """Log in to PostgreSQL, and ask for the server's role."""
+    """Log in to PostgreSQL, and ask for the server's role and for the user's tables."""
     from pg8000.exceptions import DatabaseError
     from pg8000.native import Connection
 
@@ -191,6 +205,9 @@ def _postgresql(address: str, settings: Text, login: Text | None, timeout_s: flo
         ) as connection:
             query = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only') = 'on'"
             ((is_standby, is_read_only),) = connection.run(query)
+            can_read = can_write = True
+            with contextlib.suppress(DatabaseError):  # Other servers of this protocol may lack the catalog.
+                ((can_read, can_write),) = connection.run(_POSTGRESQL_TABLES)
     except DatabaseError as error:
         code = str(error.args[0].get("C", ""))[:5]
         if login is None:
@@ -205,18 +222,36 @@ def _postgresql(address: str, settings: Text, login: Text | None, timeout_s: flo
     fits = {"read-write": not is_read_only, "read-only": is_read_only, "primary": not is_standby}
     if not {**fits, "standby": is_standby}.get(settings.get("role", ""), True):
         return _WRONG_ROLE
-    return _logged_in(login, is_read_only=is_read_only and "role" not in settings)
+    must_write = "role" not in settings
+    doubts = {
+        _READ_ONLY: must_write and is_read_only,
+        _NO_TABLE: not can_read,
+        _NO_WRITABLE_TABLE: must_write and not can_write,
+    }
+    return _logged_in(settings, login, doubts)
 
 
-def _logged_in(login: Text | None, *, is_read_only: bool) -> Answer:
-    """Return the answer after a query has worked."""
+def _logged_in(settings: Text, login: Text | None, doubts: Mapping[str, bool]) -> Answer:
+    """Return the answer after a query has worked, with those of the doubts that hold."""
     if login is None:
         return _ANSWERS
-    return _READ_ONLY if is_read_only else Answer(WORKS)
+    files = (settings[name] for name in ("ca", "certificate", "key") if name in settings)
+    doubts = {**doubts, _ONLY_FOR_ROOT: any(map(_is_only_for_root, files))}
+    return Answer(WORKS, doubts=tuple(doubt for doubt, holds in doubts.items() if holds))
+
+
+def _is_only_for_root(path: str) -> bool:
+    """Whether a file's owner, group and mode keep an application out that has a user of its own."""
+    try:
+        status = os.stat(path)
+    except OSError:  # The login did not need it.
+        return False
+    is_for_a_group = status.st_gid != 0 and status.st_mode & stat.S_IRGRP
+    return status.st_uid == 0 and not is_for_a_group and not status.st_mode & stat.S_IROTH
 
 
 def _mysql(address: str, settings: Text, login: Text | None, timeout_s: float) -> Answer:
-    """Log in to MySQL or MariaDB, select a number, and ask whether the server takes writes."""
+    """Log in to MySQL or MariaDB, and ask for the server's role and for the user's tables."""
     import pymysql
 
     place: dict[str, Any] = {"unix_socket": address}
@@ -237,11 +272,11 @@ def _mysql(address: str, settings: Text, login: Text | None, timeout_s: float) -
             write_timeout=timeout_s,
             **place,
         ) as connection:
-            cursor, is_read_only = connection.cursor(), False
+            cursor, read_only, has_table = connection.cursor(), 0, True
             cursor.execute("SELECT 1")
             with contextlib.suppress(pymysql.MySQLError):  # A proxy may not know the variable.
-                cursor.execute("SELECT @@global.read_only")
-                is_read_only = cursor.fetchone()[0] not in (0, "OFF")
+                cursor.execute(_MYSQL_STATE)
+                read_only, has_table = cursor.fetchone()
     except pymysql.MySQLError as error:
         code = error.args[0] if error.args else None
         if code == _MYSQL_NO_PLUGIN:
@@ -252,7 +287,7 @@ def _mysql(address: str, settings: Text, login: Text | None, timeout_s: float) -
             return _ANSWERS
         cause = _MYSQL_CAUSES.get(code, f"the server answers with error {code}")
         return Answer(FAILS, cause, is_rejected=code != _MYSQL_TOO_MANY)
-    return _logged_in(login, is_read_only=is_read_only)
+    return _logged_in(settings, login, {_READ_ONLY: read_only not in (0, "OFF"), _NO_TABLE: not has_table})
 
 
 def _redis(address: str, settings: Text, login: Text | None, timeout_s: float) -> Answer:
@@ -306,7 +341,7 @@ def _redis(address: str, settings: Text, login: Text | None, timeout_s: float) -
         return Answer(FAILS, "the server refuses the login or the database", True) if login else _ANSWERS
     finally:
         connection.disconnect()
-    return _logged_in(login, is_read_only=is_replica)
+    return _logged_in(settings, login, {_READ_ONLY: is_replica})
 
 
 if __name__ == "__main__":

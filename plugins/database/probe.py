@@ -40,20 +40,22 @@ _MODES = {
 def targets(view: View, name: str) -> Iterator[Target]:
     """Yield the databases that the resource's files may name. ``name`` is the plugin's setting."""
     sources = [template.src.partition(":") for template in view.resource.templates]
-    has_only_one = name and all(
+    has_only_one = all(
         plugin == model.PLUGIN and file not in _OF_ALL_DATABASES for plugin, _, file in sources
     )
     for database in model.valid_databases(view):
-        is_used = database.name == name or not has_only_one
+        is_used = database.name == name or not (name and has_only_one)
         is_elsewhere = database.has_service or "hostaddr" in database.options
         if is_used and database.engine in _SETTINGS and not is_elsewhere:
+            # The only database of the files stays the same target, whichever key it comes from.
+            title = "database" if has_only_one and not name else f"database {database.name}"
             try:
-                yield _target(database)
+                yield _target(title, database)
             except RenderError:  # Its options are wrong, so no file has it.
                 continue
 
 
-def _target(database: Database) -> Target:
+def _target(title: str, database: Database) -> Target:
     """Return the target of a database. Raises RenderError."""
     given = options.standard(database, database.options, set())
     names = _SETTINGS[database.engine]
@@ -64,7 +66,7 @@ def _target(database: Database) -> Target:
     if found := doubts.about(database, given):
         settings["doubts"] = json.dumps(found)
     addresses = tuple(_address(database.engine, host, port) for host, port in database.hosts)
-    return Target(model.PLUGIN, f"database {database.name}", addresses, settings, _login(database, given))
+    return Target(model.PLUGIN, title, addresses, settings, _login(database, given))
 
 
 def _address(engine: str, host: str, port: int) -> str:
@@ -132,10 +134,12 @@ def probe(wanted: Sequence[Target], timeout_s: float) -> list[Probe]:
     return [_answered(target, *answer) for target, answer in zip(wanted, answers, strict=True)]
 
 
-def _answered(target: Target, result: str, address: str, cause: str, is_rejected: bool, doubt: str) -> Probe:
-    """Return the probe for the helper's answer, together with the doubts that the keys raise."""
-    found = filter(None, (doubt, *json.loads(target.settings.get("doubts", "[]"))))
-    return Probe(target.name, ProbeResult(result), address, cause, is_rejected, tuple(found))
+def _answered(
+    target: Target, result: str, address: str, cause: str, is_rejected: bool, seen: Sequence[str]
+) -> Probe:
+    """Return the probe for the helper's answer. Its doubts are those ``seen``, and those about the keys."""
+    found = (*seen, *json.loads(target.settings.get("doubts", "[]")))
+    return Probe(target.name, ProbeResult(result), address, cause, is_rejected, found)
 
 
 def _unanswered(target: Target, result: ProbeResult, cause: str) -> Probe:

@@ -61,7 +61,7 @@ class Prober:
     def compare(self, plan: Plan, snapshot: Snapshot) -> Comparison:
         """Find the targets of the plan and of the files on disk, without trying any."""
         manifest, leased = self.state.manifest(), self.state.leased()
-        standing = manifest.on_disk
+        standing = manifest.on_disk if manifest.on_disk.hash else _found_by(plan)
         old, new, changed = self._targets_of(standing, partial(self._on_disk, standing)), {}, []
         edited = self._edited_targets(plan, standing)
         for target in self._targets(_contents_of(plan), plan.target.hash, snapshot):
@@ -140,7 +140,9 @@ class Prober:
             if (counts_unproven or name in worked) and each.digest not in same
         ]
         found = self._try(wanted, contents, content.revision)
-        compared = (probes.compared_with(each.probe, found[each.target.name], each.target) for each in wanted)
+        compared = (
+            probes.compared_with([each.probe], found[each.target.name], each.target) for each in wanted
+        )
         return [probe for probe in compared if probe.result is ProbeResult.FAILS]
 
     # --- finding targets ---
@@ -157,7 +159,7 @@ class Prober:
     def _targets_of(self, content: Content, contents: _Contents) -> dict[str, SavedTarget]:
         """Return the saved targets of files, or else those that show without their keys."""
         saved = self.saved.of(content.hash)
-        if saved is not None or not content.hash:
+        if saved is not None or not content.files:
             return saved or {}
         return {
             each.name: SavedTarget(each, each.digest)
@@ -193,10 +195,12 @@ class Prober:
         # An old target that works now has worked here. One that stops working shows that a rejected
         # password may just have become the right one, without any further rejection.
         failing = [name for name in comparison.changed if found[name].result is ProbeResult.FAILS]
-        doubtful = [name for name in failing if name not in worked or found[name].is_rejected]
+        doubtful = {name for name in failing if name not in worked or found[name].is_rejected}
+        doubtful.update(name for name in comparison.changed if found[name].doubts)
         old = [comparison.old[name] for name in doubtful if name in comparison.old]
         on_disk = partial(self._on_disk, comparison.standing)
-        for name, probe in self._try(old, on_disk, comparison.standing.revision).items():
+        with_old = self._try(old, on_disk, comparison.standing.revision)
+        for name, probe in with_old.items():
             digest = comparison.old[name].digest
             if probe.result is ProbeResult.WORKS:
                 worked.add(name)
@@ -206,7 +210,8 @@ class Prober:
                 self.memory.allow_login(new[name].digest)
                 found |= try_new([new[name]])
         for name in comparison.old.keys() & comparison.changed:
-            found[name] = probes.compared_with(comparison.old[name].probe, found[name], new[name].target)
+            earlier = comparison.old[name].probe, with_old.get(name)
+            found[name] = probes.compared_with(earlier, found[name], new[name].target)
         return found, worked | {name for name, probe in found.items() if probe.result is ProbeResult.WORKS}
 
     def _made_harmless(self, new: SavedTarget, old: SavedTarget | None) -> SavedTarget:
@@ -281,6 +286,12 @@ def _decide(
         worked=[*names, *worked],
         is_forced=is_forced,
     )
+
+
+def _found_by(plan: Plan) -> Content:
+    """Return the files that a resource's first apply replaces. What works with those has worked here."""
+    replaced = (action.dest for action in plan.actions if action.kind is ActionKind.REPLACE)
+    return Content(files={dest: plan.target.files[dest] for dest in replaced})
 
 
 def _contents_of(plan: Plan) -> dict[str, bytes]:

@@ -51,11 +51,12 @@ def decide(
     return Decision(tuple(obstacles), tuple(warnings))
 
 
-def compared_with(earlier: Probe | None, probe: Probe, target: Target) -> Probe:
-    """Return the probe of the target; a failed one if it has a doubt that the working ``earlier`` lacks."""
-    if earlier is None or earlier.result is not ProbeResult.WORKS or probe.result is ProbeResult.FAILS:
+def compared_with(earlier: Iterable[Probe | None], probe: Probe, target: Target) -> Probe:
+    """Return the probe of the target; a failed one for a doubt that a working ``earlier`` one lacks."""
+    if probe.result is ProbeResult.FAILS:
         return probe
-    new = [doubt for doubt in probe.doubts if doubt not in earlier.doubts]
+    working = [each for each in earlier if each is not None and each.result is ProbeResult.WORKS]
+    new = [doubt for doubt in probe.doubts if any(doubt not in each.doubts for each in working)]
     if not new:
         return probe
     return replace(probe, result=ProbeResult.FAILS, address=", ".join(target.addresses), cause=", ".join(new))

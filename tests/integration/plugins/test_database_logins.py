@@ -107,6 +107,8 @@ def postgresql() -> Iterator[Site]:
             password = PASSWORD.replace("'", "''")
             cluster.execute(f'CREATE DATABASE "{NAME}"')
             cluster.execute("CREATE DATABASE app", f"CREATE ROLE app LOGIN PASSWORD '{password}'")
+            cluster.execute("CREATE TABLE orders ()", "GRANT ALL ON orders TO app", dbname="app")
+        secure.execute("CREATE TABLE prices ()", "GRANT SELECT ON prices TO app")
         plain.execute("ALTER ROLE app SET default_transaction_read_only = on")
         query = (
             "SELECT CASE WHEN ssl THEN 'TLS' ELSE 'plain' END FROM pg_stat_ssl WHERE pid = pg_backend_pid()"

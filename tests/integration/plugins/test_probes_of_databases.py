@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import json
+import os
+import shlex
 import shutil
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 from redis import Redis
@@ -42,7 +46,7 @@ def probes(databases: Mapping[Any, Mapping[str, Any]], *, logs_in: bool = True) 
         for number, fields in enumerate(databases.values())
     }
     plugin = plugin_module("database")
-    targets = plugin.agent_targets(RESOURCE, snapshot_of(keys))
+    targets = plugin.agent_targets(RESOURCE, {}, snapshot_of(keys))
     targets = [target if logs_in else replace(target, login=None) for target in targets]
     found = dict(zip(databases, plugin.agent_probe(RESOURCE, targets), strict=True))
     assert not [probe for probe in found.values() if "secret" in str(probe) or PASSWORD in str(probe)]
@@ -116,25 +120,29 @@ def test_several_hosts(postgresql: Site) -> None:
     ]
 
 
-def test_the_doubts_about_postgresql(postgresql: Site) -> None:
-    """The server without TLS takes only reads."""
+def test_the_doubts_about_postgresql(postgresql: Site, tmp_path: Path) -> None:
+    """The server without TLS takes only reads, and so does the table in the database postgres."""
+    private = Path(shutil.copy(postgresql.issuer.ca, tmp_path))
+    private.chmod(0o600)
+    good = partial(postgresql.fields, "good")
     cases = [
-        ("good", {"connect_timeout": 5, "options": "-c search_path=app"}, ""),
-        ("no TLS", {}, "takes no writes"),
-        ("no TLS", {"target_session_attrs": "any"}, ""),
-        ("good", {"sslmode": "verify-full"}, "not trusted"),
-        ("good", {"conect_timeout": 5}, "does not know the option 'conect_timeout'"),
-        ("good", {"connect_timeout": "5s"}, "refuses the value of the option 'connect_timeout'"),
+        (good({"connect_timeout": 5, "options": "-c search_path=public"}), []),
+        (postgresql.fields("no TLS", {}), ["takes no writes"]),
+        (postgresql.fields("no TLS", {"target_session_attrs": "any"}), []),
+        (good({"sslmode": "verify-full"}), ["not trusted"]),
+        (good({"sslmode": "verify-ca", "sslrootcert": str(private)}), ["only root"] * (os.geteuid() == 0)),
+        (good({"conect_timeout": 5}), ["does not know the option 'conect_timeout'"]),
+        (good({"connect_timeout": "5s"}), ["refuses the value of the option 'connect_timeout'"]),
+        (good({"options": "-c search_path=pubilc"}), ["sees no table"]),
+        (good({}, database="postgres"), ["may write no table"]),
+        (good({}, database=logins.NAME), ["sees no table", "may write no table"]),
+        ({"url": f"postgresql://127.0.0.1:{postgresql.places['good'][1]}/app"}, ["name no user"]),
     ]
-    databases = {number: postgresql.fields(name, given) for number, (name, given, _) in enumerate(cases)}
-    databases[-1] = {"url": f"postgresql://127.0.0.1:{postgresql.places['good'][1]}/app"}
-    databases[-2] = postgresql.fields("good", {"options": "-c serch_path=app"})
-    *found, without_user, refused = probes(databases).values()
-    for probe, (_, given, doubt) in zip(found, cases, strict=True):
-        assert probe.result is not FAILS and [doubt in each for each in probe.doubts] == [True] * bool(
-            doubt
-        ), given
-    assert without_user.doubts == ("the keys name no user",)
+    databases = [*(fields for fields, _ in cases), good({"options": "-c serch_path=app"})]
+    *found, refused = probes(dict(enumerate(databases))).values()
+    for probe, (_, doubts) in zip(found, cases, strict=True):
+        assert probe.result is not FAILS and len(probe.doubts) == len(doubts), probe.doubts
+        assert all(map(str.__contains__, probe.doubts, doubts)), probe.doubts
     assert (refused.result, refused.cause) == (FAILS, "the server refuses what the option 'options' sets")
 
 
@@ -152,6 +160,8 @@ def test_the_doubts_about_mariadb(tmp_path: Path) -> None:
             "user": "app",
             "password": "x",
         }
+        assert probes({1: fields})[1].doubts == ("the user sees no table in it",)
+        server.execute("CREATE TABLE app.orders (id INT)")
         names = ("connect_timeout", "connectTimeout", "read_timeout", "conect_timeout")
         found = probes({name: fields | {"options": {name: 5}} for name in names})
         assert [name for name in names if found[name].doubts] == ["conect_timeout"]
@@ -244,10 +254,55 @@ def test_a_wrong_password_restarts_nothing(postgresql: Site, tmp_path: Path) -> 
 
     try:
         apply()
-        with pytest.raises(ProbeError, match=r"database app: 127\.0\.0\.1:\d+: the user or the password"):
+        with pytest.raises(ProbeError, match=r"database: 127\.0\.0\.1:\d+: the user or the password"):
             apply(password="wrong-secret")
     finally:
         applier.stop()
     assert "wrong-secret" not in (tmp_path / "db.json").read_text()
     assert (tmp_path / "restarts").read_text() == "restart\n"
     assert "pg8000" not in set(sys.modules) - loaded
+
+
+@pytest.mark.parametrize(
+    ("template", "text"),
+    [
+        ("env.j2", "export DATABASE_URL={url} # main\n"),
+        (
+            "libpq.env.j2",
+            "PGHOST=127.0.0.1\nPGPORT={port}\nPGUSER=app\nPGDATABASE=app\nPGPASSWORD={password}\n",
+        ),
+        ("spring.properties.j2", "spring.datasource.url = jdbc\\:{jdbc}\nspring.datasource.username=app\n"),
+    ],
+)
+def test_a_working_file_is_kept_from_a_wrong_first_value(
+    postgresql: Site, tmp_path: Path, template: str, text: str
+) -> None:
+    """Nor does it get the database of another key, which has no tables."""
+    port, password = postgresql.places["good"][1], quote(PASSWORD, safe="")
+    before = text.format(
+        url=f"'postgres://app:{password}@127.0.0.1:{port}/app'",
+        jdbc=f"postgresql://127.0.0.1:{port}/app?password={password}",
+        port=port,
+        password=shlex.quote(PASSWORD),
+    )
+    resource = f"""[resource]\nkeys = ["/databases"]\n[probe]\ntimeout = "{REQUEST_S:g}s"
+[plugins.database]\nkeep_other_lines = true\nenv_reader = "shell"
+[[template]]\nsrc = "database:{template}"\ndest = "{tmp_path}/file"\nsensitive = true\nmode = "0600"\n"""
+    settings = with_agent_limits(f'state_dir = "{tmp_path}/state"\nruntime_dir = "{tmp_path}/run"\n')
+    write_tree(tmp_path, {"agent.toml": settings, "conf.d/db.toml": resource, "file": before})
+    config = load(str(tmp_path / "agent.toml"))
+    applier = applier_of(config)
+
+    def apply(name: str, **fields: str) -> None:
+        keys = {f"/databases/{name}": json.dumps(postgresql.fields("good", {}, **fields))}
+        applier.run(config.resources[0], snapshot_of(keys))
+
+    try:
+        with pytest.raises(ProbeError, match="the user or the password is wrong"):
+            apply("app", password="wrong-secret")
+        assert (tmp_path / "file").read_text() == before
+        apply("app")
+        with pytest.raises(ProbeError, match="sees no table"):
+            apply("test", database=logins.NAME)
+    finally:
+        applier.stop()

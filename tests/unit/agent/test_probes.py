@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from dataclasses import replace
 from pathlib import Path
 
@@ -164,6 +165,24 @@ def test_a_doubt_that_the_value_in_force_has_stops_nothing(host):
     assert not host.put().findings.warnings
     host.restart()
     assert not host.put(host="db3").findings.warnings and "db3" in host.file
+
+
+def test_a_doubt_that_the_value_in_force_has_lost_counts_again(host):
+    host.database.standbys = {"db2"}
+    host.put(host="db2", force=True)
+    host.put()
+    host.database.standbys = {"db1"}
+    host.waits(host="db1")
+
+
+def test_a_command_that_passes_with_the_file_before_the_first_apply_has_worked(tmp_path):
+    host = Host(tmp_path, '[probe]\ncmd = "grep -q good {{src}}"')
+    (tmp_path / "app.conf").write_text("good by hand")
+    host.waits(value="bad")
+    (tmp_path / "app.conf").write_text("poor by hand")
+    shutil.rmtree(tmp_path / "state")
+    host.restart('[probe]\ncmd = "grep -q good {{src}}"')
+    assert host.put().findings.warnings and "bad" in host.file
 
 
 def test_an_old_primary_that_has_become_a_standby_is_no_way_back(host):
