@@ -48,6 +48,8 @@ def as_keys(
             values = _values(shared_file.FORMATS[template.src], files[template.dest])
             known = _FIELDS.get(template.src, of_env)
             if fields := {field: values[variable] for variable, field in known.items() if variable in values}:
+                if "@" in fields.get("url", ""):  # Beside a whole login, the others may mean anything.
+                    fields = {"url": fields["url"]}
                 key = f"{resource.prefix}/databases/{name or 'main'}"
                 return replace(empty, entries={key: Entry(json.dumps(fields).encode(), 0)})
     return empty

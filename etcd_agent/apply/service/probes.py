@@ -51,9 +51,12 @@ def decide(
     return Decision(tuple(obstacles), tuple(warnings))
 
 
-def compared_with(earlier: Iterable[Probe | None], probe: Probe, target: Target) -> Probe:
-    """Return the probe of the target; a failed one for a doubt that a working ``earlier`` one lacks."""
-    if probe.result is ProbeResult.FAILS:
+def compared_with(earlier: Sequence[Probe | None], probe: Probe, target: Target) -> Probe:
+    """Return the probe of the target; a failed one for a doubt that a working ``earlier`` one lacks.
+
+    If the server rejects the earlier login by now, waiting would only make the outage longer.
+    """
+    if probe.result is ProbeResult.FAILS or any(each is not None and each.is_rejected for each in earlier):
         return probe
     working = [each for each in earlier if each is not None and each.result is ProbeResult.WORKS]
     new = [doubt for doubt in probe.doubts if any(doubt not in each.doubts for each in working)]

@@ -1,6 +1,7 @@
 """The login in a file that the agent has not written."""
 
 import json
+from urllib.parse import unquote, urlsplit
 
 import pytest
 from hypothesis import given, settings
@@ -26,7 +27,12 @@ def test_a_written_login_is_read_back(src, password):
     keys = {"/databases/main": json.dumps({"host": "db", "user": "ann", "password": password})}
     resource = resource_of("database", {"env_reader": "shell"})
     (fields,) = read(src, rendered("database", resource, keys, src.partition(":")[2]).encode())
-    assert (fields["user"], fields["password"]) == ("ann", password)
+    assert fields.get("password", unquote(urlsplit(fields.get("url", "")).password or "")) == password
+
+
+def test_a_url_with_a_login_stands_alone():
+    content = b"DATABASE_NAME=label\nDATABASE_URL=postgres://ann:pw@db/shop\n"
+    assert read("database:env.j2", content) == [{"url": "postgres://ann:pw@db/shop"}]
 
 
 @pytest.mark.parametrize("src", TEMPLATES)

@@ -167,6 +167,12 @@ def test_a_doubt_that_the_value_in_force_has_stops_nothing(host):
     assert not host.put(host="db3").findings.warnings and "db3" in host.file
 
 
+def test_no_doubt_holds_up_a_password_that_has_replaced_the_old_one(host):
+    host.database.standbys, host.database.password = {"db1"}, "second-secret"
+    host.put(password="second-secret")
+    assert "second-secret" in host.file
+
+
 def test_a_doubt_that_the_value_in_force_has_lost_counts_again(host):
     host.database.standbys = {"db2"}
     host.put(host="db2", force=True)
