@@ -61,8 +61,8 @@ class StateFolder:
         self.generations = Generations(files, f"{path}/generations")
         self.acls = SavedAcls(files, f"{path}/acls")
 
-    def saved_targets(self, *, most: int, keeps_logins: bool) -> SavedTargets:
-        """What the latest ``most`` contents of the files point to."""
+    def saved_targets(self, *, most: int = 1, keeps_logins: bool = False) -> SavedTargets:
+        """What the latest contents of the files point to. The arguments matter only for saving."""
         return SavedTargets(self._files, self._path, most=most, keeps_logins=keeps_logins)
 
     def own(self, files: Mapping[str, _T]) -> Mapping[str, _T]:

@@ -70,7 +70,8 @@ def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
     if not applied.changed:
         failed |= {check: "it has no server" for check, lines in servers.items() if not _request_count(lines)}
     return [
-        Problem(f"{check}: {reason}", f"upstream {check.upstream}", check=check.upstream)
+        # The check has the name of its target, so that it does not roll a forced change back.
+        Problem(f"{check}: {reason}", f"upstream {check.upstream}", check=f"upstream {check.upstream}")
         for check, reason in failed.items()
         if not any(inclusion.unread(conf, {due[check]: files[due[check]]}))
     ]

@@ -6,7 +6,7 @@ import itertools
 import logging
 import re
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Reloading, States
@@ -26,19 +26,30 @@ _RELOAD_ARGUMENT = re.compile(r"[ =]-{0,2}(reload|graceful|(SIG)?(HUP|USR1|USR2)
 
 
 class HealthChecks:
-    """The checks of ``[health]`` and of all plugins. ``sleep`` waits between two tries."""
+    """The checks of ``[health]`` and of all plugins. ``sleep`` waits between two tries.
+
+    ``forced`` gives the names of the checks whose targets are known to fail.
+    """
 
     def __init__(
-        self, resource: Resource, plugins: PluginSet, memory: Memory, sleep: Callable[[float], None]
+        self,
+        resource: Resource,
+        plugins: PluginSet,
+        memory: Memory,
+        sleep: Callable[[float], None],
+        forced: Callable[[], Collection[str]] = tuple,
     ) -> None:
         self._resource = resource
         self._plugins = plugins
         self._memory = memory
         self._sleep = sleep
+        self._forced = forced
 
     def failing(self, applied: Applied, *, before_apply: bool = False) -> Failing:
         """Run each check once; ``before_apply``, only those that allow it."""
-        return self._plugins.failing_checks(self._resource, applied, before_apply=before_apply)
+        failing = self._plugins.failing_checks(self._resource, applied, before_apply=before_apply)
+        forced = self._forced() if failing else ()
+        return {name: message for name, message in failing.items() if name not in forced}
 
     def repeat(self, check: Callable[[], Failing], *, retries: int, start_s: float = 0.0) -> Failing:
         """Call ``check`` until it passes, or until both the retries and the time ``start_s`` are used up."""

@@ -16,6 +16,7 @@ from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import AgentError
 from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.probe import ProbeResult
 from etcd_agent.model.results import Applied
 from etcd_agent.model.service import are_left_alone, was_stopped_or_restarted
 from etcd_agent.model.settings import Resource
@@ -61,7 +62,22 @@ class Inspector:
 
     def health_checks(self, pause: Callable[[float], None] | None = None) -> HealthChecks:
         """Return the resource's health checks. ``pause`` waits between two tries."""
-        return HealthChecks(self._resource, self._plugins, self._memory, pause or self.pause)
+        return HealthChecks(self._resource, self._plugins, self._memory, pause or self.pause, self._forced)
+
+    def _forced(self) -> list[str]:
+        """Return the checks of the targets that have worked, and whose probe fails with the files on disk.
+
+        Someone has forced those, as for maintenance, and the probe's warning says so.
+        """
+        if self._resource.probe is None:
+            return []
+        saved = self._state.saved_targets().of(self._state.manifest().on_disk.hash) or {}
+        proven = (saved[name] for name in saved.keys() & self._state.record().proven_targets)
+        return [
+            f"{each.target.plugin}:{each.target.name}"
+            for each in proven
+            if each.probe is not None and each.probe.result is ProbeResult.FAILS
+        ]
 
     def at_rest(self, content: Content) -> Applied:
         """Return the hooks' argument when no reload is under way. It lacks files with ``action = "none"``."""

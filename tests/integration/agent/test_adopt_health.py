@@ -145,6 +145,17 @@ def test_only_harmful_changes_fail(web: Web) -> None:
     assert web.put("tls", 201)[0] == 0
 
 
+def test_a_forced_change_stays_until_the_next_one(web: Web) -> None:
+    assert web.adopt("--yes")[0] == 0
+    web.hurry()
+    assert web.command("once")[0] == 0
+    web.client.put("/demo/nginx/upstreams/shop/servers/1", f"127.0.0.1:{free_ports(1)[0]}")
+    assert web.command("once")[0] != 0 and web.status_of("shop") == 200
+    assert (web.command("apply", "--force", "nginx")[0], web.status_of("shop")) == (0, 502)
+    assert (web.put("tls", 500)[0], web.put("tls", 201)[0], web.status_of("shop")) == (5, 0, 502)
+    assert (web.put("shop", 201)[0], web.put("shop", 500)[0], web.status_of("shop")) == (0, 5, 201)
+
+
 def test_a_site_that_is_down_neither_hides_nor_fails_the_change_of_another(web: Web) -> None:
     assert web.adopt("--yes")[0] == 0
     web.hurry()
