@@ -69,7 +69,7 @@ def decode(content: bytes, kind: Kind) -> Invitation:
         text = re.sub(r"[\s>]", "", text_of(content, wide=True))
     except ValueError:
         text = "?"
-    encoded = re.findall(rf"(?={_MARK}([A-Za-z0-9+/]*))", text)
+    encoded = re.findall(rf"(?={_MARK}([A-Za-z0-9+/=]*))", text)
     if not encoded:
         found = "not an invitation" if text else "empty"
         raise SetupError(f"the input is {found}: expected the output of `etcd-pyctl invite {kind}`")
@@ -89,11 +89,13 @@ def decode(content: bytes, kind: Kind) -> Invitation:
     return invitation
 
 
-def _unpacked(letters: str) -> bytes:
-    """Return the data that these letters of Base64 begin with. Raises ValueError or zlib.error."""
-    stream = zlib.decompressobj()
-    # A last letter that stands alone is no Base64, so it belongs to the text after the invitation.
-    data = stream.decompress(base64.b64decode(letters[: len(letters) - (len(letters) % 4 == 1)] + "=="))
-    if not stream.eof:
+def _unpacked(text: str) -> bytes:
+    """Return the data that this Base64 begins with; other words may follow. Raises ValueError, zlib.error."""
+    letters, stream = text.partition("=")[0], zlib.decompressobj()
+    # A last letter that stands alone is no Base64, so it belongs to the words after the invitation.
+    packed = base64.b64decode(letters[: len(letters) - (len(letters) % 4 == 1)] + "==")
+    data = stream.decompress(packed)
+    used = packed[: len(packed) - len(stream.unused_data)]
+    if not stream.eof or not text.startswith(base64.b64encode(used).decode()):
         raise ValueError
     return data
