@@ -117,7 +117,7 @@ test-packages: machines deb ## install, run, upgrade and remove the packages on 
 	@$(PACKAGE_TESTS)
 
 test-no-harm: machines rpm ## each kind of service under each event, and the rotation of a password, on booted machines (root)
-	@$(ON_MACHINES) $(NO_HARM_TESTS)
+	@$(ON_MACHINES) -n 2 --dist loadfile $(NO_HARM_TESTS)
 
 test-groups: machines rpm ## everyday mistakes on the three hosts of the first hour, under traffic (root)
 	@$(ON_MACHINES) $(GROUP_TESTS)
