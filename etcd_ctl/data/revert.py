@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 from datetime import datetime
 
@@ -109,12 +109,28 @@ def revert(
             delivery.after(client, (KeyChange(key, wanted.get(key)) for key in undone))
             return
         show_plan(changes)
+        _name_other_authors(client, spans, {each.key for each in changes}, (first, change or 0), settings)
         selection.warn_of_neighbours((each.key for each in changes), "--exact reverts only that one key")
         if patch:
             show_values(client, changes, f"revision {first - 1}", show_secrets=show_secrets)
         if not note and changelog.records_authors(client):
             note = REVERT_NOTE + (f"of revision {change}" if change else f"to revision {first - 1}")
         carry_out(client, changes, dry_run=dry_run, yes=yes, note=note, propose=propose, delivery=delivery)
+
+
+def _name_other_authors(
+    client: Client, spans: Sequence[Span], keys: Set[bytes], revisions: tuple[int, int], settings: Settings
+) -> None:
+    """Say which changes of other people are taken back. ``revisions``: the first and the last; 0 is now."""
+    user, (first, last) = settings.user_name(), revisions
+    if not user or not changelog.records_authors(client):
+        return
+    lines = [
+        f"this takes back revision {each.revision} {byline(each)}"
+        for each in changelog.log(client, spans, min_revision=first, max_revision=last, keys_only=True)
+        if each.user not in ("", user) and any(event.kv.key in keys for event in each.events)
+    ]
+    _name_some(lines, len(lines))
 
 
 def _revision(client: Client, spans: Sequence[Span], target: str) -> int:

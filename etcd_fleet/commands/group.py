@@ -13,6 +13,8 @@ import click
 from etcd_client import Client, changelog
 from etcd_common.display.streams import echo
 from etcd_fleet.commands.caller import Caller, json_option, paths_of
+from etcd_fleet.commands.reviewing import changes_to_review, review, yes_option
+from etcd_fleet.operator.actions import promotable
 from etcd_fleet.operator.errors import NotApplicable, needing
 from etcd_fleet.operator.groups import readable_groups
 from etcd_fleet.operator.queries import check_group_exists, read_group
@@ -130,10 +132,11 @@ def _option(name: str, metavar: str, parse: Callable[[str], Any], text: str) -> 
 @click.option("--on-failure", type=click.Choice(["halt", "undo"]), help="what follows a failure")
 @click.option("--unset", multiple=True, type=click.Choice(list(SETTINGS)), help="leave it to agent.toml")
 @click.option("-m", "--message", "note", default="", help="why: a note for the history")
-def group_set(caller: Caller, name: str, unset: Sequence[str], note: str, **options: Any) -> None:
+@yes_option
+def group_set(caller: Caller, name: str, unset: Sequence[str], note: str, yes: bool, **options: Any) -> None:
     """Change settings of a group's policy, which outranks agent.toml.
 
-    The other settings stay. An open rollout follows the new policy at once.
+    The other settings stay. An open rollout follows the new policy at once, which may end its pause.
 
     \b
     Example:
@@ -149,6 +152,7 @@ def group_set(caller: Caller, name: str, unset: Sequence[str], note: str, **opti
             check_group_exists(client, paths, caller.report_prefix)
         except NotApplicable as error:  # A policy may come before the hosts.
             echo(f"warning: {error}", err=True)
+        _review_stopped_rollouts(client, caller, paths, is_sure=yes)
         policy = _change(client, caller, paths, {**{setting: {} for setting in unset}, **given}, note)
         records = read_group(client, paths)
     echo(*policies.policy_lines(policy))
@@ -156,6 +160,17 @@ def group_set(caller: Caller, name: str, unset: Sequence[str], note: str, **opti
         echo(f"warning: rollouts wait for canaries that are not in the group: {', '.join(absent)}", err=True)
     for warning in policy_warnings(records):
         echo(f"warning: {warning}", err=True)
+
+
+def _review_stopped_rollouts(client: Client, caller: Caller, paths: Paths, *, is_sure: bool) -> None:
+    """List the changes that a new policy may release, and ask if they are other people's."""
+    stopped = promotable(read_group(client, paths), to_all=False)
+    for each in stopped:
+        echo(
+            f"rollout {each.resource} #{each.number} is {each.state}; the new policy may let it go on",
+            err=True,
+        )
+    review(caller, changes_to_review(client, stopped), "Apply the policy to", is_sure=is_sure)
 
 
 def _given_settings(

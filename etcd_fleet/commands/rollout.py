@@ -16,12 +16,12 @@ import click
 from etcd_client import Client, PermissionDenied
 from etcd_client.changeset import KeyChange
 from etcd_common import durations
-from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.questions import is_confirmed, is_interactive
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 from etcd_fleet.commands.caller import NOT_WELL, Caller, json_option, paths_of, redraws, watch_option
+from etcd_fleet.commands.reviewing import changes_to_review, review, yes_option
 from etcd_fleet.operator import actions
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.groups import readable_groups
@@ -31,7 +31,6 @@ from etcd_fleet.operator.review import (
     changes_of,
     may_revert,
     objection_to_undo,
-    other_authors,
     undone_rollouts,
 )
 from etcd_fleet.operator.status import GroupView
@@ -39,8 +38,6 @@ from etcd_fleet.operator.undo import plan_undo, request_undo
 from etcd_fleet.operator.undone import failed_hosts, resume_warnings
 from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.paths import Paths
-from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Change
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.undo_scope import UndoTargets
 from etcd_fleet.views.hosts import rows, table
@@ -72,7 +69,6 @@ _number = click.option(
     metavar="N",
     help="with --resource: refuse if a newer rollout has begun",
 )
-_yes = click.option("--yes", is_flag=True, help="do not ask if it includes other people's changes")
 
 
 def _check_group(client: Client, caller: Caller, paths: Paths, *, is_refused: bool = False) -> None:
@@ -275,7 +271,7 @@ def rollout_resume(caller: Caller, group: str | None, retry: bool) -> None:
 @_resource
 @_number
 @click.option("--all", "to_all", is_flag=True, help="skip all further stages and pauses, for an emergency")
-@_yes
+@yes_option
 def rollout_promote(
     caller: Caller, group: str | None, resource: str | None, number: int | None, to_all: bool, yes: bool
 ) -> None:
@@ -293,7 +289,7 @@ def rollout_promote(
         records = read_group(client, paths, resource)
         _check_number(records, resource, number)
         chosen = actions.promotable(records, to_all=to_all)
-        if _review(caller, _changes_to_review(client, chosen), "Release", is_sure=yes):
+        if review(caller, changes_to_review(client, chosen), "Release", is_sure=yes):
             for each in chosen:  # The coordinator would ignore the request for a replaced rollout.
                 actions.check_is_latest(read_group(client, paths), each.resource, each.number)
         promoted = actions.promote(client, records, by=caller.signature(), to_all=to_all)
@@ -348,7 +344,7 @@ def _check_number(group: Group, resource: str | None, number: int | None) -> Non
     "--to", type=click.IntRange(1), metavar="N", help="go back to the state after rollout N of the history"
 )
 @click.option("--keys/--no-keys", default=None, help="put the last good keys back; by default it asks")
-@_yes
+@yes_option
 def rollout_undo(
     caller: Caller,
     group: str | None,
@@ -376,10 +372,10 @@ def rollout_undo(
         records = read_group(client, paths, None if is_whole else resource)
         _check_number(records, resource, number)
         targets = plan_undo(records, to, resource)
-        changes = _changes_to_review(client, undone_rollouts(records, targets))
+        changes = changes_to_review(client, undone_rollouts(records, targets))
         if not (number or to):
-            _refuse_bad_return(client, caller, records, targets, changes)
-        if _review(caller, changes, "Undo", is_sure=yes):
+            _refuse_bad_return(client, caller, records, targets, keys=keys)
+        if review(caller, changes, "Undo", is_sure=yes):
             for name in targets:  # The request would also take back what has come during the question.
                 actions.check_is_latest(
                     read_group(client, paths), name, records.resources[name].progress.number
@@ -411,45 +407,27 @@ def rollout_undo(
     echo(f"the keys are still the new ones: {caller.program} rollout undo {same} --keys puts them back")
 
 
-def _changes_to_review(client: Client, rollouts: Sequence[Progress]) -> list[Change]:
-    """Return the changes of these rollouts, and say what else they carry, which has no author."""
-    for each in rollouts:
-        if each.templates:
-            echo(f"change   the templates or the resource file of {each.resource}", err=True)
-        if each.is_cut:
-            echo(
-                f"warning: rollout {each.resource} #{each.number} may have keys that it does not list",
-                err=True,
-            )
-    return changes_of(client, rollouts)
-
-
-def _review(caller: Caller, changes: Sequence[Change], verb: str, *, is_sure: bool) -> bool:
-    """List the changes, and ask at a terminal if some are other people's. Returns whether it has asked."""
-    for change in changes:
-        echo(change_line(change), err=True)
-    others = other_authors(changes, caller.user)
-    if is_sure or not others or not is_interactive():
-        return False
-    if not is_confirmed(f"{verb} the changes of {printable(', '.join(others))}?"):
-        raise NotApplicable("nothing was done")
-    return True
-
-
 def _refuse_bad_return(
-    client: Client, caller: Caller, group: Group, targets: UndoTargets, changes: Sequence[Change]
+    client: Client, caller: Caller, group: Group, targets: UndoTargets, *, keys: bool | None
 ) -> None:
     """Raise NotApplicable if an undo of whatever is the latest rollout would bring bad values back."""
-    objection = objection_to_undo(client, group, targets, may_be_revert=may_revert(changes, caller.user))
-    if not objection:
+    rollouts = undone_rollouts(group, targets)
+    for resource, to in targets.items():
+        own = changes_of(client, (each for each in rollouts if each.resource == resource))
+        is_doubtful = may_revert(own, caller.user)
+        if objection := objection_to_undo(client, group, {resource: to}, may_be_revert=is_doubtful):
+            break
+    else:
         return
-    for change in changes:
+    for change in changes_of(client, rollouts):
         echo(change_line(change), err=True)
-    resource = next(iter(targets))
-    options = ["--resource", resource, "--rollout", str(group.resources[resource].progress.number)]
-    command = shlex.join([caller.program, "rollout", "undo", group.paths.group, *options])
+    commands = []
+    for resource in targets:
+        options = ["--resource", resource, "--rollout", str(group.resources[resource].progress.number)]
+        options += ["--keys"] if keys else []
+        commands.append(shlex.join([caller.program, "rollout", "undo", group.paths.group, *options]))
     raise NotApplicable(
-        f"this undo would return to {objection}, so nothing was done. If you mean it: {command}"
+        f"this undo would return to {objection}, so nothing was done. If you mean it: {' && '.join(commands)}"
     )
 
 

@@ -334,7 +334,7 @@ def test_an_invited_group_checks_counts_and_undoes_changes(admin, tmp_path, monk
         assert admin("put /app/value old --wait").returncode == 0
         refusal = person("rollout undo checked --keys").stderr
         assert "were reverted" in refusal and "by root" in refusal
-        monkeypatch.setattr("etcd_fleet.commands.rollout.is_interactive", lambda: True)
+        monkeypatch.setattr("etcd_fleet.commands.reviewing.is_interactive", lambda: True)
         named = refusal.rpartition("etcd-pyctl")[2] + " --no-keys"
         assert (
             "changes of root? [y/N]" in person(named, "n\n").stderr and fleet.content("h00") == "old on h00\n"
@@ -345,3 +345,31 @@ def test_an_invited_group_checks_counts_and_undoes_changes(admin, tmp_path, monk
         (fleet.folder / "h00/templates/app.j2").write_text("{{")
         fleet.signal("h00", signal.SIGHUP)
         wait_until(lambda: "has refused its new configuration" in admin("fleet").stdout, "the report")
+
+
+def test_a_new_policy_and_a_revert_name_a_colleagues_change(admin, tmp_path, monkeypatch):
+    before = json.loads(admin("put /app/value old -w json").stdout)["header"]["revision"]
+    with AgentFleet(tmp_path, 2, []) as fleet:
+        for name in fleet.names:
+            path, folder = fleet.config(name), fleet.folder / name
+            path.write_text(
+                with_agent_limits(f'state_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\n')
+            )
+            text = admin(f"invite agent paused-{name} --group paused --read /app/").stdout
+            CliRunner().invoke(agent_cli, ["--config", str(path), "join"], input=text, catch_exceptions=False)
+        admin("group set paused --bake 0s")
+        fleet.start(*fleet.names)
+        person("join", admin("invite operator ida --write /app/ --group paused").stdout)
+        wait_until(lambda: all(fleet.content(name).startswith("old") for name in fleet.names), "the files")
+        assert admin("rollout status paused --wait").returncode == 0
+        admin("group set paused --waves 1:pause")
+        admin("put /app/value new")
+        wait_until(lambda: "PAUSED" in person("rollout status paused").stdout, "the pause")
+
+        monkeypatch.setattr("etcd_fleet.commands.reviewing.is_interactive", lambda: True)
+        assert "changes of root? [y/N]" in person("group set paused --waves none", "n\n").stderr
+        assert "1:pause" in person("group show paused").stdout
+        assert "by root: /app/value" in person("group set paused --waves none --yes").stderr
+        wait_until(lambda: all(fleet.content(name).startswith("new") for name in fleet.names), "the release")
+    assert "by root" in person(f"revert /app/ --to {before} --dry-run").stderr
+    assert "takes back" not in admin(f"revert /app/ --to {before} --dry-run").stderr
