@@ -347,6 +347,11 @@ def _agents(client: Client, prefix: str) -> dict[str, Agent]:
             for name, report in host.resources.items()
             if report.get("state") == State.APPLYING and report.get("error")
         ]
+        warnings = [
+            (name, str(found[0]))
+            for name, report in host.resources.items()
+            if isinstance(found := report.get("warnings"), list) and found
+        ]
         agents[host.name] = Agent(
             host.is_alive,
             failed,
@@ -355,6 +360,7 @@ def _agents(client: Client, prefix: str) -> dict[str, Agent]:
             waiting=waiting,
             untested=untested,
             failing=failing,
+            warnings=warnings,
             reload_refused=host.has_refused_reload,
         )
     return agents

@@ -529,6 +529,8 @@ def notices(cluster: Cluster) -> Iterator[str]:
         f"{name} on {host} is {state}" for host, agent in running for name, state in agent.unproven
     ]:
         yield f"{_listed(unproven)}; see etcd-pyctl fleet"
+    if warned := [(f"{name} on {host}", text) for host, agent in running for name, text in agent.warnings]:
+        yield f"{_listed([place for place, _ in warned])}: {warned[0][1]}; see etcd-pyctl fleet"
     if untested := sorted({name for _, agent in running for name in agent.untested}):
         yield f"neither a probe nor a health check protects {_listed(untested)}; see docs/reference/probes.md"
 

@@ -37,6 +37,8 @@ class Agent(NamedTuple):
     """Its resources with neither a probe nor a health check."""
     failing: Sequence[str] = ()
     """Its resources that are APPLYING, and whose service fails at present."""
+    warnings: Sequence[tuple[str, str]] = ()
+    """Its resources that have a warning, such as a forced change whose probe fails, each with the first."""
 
 
 @dataclass(slots=True)

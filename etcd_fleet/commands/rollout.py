@@ -8,6 +8,7 @@ import shlex
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -256,6 +257,10 @@ def rollout_resume(caller: Caller, group: str | None, retry: bool) -> None:
         _check_group(client, caller, paths)
         for warning in resume_warnings(client, paths):
             echo(warning, err=True)
+        with suppress(PermissionDenied):  # It asks no question, because scripts end a halt with it.
+            states = read_group(client, paths).resources.values()
+            going_on = [state.progress for state in states if state.progress.is_open]
+            review(caller, changes_to_review(client, going_on), "Release", is_sure=True)
         if retry:
             actions.resume_and_retry(client, paths, by=caller.signature())
             echo(f"group {paths.group} goes on, and its hosts try again what they have refused")
@@ -306,7 +311,10 @@ def rollout_promote(
 @_group
 @_resource
 @_number
-def rollout_force(caller: Caller, group: str | None, resource: str | None, number: int | None) -> None:
+@yes_option
+def rollout_force(
+    caller: Caller, group: str | None, resource: str | None, number: int | None, yes: bool
+) -> None:
     """Apply a change that waits for its probe.
 
     The hosts take it in their usual stages, with checks and health check. A later change is probed again.
@@ -320,6 +328,8 @@ def rollout_force(caller: Caller, group: str | None, resource: str | None, numbe
         _check_group(client, caller, paths, is_refused=True)
         records = read_group(client, paths, resource)
         _check_number(records, resource, number)
+        # The request names the changes in these records, so it releases none that come during the question.
+        review(caller, changes_to_review(client, actions.forcible(records)), "Force", is_sure=yes)
         forced = actions.force(client, records, by=caller.signature())
     if not forced:
         raise NotApplicable(f"no change of group {paths.group} waits for a probe")

@@ -78,6 +78,15 @@ def _can_promote(rollout: Progress, *, to_all: bool) -> bool:
     return rollout.state in (RolloutPhase.PAUSED, RolloutPhase.BLOCKED)
 
 
+def forcible(group: Group) -> list[Progress]:
+    """Return the rollouts whose change waits for a probe."""
+    return [
+        state.progress
+        for resource, state in group.resources.items()
+        if any(status.waits_for for status in group.living(resource).values())
+    ]
+
+
 def force(client: Client, group: Group, *, by: str) -> dict[str, str]:
     """Let all hosts apply each change that waits for a probe. Returns why each resource has waited."""
     forced = {}

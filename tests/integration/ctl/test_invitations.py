@@ -347,7 +347,7 @@ def test_an_invited_group_checks_counts_and_undoes_changes(admin, tmp_path, monk
         wait_until(lambda: "has refused its new configuration" in admin("fleet").stdout, "the report")
 
 
-def test_a_new_policy_and_a_revert_name_a_colleagues_change(admin, tmp_path, monkeypatch):
+def test_resume_a_new_policy_and_a_revert_name_a_colleagues_change(admin, tmp_path, monkeypatch):
     before = json.loads(admin("put /app/value old -w json").stdout)["header"]["revision"]
     with AgentFleet(tmp_path, 2, []) as fleet:
         for name in fleet.names:
@@ -369,6 +369,9 @@ def test_a_new_policy_and_a_revert_name_a_colleagues_change(admin, tmp_path, mon
         monkeypatch.setattr("etcd_fleet.commands.reviewing.is_interactive", lambda: True)
         assert "changes of root? [y/N]" in person("group set paused --waves none", "n\n").stderr
         assert "1:pause" in person("group show paused").stdout
+        assert person("rollout halt paused").returncode == 0
+        assert "by root: /app/value" in person("rollout resume paused").stderr
+        wait_until(lambda: "PAUSED" in person("rollout status paused").stdout, "the pause")
         assert "by root: /app/value" in person("group set paused --waves none --yes").stderr
         wait_until(lambda: all(fleet.content(name).startswith("new") for name in fleet.names), "the release")
     assert "by root" in person(f"revert /app/ --to {before} --dry-run").stderr

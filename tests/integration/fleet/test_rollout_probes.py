@@ -66,7 +66,9 @@ def test_a_change_waits_at_the_first_host(tmp_path):
 
         client.put("/app/value", "meant")
         reach("blocked", "early ab")
-        wait_until(lambda: ctl("rollout", "force", "web").returncode == 0, "a host waits")
+        wait_until(lambda: "WAITING_PROBE" in ctl("fleet").stdout, "a host waits")
+        wait_until(lambda: "change   revision" in ctl("rollout", "force", "web").stderr, "the force")
+        wait_until(lambda: "the probe fails" in ctl("doctor").stdout, "the note")
         reach("done", "meant ab")
         client.put("/app/value", "later")
         reach("blocked", "meant ab")
