@@ -665,7 +665,8 @@ class World:
         at = self.now + self.spent_s
         times.append(at)
         self.host.running[resource.name] = text
-        if resource.name == "top" and text and not applied.rollback:
+        # A pending reload of files that were written earlier does not wait for the required resource.
+        if resource.name == "top" and text and not applied.rollback and self.host.attempts["top", text] == 1:
             base, seen = self.host.running.get("base", ""), text.split()[1]
             if self.host.reloads["base"] == self.host.reloads_at_start["base"]:
                 # A service that was starting holds nothing back, since it may need the dependent's files.

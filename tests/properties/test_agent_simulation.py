@@ -115,6 +115,7 @@ def test_after_all_faults_the_newest_keys_are_applied(
     "seed",
     [
         pytest.param(1697, id="someone restarts the service during a late health check"),
+        pytest.param(1151, id="someone stops it during a late health check, which then passes"),
         pytest.param(1849, id="someone stops it during a rollback"),
         pytest.param(1390, id="it starts before a delayed reload, and crashes at each reload"),
         pytest.param(1361, id="it is unhealthy with the old files"),

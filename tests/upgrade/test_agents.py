@@ -29,6 +29,8 @@ def test_a_mixed_group_keeps_its_limits(earlier: list[str], tmp_path: Path, cana
         client.put("/app/value", "first")
         old = fleet.names[not canary_is_old :: 2]
         for name in old:
+            path = fleet.config(name)
+            path.write_text(path.read_text().partition("[render]")[0])  # The first release lacks that table.
             agent = stack.enter_context(
                 subprocess.Popen([f"{earlier[0]}-agent", "--config", fleet.config(name), "run"])
             )

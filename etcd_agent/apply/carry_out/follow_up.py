@@ -95,12 +95,16 @@ def check_health(work: Work, seen: Seen) -> PassOutcome | None:
     outcome = watch(work, seen, Watch())
     assert seen.at_rest is not None
     services = seen.at_rest.services
+    failing, failure = {}, None
     try:
-        failing = inspector.await_health(current, services)
+        failing = dict(inspector.await_health(current, services))
     except HealthError as error:
-        if name := inspector.interrupted_since(services, current):
-            return outcome.with_findings(service=f"{name} was stopped or restarted during its health check")
-        seen.failure = Failure(error, is_late=True)
+        failure = Failure(error, is_late=True)
+    # Then no result counts: a plugin's check also passes for a service that does not run.
+    if name := inspector.interrupted_since(services, current):
+        return outcome.with_findings(service=f"{name} was stopped or restarted during its health check")
+    if failure is not None:
+        seen.failure = failure
         return None
     if failing:
         step = Watch("the service fails its health check, as it did before the change", until_healthy=True)
