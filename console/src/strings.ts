@@ -312,6 +312,7 @@ export const CHINESE = {
   "not registered": "未注册",
   passing: "通过",
   failing: "失败",
+  "Only if this outage is meant on all hosts:": "仅当确实要让所有主机中断服务时：",
   "not checked yet": "尚未检查",
   "What this value would change": "该值将带来的变更",
   "Hosts that have answered: {count}; refusing the value: {refusing}.":

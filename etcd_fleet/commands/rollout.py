@@ -317,7 +317,8 @@ def rollout_force(
 ) -> None:
     """Apply a change that waits for its probe.
 
-    The hosts take it in their usual stages, with checks and health check. A later change is probed again.
+    This is for an outage that is meant, such as maintenance: all hosts take it, in their usual stages, and
+    the failing upstream does not roll it back. A later change is probed again.
 
     \b
     Example:

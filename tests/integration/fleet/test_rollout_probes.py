@@ -54,7 +54,7 @@ def test_a_change_waits_at_the_first_host(tmp_path):
 
         waited = ctl("put", "/app/value", "early", "--wait")
         assert waited.returncode and "waits for its probe: command" in waited.stdout
-        assert "next: etcd-pyctl rollout force web --resource app" in waited.stdout
+        assert "next: etcd-pyctl rollout undo web --resource app" in waited.stdout
         wait_until(lambda: ctl("fleet").stdout.count("WAITING_PROBE  ") == 1, "the report")
         assert "the change waits for its probe" in ctl("doctor").stdout
         probes = (tmp_path / "probes").read_text().splitlines()
@@ -74,3 +74,6 @@ def test_a_change_waits_at_the_first_host(tmp_path):
         reach("blocked", "meant ab")
         group = read_group(client, PATHS)
         assert group.halt is None and not group.resources["app"].failures
+        assert ctl("rollout", "undo", "web", "--keys").returncode == 0
+        assert client.get("/app/value").value == b"meant"
+        assert ctl("rollout", "status", "web", "--wait").returncode == 0

@@ -119,19 +119,22 @@ function Course({ group, rollout, reason }: { group: Group; rollout: Progress; r
   );
 }
 
-/** The hosts that wait for a probe although the rollout goes on, or has ended. Its record names no command then. */
+/** The command that forces a change past its probe, and the hosts that wait unless the rollout names them. */
 function Probing({ group, rollout }: { group: Group; rollout: Progress }) {
   const waiting = group.hosts.flatMap(({ name, isAlive, resources }) =>
     resources
       .filter((each) => isAlive && each.name === rollout.resource && each.state === "WAITING_PROBE")
       .map(({ error }) => ({ name, error })),
   );
-  if (!waiting[0] || rollout.waitsForProbe || rollout.isUndone) return null;
+  if (!waiting[0] || rollout.isUndone) return null;
   return (
     <>
-      <p class="note warn">
-        {named(waiting.map(({ name }) => name))}: {waiting[0].error}
-      </p>
+      {!rollout.waitsForProbe && (
+        <p class="note warn">
+          {named(waiting.map(({ name }) => name))}: {waiting[0].error}
+        </p>
+      )}
+      <p class="note">{t("Only if this outage is meant on all hosts:")}</p>
       <p class="literal long">
         etcd-pyctl rollout force {quoted(group.name)} --resource {quoted(rollout.resource)}
       </p>

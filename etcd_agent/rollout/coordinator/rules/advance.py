@@ -169,11 +169,11 @@ def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
         decision.admitted += stage.admitted
     decision.wait_notice = WaitNotice(WaitReason.BLOCKED, f"blocked: {obstacle.text}")
     advice = decision.command("promote" if _would_promotion_help(stage.tally, obstacle) else "undo")
-    if obstacle.reason is Reason.PROBE_FAILS:
-        advice = decision.command("force")
-    decision.set_phase(
-        RolloutPhase.BLOCKED, obstacle.reason, obstacle.text, advice=advice, waiting=obstacle.hosts
-    )
+    text = obstacle.text
+    if obstacle.reason is Reason.PROBE_FAILS:  # The advice must be harmless for a typo.
+        advice = decision.command("undo")
+        text += "; correct the key, or start what it names. `rollout force` causes this outage on all hosts"
+    decision.set_phase(RolloutPhase.BLOCKED, obstacle.reason, text, advice=advice, waiting=obstacle.hosts)
 
 
 def _would_promotion_help(tally: Tally, obstacle: Obstacle) -> bool:
