@@ -176,7 +176,8 @@ def judge(site):
     admin.shell("yum -y install etcd-py")
     for person in ("ann", "bob"):
         invite = f"etcd-pyctl invite operator {person} --write /nginx/ --write /shop/ --group web"
-        admin.shell(f"mkdir /home/{person} && ssh 10.0.0.1 {invite} | HOME=/home/{person} etcd-pyctl join")
+        admin.write(f"/home/{person}/invitation", first.shell(invite))
+        admin.shell(f"HOME=/home/{person} etcd-pyctl join /home/{person}/invitation")
     first.wait_for("test $(etcd-pyctl fleet | grep -c APPLIED) = 6")
     first.wait_for("etcd-pyctl rollout status web --wait && etcd-pyctl doctor")
     return judge
