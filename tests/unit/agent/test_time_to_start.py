@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from etcd_agent.apply.service import health
+from etcd_agent.apply.service.memory import Memory
 from etcd_agent.model.results import ROLLED_BACK
 from etcd_agent.model.settings import Health, Resource, UpstreamCheck
 from tests.unit.agent.support import Host, load_config
@@ -65,5 +66,5 @@ def test_an_upstream_that_hangs_is_not_retried_for_long(monkeypatch, check_s, is
         return {"app": "no answer"}
 
     resource = Resource("app", "app.toml", "", (), (), health=settings)
-    health.HealthChecks(resource, None, None, clock.append).repeat(check, retries=settings.retries)
+    health.HealthChecks(resource, None, Memory(), clock.append).repeat(check, retries=settings.retries)
     assert len(asked) == checks
