@@ -5,9 +5,11 @@ because it takes more time to import than everything else together.
 from __future__ import annotations
 
 import ssl
+import sys
 from collections.abc import Iterator
 from functools import partial
 from socket import SHUT_WR, socket
+from threading import get_native_id
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
@@ -38,6 +40,14 @@ _SURPLUS_S = 20.0
 keep as many as in its busiest moment, and each takes a descriptor of the server."""
 
 
+def _user() -> int:
+    """Return who may use a session again: any thread (0), but a socket of gevent only its own.
+
+    A thread that began before gevent's patch is still a real one.
+    """
+    return get_native_id() if "gevent.monkey" in sys.modules else 0
+
+
 class RequestsTransport(ForkAware):
     """Transport over `requests`. Proxy settings and .netrc of the environment are deliberately not used.
 
@@ -55,8 +65,8 @@ class RequestsTransport(ForkAware):
             # It was asked for by name; a warning for each request would be noise.
             urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
         self._lock = ProcessLock()
-        self._idle: list[tuple[float, requests.Session]] = []
-        """With the time of their last use; the latest is last."""
+        self._idle: list[tuple[float, requests.Session, int]] = []
+        """With the time of their last use and their ``_user``; the latest is last."""
         self._closed = False
 
     def send(self, request: Request) -> Response:
@@ -89,7 +99,7 @@ class RequestsTransport(ForkAware):
         with self._lock:
             self._closed = True
             idle, self._idle = self._idle, []
-        for _, session in idle:
+        for _, session, _ in idle:
             session.close()
 
     def _reset_in_child(self) -> None:
@@ -98,8 +108,9 @@ class RequestsTransport(ForkAware):
     def _borrow(self) -> requests.Session:
         self._notice_fork()
         with self._lock:
-            if self._idle:
-                return self._idle.pop()[1]
+            for index in reversed(range(len(self._idle))):
+                if self._idle[index][2] == _user():
+                    return self._idle.pop(index)[1]
         session = requests.Session()
         session.trust_env = False
         session.proxies = self._proxies
@@ -127,7 +138,7 @@ class RequestsTransport(ForkAware):
         surplus = []
         with self._lock:
             now = monotonic()
-            self._idle.append((now, session))
+            self._idle.append((now, session, _user()))
             while self._idle and (self._closed or now - self._idle[0][0] > _SURPLUS_S):
                 surplus.append(self._idle.pop(0)[1])
         for unused in surplus:
