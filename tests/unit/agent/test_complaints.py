@@ -25,7 +25,7 @@ from etcd_client import Compacted
 from etcd_fleet.protocol.codes import WaitNotice, WaitReason
 from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import Host, Service, configure, load_config, make_applier, snapshot
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 FAST = '[backend.retry]\nbackoff = "20ms"\nmax_backoff = "100ms"\n'
 
@@ -267,7 +267,7 @@ def test_12_wait_does_not_delay_the_first_start_and_is_shown(
         live.wait(state=State.APPLIED)
         store.put({"/app/value": "two"})
         status = live.wait(waiting="settling")
-        assert 0 < status.due_at - time.time() <= 3600
+        assert status.due_at - time.time() == pytest.approx(3600, abs=WAIT_S)
         assert text(tmp_path / "app.conf") == "one\n"
     config = several(tmp_path, head=FAST + '[wait]\nmin = "50ms"\nmax = "1s"\n')
     with running(monkeypatch, config, store) as live:
