@@ -51,9 +51,11 @@ class Holds:
         if hold.data_revision != target.data_revision:
             return hold
         manifest = state.manifest()
-        has_new_keys = target.keys != manifest.current.keys
-        was_edited = self._was_edited_since(manifest.applied_at, resource, own_templates)
-        if not (hold.is_by_hand or has_new_keys or was_edited):
+        if not (
+            hold.is_by_hand
+            or target.keys != manifest.current.keys
+            or self._was_edited_since(manifest.applied_at, resource, own_templates)
+        ):
             return hold  # no person has caused the failure, but perhaps a file or name that a template reads
         if hold.inputs is None:
             is_same = not self._was_edited_since(state.saved_at(), resource, own_templates)
