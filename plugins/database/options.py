@@ -108,6 +108,7 @@ def translated(database: Database, driver: Driver) -> dict[str, str]:
         )
         options, own = _without_standard_tls(options), _without_standard_tls(own)
     _warn_of_plus(database, driver, given)
+    _warn_of_new_role(database, driver, options)
     found: dict[str, str] = {}
     for name, value in _with_tls_check(database, driver, options).items():
         parameters = _parameters(database.engine, driver, name, value)
@@ -238,6 +239,17 @@ def _warn_of_plus(database: Database, driver: Driver, given: Mapping[str, str]) 
                 f"/databases/{database.name}: {driver.title} gets the + in the option {name!r} as a plus "
                 "sign; in the URL, write %20 for a space or %2B for a plus sign"
             )
+
+
+def _warn_of_new_role(database: Database, driver: Driver, options: Mapping[str, str]) -> None:
+    """Warn of a server's role that was written for JDBC, and that the libpq of EL 8 and 9 refuses."""
+    role = options.get("target_session_attrs", "any")
+    is_from_jdbc = "targetServerType" in database.own_options("jdbc")
+    if driver.takes_standard and is_from_jdbc and role not in ("any", "read-write"):
+        warn(
+            f"/databases/{database.name}: targetServerType becomes target_session_attrs={role}, which libpq "
+            "refuses before version 14; if yours is newer, write that option in the URL instead"
+        )
 
 
 def _warn_if_unknown(database: Database, driver: Driver, name: str) -> None:

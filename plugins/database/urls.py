@@ -30,8 +30,9 @@ _FIELDS = {
     "user": "user", "password": "password", "host": "host", "port": "port", "dbname": "database",
     "database": "database", "db": "database", "socket": "host", "unix_socket": "host",
 }  # fmt: skip
+# The libpq of EL 8 and 9 knows "read-write", but not "primary".
 _SERVER_TYPES = {
-    "primary": "primary", "master": "primary", "secondary": "standby", "slave": "standby",
+    "primary": "read-write", "master": "read-write", "secondary": "standby", "slave": "standby",
     "preferSecondary": "prefer-standby", "preferSlave": "prefer-standby",
 }  # fmt: skip
 _ENCODE = "in user and password, write / ? # % as %2F %3F %23 %25"

@@ -141,12 +141,29 @@ def test_libpq_keeps_a_plus_sign() -> None:
     ("url", "query"),
     [
         ("postgresql+asyncpg://u@a/d?ssl=verify-full", "?sslmode=verify-full"),
-        ("jdbc:postgresql://a,b/d?user=u&targetServerType=primary", "?target_session_attrs=primary"),
+        ("jdbc:postgresql://a,b/d?user=u&targetServerType=primary", "?target_session_attrs=read-write"),
         ("jdbc:postgresql://a/d?user=u&currentSchema=t1", "?options=-c%20search_path%3Dt1"),
     ],
 )
 def test_the_spelling_of_one_driver_reaches_libpq(url: str, query: str) -> None:
     assert plugin_module("database.formats").libpq_uri(read(url)).endswith(query)
+
+
+@pytest.mark.parametrize(
+    ("option", "is_warned_of"),
+    [
+        ("targetServerType=primary", False),
+        ("targetServerType=secondary", True),
+        ("targetServerType=preferSecondary", True),
+        ("target_session_attrs=standby", False),
+    ],
+)
+def test_a_role_of_jdbc_that_libpq_13_refuses_gives_a_warning(option: str, is_warned_of: bool) -> None:
+    formats, database = plugin_module("database.formats"), read(f"jdbc:postgresql://a,b/d?user=u&{option}")
+    with omissions.collected() as warnings:
+        assert "targetServerType=" in formats.jdbc_url(database) and not warnings
+        formats.libpq_uri(database)
+    assert any("version 14" in each for each in warnings) == is_warned_of
 
 
 def test_pdo_gets_an_ipv6_address_of_mysql_in_brackets() -> None:
