@@ -9,7 +9,6 @@ follows damage at the end of the archive.
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import threading
@@ -24,10 +23,11 @@ from etcd_server.runtime.snapshots.worker import SnapshotWorker
 from etcd_server.storage.archive import folder as archive
 from etcd_server.storage.archive.appender import Appender
 from etcd_server.storage.archive.claim import Claim
+from etcd_server.storage.archive.owner import Owner, lock, note_owner
 from etcd_server.storage.archive.segments import LEAST_STEP_MS, Record
 from etcd_server.storage.archive.source import LogReader
 from etcd_server.storage.archive.timeline import Step
-from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of, sync_file
+from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, sync_file
 from etcd_server.storage.errors import StorageError
 from etcd_server.storage.snapshot import SnapshotFile
 from etcd_server.transport.metrics.tables.storage import ArchiveMetrics
@@ -101,6 +101,7 @@ class Archiver:
     def __init__(
         self,
         folder: str,
+        owner: Owner,
         raft_log_path: str,
         claim_path: str,
         times: Times,
@@ -112,6 +113,7 @@ class Archiver:
         """folder: exists, unless its device is missing. snapshot_worker: makes the base copies.
         applied_index, has_leader: of the member, called by this thread."""
         self._folder = folder
+        self._owner = owner
         self._raft_log_path = raft_log_path
         self._claim_path = claim_path
         self._times = times
@@ -213,17 +215,10 @@ class Archiver:
 
     def _open(self, claim: Claim) -> Appender:
         """Find the end of the archive. Raises StorageError."""
-        with failures_of(self._folder):
-            # It is not created: below a mount point that has lost its device, that would fill another one.
-            self._lock = os.open(
-                f"{self._folder}/{archive.LOCK}", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600
-            )
-            try:
-                fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError as error:
-                raise StorageError(f"{self._folder}: another server writes its archive there") from error
+        self._lock = lock(self._folder)
         self._source = LogReader(self._raft_log_path)
         self._appender = appender = Appender(self._folder, self._source, claim)
+        note_owner(self._folder, self._owner)
         if appender.problems:
             log.warning("the archive is damaged", extra={"error": "; ".join(appender.problems)})
         if appender.is_broken:

@@ -23,7 +23,7 @@ from etcd_fleet.setup.joining import can_log_in
 from etcd_fleet.setup.places import CA_FOLDER, MEMBER_PROFILE
 from etcd_fleet.setup.profiles import Profile
 from etcd_server.setup import certificates
-from etcd_server.setup.unit import ARCHIVE, METRICS_PORT, SETTINGS, USER, Unit, read_variables
+from etcd_server.setup.unit import METRICS_PORT, SETTINGS, USER, Unit, read_variables
 
 _LOOPBACK = "https://127.0.0.1"
 _RESET_S = 30.0
@@ -75,7 +75,7 @@ def plan(unit: Unit) -> list[str]:
     steps = [
         f"{cas} in {CA_FOLDER}, and issue certificates that a timer renews",
         f"turn on authentication, and save a login for this host's root in {MEMBER_PROFILE}",
-        f"write backups to {unit.variables.get('ETCD_ARCHIVE_DIR', ARCHIVE)}, and keep an audit log",
+        f"write backups to {unit.check_archive()}, and keep an audit log",
         f"enable and start the member {unit.member.name} at {unit.client_url}",
     ]
     if unit.has_data:

@@ -70,6 +70,7 @@ def _check(unit: Unit, members: Sequence[Member]) -> Member | None:
             f"{own.name}` on another member, and invite it again"
         )
     if own is None or own.is_learner:
+        unit.check_archive()
         for member in members:
             if not member.is_learner:
                 _check_peer_port(member)

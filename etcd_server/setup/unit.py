@@ -10,23 +10,20 @@ import errno
 import ipaddress
 import json
 import re
-import shutil
 import socket
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from etcd_client.certificates import cluster
-from etcd_common.display.streams import echo
 from etcd_fleet.setup import SetupError, files, host
 from etcd_fleet.setup.places import CONFIGURATION
-from etcd_server.setup import certificates
+from etcd_server.setup import archive, certificates
+from etcd_server.setup.archive import ARCHIVE
 from etcd_server.startup.bootstrap import is_new
 
 NAME = USER = "etcd-py"
 SETTINGS = CONFIGURATION / "member.conf"
-ARCHIVE = Path("/var/backups/etcd-py")
 METRICS_PORT = 2381
 _UNITS = Path("/etc/systemd/system")
 _HEAD = "# Written by `etcd-py setup` or `etcd-py join`."
@@ -108,11 +105,10 @@ class Unit:
 
     def write_drop_ins(self) -> bool:
         """Write the defaults for backups, audit log and metrics. Returns whether they have changed."""
-        backup = f"{_HEAD} etcd-py.conf overrides Environment=.\n[Service]\n"
-        backup += f"Environment=ETCD_ARCHIVE_DIR={ARCHIVE}\n"
+        backup = _archive_setting(Path(_written(f"{NAME}-backup", "ETCD_ARCHIVE_DIR=") or ARCHIVE))
         metrics = host.metrics_address(self.metrics_sources, METRICS_PORT)
         if not self.metrics_sources:
-            metrics = _written_metrics_address() or metrics
+            metrics = _written(NAME, "ETCD_LISTEN_METRICS_URLS=http://") or metrics
         _write_drop_in(f"{NAME}-backup", backup)
         has_changed = _write_drop_in(
             NAME,
@@ -130,15 +126,23 @@ class Unit:
         SETTINGS.unlink(missing_ok=True)
         host.run("systemctl", "daemon-reload")
 
+    def check_archive(self) -> Path:
+        """Return the folder that the member's archive will have. Changes nothing. Raises SetupError."""
+        if self._has_other_archive:
+            return Path(self.variables["ETCD_ARCHIVE_DIR"])
+        return archive.choose(self.member.name, self.data_dir, is_fixed="ETCD_ARCHIVE_DIR" in self.variables)
+
     def prepare_archive(self) -> None:
-        """Create the directory of the archive. That of earlier data cannot be continued, and is renamed."""
-        if self.variables.get("ETCD_ARCHIVE_DIR", str(ARCHIVE)) != str(ARCHIVE):
-            return
-        if any(ARCHIVE.glob("*")) and not (self.data_dir / "archive.claim").exists():
-            moved = ARCHIVE.rename(f"{ARCHIVE}.until-{time.strftime('%Y%m%d-%H%M%S')}")
-            echo(f"The earlier backups were moved to {moved}; {ARCHIVE} starts again from now.")
-        ARCHIVE.mkdir(mode=0o700, parents=True, exist_ok=True)
-        shutil.chown(ARCHIVE, USER, USER)
+        """Create the folder of the archive, and record it for `write_drop_ins`. The member is stopped."""
+        if not self._has_other_archive:
+            folder = self.check_archive()
+            archive.prepare(folder, self.data_dir, USER)
+            _write_drop_in(f"{NAME}-backup", _archive_setting(folder))
+
+    @property
+    def _has_other_archive(self) -> bool:
+        """Whether the administrator has chosen another folder, or none, and so takes care of it."""
+        return self.variables.get("ETCD_ARCHIVE_DIR", str(ARCHIVE)) != str(ARCHIVE)
 
     def open_ports(self) -> None:
         host.open_services(self.zones, ["etcd-client", "etcd-server"])
@@ -236,9 +240,15 @@ def _drop_in(unit: str) -> Path:
     return _UNITS / f"{unit}.service.d/setup.conf"
 
 
-def _written_metrics_address() -> str | None:
-    text = _drop_in(NAME).read_text() if _drop_in(NAME).exists() else ""
-    found = re.search(r"^Environment=ETCD_LISTEN_METRICS_URLS=http://(.+)$", text, re.MULTILINE)
+def _archive_setting(folder: Path) -> str:
+    """Return the beginning of both drop-ins."""
+    return f"{_HEAD} etcd-py.conf overrides Environment=.\n[Service]\nEnvironment=ETCD_ARCHIVE_DIR={folder}\n"
+
+
+def _written(unit: str, beginning: str) -> str | None:
+    """Return the rest of the variable that begins so in the drop-in of an earlier run."""
+    text = _drop_in(unit).read_text() if _drop_in(unit).exists() else ""
+    found = re.search(rf"^Environment={beginning}(.+)$", text, re.MULTILINE)
     return found[1] if found else None
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable
 from contextlib import ExitStack
 
@@ -10,6 +11,7 @@ from etcd_server.runtime.archiver import Archiver, Times
 from etcd_server.runtime.snapshots.worker import SnapshotWorker
 from etcd_server.services.member.engine import Engine
 from etcd_server.storage.archive.claim import CLAIM_FILE
+from etcd_server.storage.archive.owner import Owner
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.transport.metrics.tables.storage import ArchiveMetrics
@@ -32,6 +34,7 @@ def open_archive(
     machine, state = engine.machine, engine.state
     archiver = Archiver(
         config.archive_dir,
+        Owner(config.name, socket.gethostname()),
         directory.raft_log_path,
         str(directory.path / CLAIM_FILE),
         Times(raft_log.last_index(), int(directory.log_written_s * 1000)),

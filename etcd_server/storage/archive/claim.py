@@ -27,24 +27,24 @@ class Claim:
         self._stored = ""
         with suppress(OSError, ValueError):  # Without a claim, only the log can show whose archive it is.
             self._stored = Path(path).read_text(encoding="ascii")
-        self._archive_id, _, limit = self._stored.strip().partition(" ")
+        self.archive_id, _, limit = self._stored.strip().partition(" ")
         self._limit: int | None = min(int(limit), start_index) if limit.isdigit() else start_index
 
     def covers(self, archive_id: str, last_index: int) -> bool:
         """Whether this member has written the archive with this ID and this last entry."""
         is_possible = self._limit is None or last_index <= self._limit
-        return bool(archive_id) and archive_id == self._archive_id and is_possible
+        return bool(archive_id) and archive_id == self.archive_id and is_possible
 
     def take(self, archive_id: str) -> None:
         """Note that the member writes to this archive from now on. Raises StorageError."""
         self._store(f"{archive_id}\n")
-        self._archive_id, self._limit = archive_id, None
+        self.archive_id, self._limit = archive_id, None
 
     def keep_limit(self) -> None:
         """The archive could not be opened: the next start must not count the entries that follow now."""
-        if self._archive_id and self._limit is not None:
+        if self.archive_id and self._limit is not None:
             with suppress(StorageError):  # The next attempt comes here again.
-                self._store(f"{self._archive_id} {self._limit}\n")
+                self._store(f"{self.archive_id} {self._limit}\n")
 
     def _store(self, text: str) -> None:
         if text != self._stored:

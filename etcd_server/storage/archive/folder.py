@@ -4,6 +4,7 @@ A state can be restored if there is a base copy before it, and all entries from 
 of the first entry, or of the last one that the copy includes, and `survey.py` checks what they say:
 
     archive.manifest              lists the files that the server has written (`manifest.py`)
+    archive.owner                 names the member that writes here (`owner.py`)
     base-INDEX-REVISION-TIME.db   a copy of state.db; TIME in milliseconds since 1970
     log-INDEX.segment             entries from INDEX on
     create                        asks the server for a new base copy; it removes the file afterwards
@@ -28,7 +29,7 @@ from etcd_server.storage.errors import StorageError
 from etcd_server.storage.snapshot import SnapshotFile, inspect
 from etcd_server.storage.verify import problems_of_state
 
-REQUEST, LOCK = "create", "lock"
+REQUEST, LOCK, OWNER = "create", "lock", "archive.owner"
 UNFINISHED_BASE = "base.part"
 _BASE = re.compile(r"base-(\d{20})-(\d+)-(\d+)\.db")
 _SEGMENT = re.compile(r"log-(\d{20})\.segment")
@@ -87,6 +88,11 @@ def names(folder: str) -> list[str]:
     """The names in the folder. Raises DiskFailed."""
     with failures_of(folder):
         return os.listdir(folder)
+
+
+def is_own_name(name: str) -> bool:
+    """Whether a file of this name is part of the archive in its folder. The lock belongs to the folder."""
+    return name.startswith(("archive.", "base-", "log-")) or name in (REQUEST, UNFINISHED_BASE)
 
 
 def segment_path(folder: str, first_index: int) -> str:
