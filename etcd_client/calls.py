@@ -5,10 +5,11 @@ Errors are those of `etcd_client.errors`; which calls are repeated, and which ne
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, BinaryIO, ClassVar, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, BinaryIO, ClassVar, Generic, Self, TypeVar, Unpack
 from weakref import WeakSet
 
 from etcd_client import ops
@@ -128,6 +129,34 @@ class BaseClient(Scope, Generic[W]):
         self._is_closed = False
         self._watches: WeakSet[W] = WeakSet()
 
+    @classmethod
+    def from_profile(cls, profile: str | os.PathLike[str], **options: Any) -> Self:
+        """Return a client with a login that `etcd-pyctl join` has saved.
+
+        profile: its name, or the path of its file, which has a slash. options: further arguments of the
+        class, such as timeout_s. Raises ValueError if the profile is missing or cannot be used.
+        """
+        from pathlib import Path
+
+        from etcd_client.connection.members import MembersOfProfile
+        from etcd_client.connection.profiles import Profile, path_of
+
+        is_name = isinstance(profile, str) and "/" not in profile
+        path = (path_of(str(profile)) if is_name else Path(profile)).absolute()
+        saved = Profile.read(path)
+        client = cls(
+            saved.endpoints,
+            ca_file=saved.ca_file,
+            cert=saved.cert,
+            user=saved.user,
+            # Read for each login, so that the program needs no restart after it was invited again.
+            password=lambda: Profile.read(path).password or "",
+            **options,
+        )
+        if saved.follows_members:
+            client._session.find_endpoints_with(MembersOfProfile(path, saved).find)
+        return client
+
     def _new_session(
         self, endpoints: tuple[str, ...], transport: Any, tls: Tls, **options: Any
     ) -> BaseSession:
@@ -138,7 +167,7 @@ class BaseClient(Scope, Generic[W]):
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """URLs; none before the first call if DNS has them."""
+        """URLs; none before the first call if they come from DNS, or from the members of a profile."""
         return self._session.endpoints
 
     @property

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeV
 import click
 
 from etcd_client.client import Client
+from etcd_client.connection.members import current_endpoints
 from etcd_client.connection.srv import Srv
 from etcd_client.connection.tls import Tls
 from etcd_client.errors import EtcdError
@@ -24,7 +25,6 @@ from etcd_ctl.commandline import ARGUMENTS, CONNECTION, FEATURE, Failure
 from etcd_ctl.formats import FORMATS
 from etcd_ctl.protocols import Protocols
 from etcd_fleet.setup import profiles
-from etcd_fleet.setup.members import current_endpoints
 
 if TYPE_CHECKING:
     from etcd_client.admin.users import Users
@@ -352,9 +352,9 @@ def _with_current_members(saved: profiles.Profile, path: Path, limit_s: float) -
         key_file=saved.key_file,
     )
     with suppress(EtcdError, OSError), anonymous.client() as client:
-        if (endpoints := current_endpoints(client)) != saved.endpoints:
+        if (endpoints := current_endpoints(client.pages())) != saved.endpoints:
             saved = replace(saved, endpoints=endpoints)
-            saved.save(path)
+            profiles.save_endpoints(path, endpoints)
     return saved
 
 

@@ -19,7 +19,7 @@ from etcd_agent.config.toml_edit import with_settings
 from etcd_agent.errors import ConfigError, StoreError
 from etcd_agent.model.settings import AgentConfig, Credentials
 from etcd_client.errors import EtcdError, InputError
-from etcd_fleet.setup import files, host
+from etcd_fleet.setup import files, host, programs
 from etcd_fleet.setup.invitation import Invitation, Kind
 from etcd_fleet.setup.joining import read_invitation, redeemed
 
@@ -32,26 +32,37 @@ _METRICS_PORT = 9480
     "--firewall/--no-firewall", default=True, help="open the port of the metrics in firewalld, or not"
 )
 @click.option("--force", is_flag=True, help="replace the login for another cluster, or of another name")
+@click.option("--owner", metavar="USER", help="for a program: the user who runs it, and may read its login")
 @click.pass_context
-def join(context: click.Context, file: BinaryIO, firewall: bool, force: bool) -> None:
+def join(context: click.Context, file: BinaryIO, firewall: bool, force: bool, owner: str | None) -> None:
     """Connect to a cluster with an invitation, and start the agent.
 
     Reads the invitation from FILE or standard input. Sets the store, the login, the host's name and its group
     in agent.toml, and keeps all else. After an interruption, run it again.
 
+    With the invitation of a program, it only saves that program's login, as etcd-pyctl join does.
+
     \b
     Examples:
       etcd-pyctl invite agent web1 --group web --read /nginx/ | ssh web1 etcd-py-agent join
+      etcd-pyctl invite program shop --read /shop/ | ssh web1 etcd-py-agent join --owner shop
     """
     place = agent_setup.place_of(context)
     try:
-        invitation = read_invitation(file, Kind.AGENT)
+        invitation = read_invitation(file, Kind.AGENT, Kind.PROGRAM)
+        if invitation.kind is Kind.PROGRAM:
+            for line in programs.join(invitation, invitation.name, owner, force=force):
+                echo(line)
+            return
+        if owner is not None:
+            raise click.UsageError(f"--owner is for programs, but this invites the agent {invitation.name}")
         has_resources = _join(place, invitation, firewall=firewall, force=force)
     except (InputError, OSError) as error:
         raise ConfigError(str(error)) from error
     except EtcdError as error:
         raise StoreError(f"store: {error}") from error
     echo(f"Joined the group {invitation.group} as the user {invitation.user}.")
+    echo(f"This host reports as {load(place.path, place.instance).host_id}.")
     if has_resources:
         echo("If this host's files are from another cluster, or from before a restore, the agent keeps them.")
         echo(f"In that case, check `{place.command} plan`, and run `{place.command} accept-cluster`.")
@@ -73,6 +84,7 @@ def _join(place: AgentPlace, invitation: Invitation, *, firewall: bool, force: b
     saved = password_path.read_text().strip() if is_same_cluster and password_path.exists() else None
     # Several agents of one host cannot share the port.
     sources = host.networks(invitation.metrics_sources) if place.instance is None else []
+    zones = host.firewall_zones() if place.is_packaged and firewall and sources else []
     with redeemed(invitation, saved, former.client_cert, former.client_key) as login:
         options = {
             "store": sorted(login.profile.endpoints),
@@ -84,8 +96,7 @@ def _join(place: AgentPlace, invitation: Invitation, *, firewall: bool, force: b
         files.write(ca_path, invitation.ca)
         files.write(path.resolve(), text, mode=stat.S_IMODE(os.stat(path).st_mode) if present else 0o640)
         if place.is_packaged:
-            if firewall and sources:
-                host.open_port(host.firewall_zones(), _METRICS_PORT, sources)
+            host.open_port(zones, _METRICS_PORT, sources)
             agent_setup.start(place)
     return bool(present and present.resources)
 
@@ -103,5 +114,10 @@ def _agent_file(
     if metrics_sources and not (present and present.metrics_listen):
         options["metrics_listen"] = host.metrics_address(metrics_sources, _METRICS_PORT)
     text = settings_files.agent_file(place, options, {"srv_domain": None, "srv_record": None})
-    name = {} if invitation.is_shared else {"host.id": invitation.name}
-    return with_settings(text, {"follow_members": True, "rollout.answer_plans": True, **name}, place.path)
+    settings: dict[str, Any] = {"follow_members": True, "rollout.answer_plans": True}
+    if not invitation.is_shared:
+        settings["host.id"] = invitation.name
+    elif present and present.credentials.username == f"{Kind.AGENT}-{present.host_id}":
+        # The name is that of the former login, which all hosts from an image of this one have too.
+        settings["host.id"] = None
+    return with_settings(text, settings, place.path)

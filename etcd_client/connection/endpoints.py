@@ -1,6 +1,7 @@
 """The endpoints of one cluster: which there are, and which one is asked next.
 
-They are given, or found by DNS. DNS is asked at the first call, and again when all endpoints have failed.
+They are given, or found: by DNS, or by asking the members of a profile. That is done at the first call, and
+again when all endpoints have failed.
 """
 
 from __future__ import annotations
@@ -95,5 +96,5 @@ class Endpoints:
             self._asked_s = self._clock()
         self._failed.clear()
         if set(found) != set(self.known):  # the order can change each time
-            logger.warning("DNS has other endpoints now: %s", ", ".join(found))
+            logger.warning("the endpoints are now %s", ", ".join(found))
             self.known = found

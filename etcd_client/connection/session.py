@@ -151,7 +151,7 @@ class BaseSession:
         wait: Callable[[float], object] | None = None,
     ) -> None:
         self._endpoints = Endpoints(endpoints, find, clock)
-        self._has_dns = find is not None
+        self._finds_endpoints = find is not None
         self._tokens = tokens
         self.runtime = runtime
         self.timeout_s = timeout_s
@@ -175,6 +175,11 @@ class BaseSession:
     def use_endpoints(self, endpoints: tuple[str, ...]) -> None:
         """Send further calls to these endpoints of the same cluster."""
         self._endpoints.known = endpoints
+
+    def find_endpoints_with(self, find: Find) -> None:
+        """Let `find` name the endpoints, as DNS would. Call it before the first request."""
+        self._endpoints = Endpoints((), find, self.clock)
+        self._finds_endpoints = True
 
     @property
     def has_user(self) -> bool:
@@ -214,7 +219,7 @@ class BaseSession:
         limit_s: how long DNS may take, if it is asked.
         """
         limit_s = min(limit_s, self._connect_timeout_s)
-        if self._has_dns:
+        if self._finds_endpoints:
             await self.runtime.offload(lambda: self._endpoints.failed(failed, limit_s))
         else:
             self._endpoints.failed(failed, limit_s)

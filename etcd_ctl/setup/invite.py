@@ -8,7 +8,7 @@ import shlex
 import stat
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -46,19 +46,24 @@ _PLANS = click.option(
     "--plans", is_flag=True, help="Let the person use --check, which shows lines of any host's files."
 )
 _TTL = click.option("--ttl", "ttl_s", type=Duration(), help="When it expires. [default: 24h; member: 1h]")
+_SHARED = click.option(
+    "--shared", is_flag=True, help="For any number of hosts, with one user; it does not expire."
+)
 _HOUR_S = 3600
+_PROGRAM = f"{Kind.PROGRAM}-"
 
 
 @click.group()
 def invite() -> None:
-    """Print an invitation for a member, an agent or a person.
+    """Invite a member, an agent, a program or a person.
 
-    Keep it secret until it is used. A new invitation replaces an unused one of the same name.
+    It prints an invitation. Keep that secret until it is used. A new one replaces an unused one of its name.
 
     \b
     Examples:
       etcd-pyctl invite member m2=10.0.0.2 | ssh 10.0.0.2 etcd-py join
       etcd-pyctl invite agent web1 --group web --read /nginx/ | ssh web1 etcd-py-agent join
+      etcd-pyctl invite program shop --read /shop/ | etcd-pyctl join --owner shop
       etcd-pyctl invite operator ann --write /nginx/ >ann.invite
     """
 
@@ -102,7 +107,7 @@ def member(settings: Settings, *, text: str, ttl_s: float | None) -> None:
 )
 @_READ
 @_WRITE
-@click.option("--shared", is_flag=True, help="For any number of hosts, with one user; it does not expire.")
+@_SHARED
 @_TTL
 @with_settings
 def agent(
@@ -121,8 +126,7 @@ def agent(
     Example:
       etcd-pyctl invite agent web1 --group web --read /nginx/ | ssh web1 etcd-py-agent join
     """
-    if shared and ttl_s:
-        raise Failure("a shared invitation lasts until it is revoked: expected --shared or --ttl", ARGUMENTS)
+    _check_lifetime(ttl_s, is_shared=shared)
     with settings.client(lasting=True) as client:
         invitation = replace(_draft(settings, client, Kind.AGENT, name), group=group, is_shared=shared)
         role = permissions.group_role(group)
@@ -137,6 +141,12 @@ def agent(
         _issue(client, invitation, ttl_s, [role], own, {})
 
 
+def _check_lifetime(ttl_s: float | None, *, is_shared: bool) -> None:
+    """Refuse --ttl for a shared invitation."""
+    if is_shared and ttl_s:
+        raise Failure("a shared invitation lasts until it is revoked: expected --shared or --ttl", ARGUMENTS)
+
+
 def _give_default_policy(settings: Settings, client: Client, group: str) -> None:
     """Store and print the default policy, unless the group has one, or has hosts that were not invited."""
     paths = permissions.paths_of(group)
@@ -147,6 +157,37 @@ def _give_default_policy(settings: Settings, client: Client, group: str) -> None
             *(f"  {line}" for line in policy_lines(policy)),
             err=True,
         )
+
+
+@invite.command()
+@click.argument("name")
+@_READ
+@_WRITE
+@_SHARED
+@_TTL
+@with_settings
+def program(
+    settings: Settings,
+    *,
+    name: str,
+    read: Sequence[str],
+    write: Sequence[str],
+    shared: bool,
+    ttl_s: float | None,
+) -> None:
+    """Invite an application.
+
+    On its host, `etcd-pyctl join` or `etcd-py-agent join` saves the login.
+
+    \b
+    Example:
+      etcd-pyctl invite program shop --read /shop/ | ssh app1 etcd-py-agent join --owner shop
+    """
+    _check_lifetime(ttl_s, is_shared=shared)
+    own = permissions.of_program(read, write)
+    with settings.client(lasting=True) as client:
+        invitation = replace(_draft(settings, client, Kind.PROGRAM, name), is_shared=shared)
+        _issue(client, invitation, ttl_s, [], own, {})
 
 
 @invite.command()
@@ -196,30 +237,28 @@ def grant(
     groups: Sequence[str],
     plans: bool,
 ) -> None:
-    """Permit more to a group of agents, or to an invited person.
+    """Permit more to a group of agents, a person or a program.
+
+    A program that has the name of a group or a person is called program-NAME here.
 
     \b
     Examples:
       etcd-pyctl grant web --read /shop/
       etcd-pyctl grant ann --group web --plans
+      etcd-pyctl grant program-shop --write /locks/shop/
     """
     if not (read or write or groups or plans):
         raise Failure("expected --read PREFIX, --write PREFIX, --group GROUP or --plans", ARGUMENTS)
     with settings.client(lasting=True) as client:
         users = Users(client)
         roles, is_for_person = users.roles(), bool(groups or plans)
-        if permissions.group_role(name) in roles and not is_for_person:
-            if own_role(name) in roles:
-                command = "etcd-pyctl role grant-permission ROLE --prefix read PREFIX"
-                choice = f"{permissions.group_role(name)} or {own_role(name)}"
-                raise Failure(f"{name} is both a group and a person: run `{command}` with {choice}")
-            role, wanted = permissions.group_role(name), permissions.of_group(name, read, write)
-        elif own_role(name) in roles:
-            role = own_role(Kind.OPERATOR.user(name))
-            wanted = permissions.of_operator(read, write, groups, plans=plans)
+        role = _role_named(name, roles, is_for_person=is_for_person)
+        if role == permissions.group_role(name):
+            wanted = permissions.of_group(name, read, write)
+        elif role.startswith(own_role(_PROGRAM)) and not is_for_person:
+            wanted = permissions.of_program(read, write)
         else:
-            what = "person" if is_for_person else "group of agents and no person"
-            raise Failure(f"no {what} was invited as {name}; `etcd-pyctl role list` shows the names")
+            wanted = permissions.of_operator(read, write, groups, plans=plans)
         before = set(users.permissions_of(role))
         Accounts(client).grant(role, wanted)
         added = sorted(set(users.permissions_of(role)) - before)
@@ -227,6 +266,28 @@ def grant(
         echo(f"granted to {role}: {permission}")
     if not added:
         echo(f"{role} has that already", err=True)
+    if own_role(_PROGRAM + name) in set(roles) - {role}:
+        echo(f"The program {name} has got nothing; its name here is {_PROGRAM}{name}.", err=True)
+
+
+def _role_named(name: str, roles: Collection[str], *, is_for_person: bool) -> str:
+    """Return the role that `grant NAME` means. Raises Failure.
+
+    A program comes last, so that inviting one never changes what a command does.
+    """
+    of_group, of_user = permissions.group_role(name), own_role(name)
+    if of_group in roles and not is_for_person:
+        if of_user in roles:
+            command = "etcd-pyctl role grant-permission ROLE --prefix read PREFIX"
+            choice = f"{of_group} or {of_user}"
+            raise Failure(f"{name} is both a group and a person: run `{command}` with {choice}")
+        return of_group
+    if of_user in roles:
+        return own_role(Kind.OPERATOR.user(name))
+    if own_role(_PROGRAM + name) in roles and not is_for_person:
+        return own_role(_PROGRAM + name)
+    what = "person" if is_for_person else "group of agents and no person or program"
+    raise Failure(f"no {what} was invited as {name}; `etcd-pyctl role list` shows the names")
 
 
 @click.command()
@@ -235,9 +296,9 @@ def grant(
 @click.option("--yes", is_flag=True, help="Do not ask before a member is removed.")
 @with_settings
 def revoke(settings: Settings, *, kind: str, name: str, yes: bool) -> None:
-    """Lock a host or a person out, and end their invitation.
+    """Lock a host, a program or a person out.
 
-    An agent keeps its files. A member is removed from the cluster.
+    Their invitation ends too. An agent keeps its files. A member is removed from the cluster.
 
     \b
     Example:
@@ -273,7 +334,9 @@ def revoke(settings: Settings, *, kind: str, name: str, yes: bool) -> None:
 
 def _revoke_command(user: str) -> str:
     kind, _, name = user.partition("-")
-    words = [kind, name] if name and kind in (Kind.MEMBER, Kind.AGENT) else [Kind.OPERATOR, user]
+    words = (
+        [kind, name] if name and kind in (Kind.MEMBER, Kind.AGENT, Kind.PROGRAM) else [Kind.OPERATOR, user]
+    )
     return shlex.join(["etcd-pyctl", "revoke", *words])
 
 

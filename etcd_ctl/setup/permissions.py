@@ -1,4 +1,4 @@
-"""What groups, agents and operators may do, with the default prefixes of agent.toml. Pure."""
+"""What groups, agents, programs and operators may do, with the default prefixes of agent.toml. Pure."""
 
 from __future__ import annotations
 
@@ -55,14 +55,18 @@ def of_agent(name: str, *, is_shared: bool) -> list[Permission]:
     ]
 
 
+def of_program(read: Iterable[str], write: Iterable[str]) -> list[Permission]:
+    """Return the permissions of a program, which has nothing but these keys."""
+    return [*_named("read", read), *_named("readwrite", write)]
+
+
 def of_operator(
     read: Iterable[str], write: Iterable[str], groups: Iterable[str], *, plans: bool
 ) -> list[Permission]:
     """Return the permissions of a person, who sees the fleet, and controls the rollouts of `groups`."""
     return [
         *(_below("read", prefix) for prefix in (f"{REPORTS}/", f"{_ROLLOUTS}/", f"{SCHEMAS}/")),
-        *_named("read", read),
-        *_named("readwrite", write),
+        *of_program(read, write),
         *(permission for group in groups for permission in _control(paths_of(group))),
         *(to_follow(AGENTS) if plans else ()),
     ]

@@ -12,35 +12,40 @@ import click
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.settings import common_options, ignored_options, taken
-from etcd_fleet.setup import files, profiles
+from etcd_fleet.setup import files, profiles, programs
 from etcd_fleet.setup.invitation import Kind
-from etcd_fleet.setup.joining import read_invitation, redeemed
+from etcd_fleet.setup.joining import read_invitation, redeemed, saved_password
 from etcd_fleet.setup.places import MEMBER_PROFILE
 
 
 @click.command()
 @click.argument("file", type=click.File("rb"), default="-")
+@click.option("--owner", metavar="USER", help="For a program: the user who runs it, and may read its login.")
+@click.option("--force", is_flag=True, help="Replace another login in a profile of this name.")
 @common_options(shown=False)
-def join(file: BinaryIO, **options: Any) -> None:
+def join(file: BinaryIO, owner: str | None, force: bool, **options: Any) -> None:
     """Accept an invitation, and save it as a profile.
 
-    The profile has the name of --profile, or "default". Further commands use it.
+    A person's profile is called "default", and further commands use it. That of a program has the program's
+    name. --profile gives either another name.
 
     \b
-    Example:
+    Examples:
       etcd-pyctl join ann.invite
+      etcd-pyctl join shop.invite --owner shop
     """
-    invitation = read_invitation(file, Kind.OPERATOR)
+    invitation = read_invitation(file, Kind.OPERATOR, Kind.PROGRAM)
+    cert_file, key_file = _absolute(options["cert_file"]), _absolute(options["key_file"])
+    if invitation.kind is Kind.PROGRAM:
+        name = options["profile"] or invitation.name
+        echo(*programs.join(invitation, name, owner, force=force, cert_file=cert_file, key_file=key_file))
+        return
+    if owner is not None:
+        raise Failure(f"--owner is for programs, but this invites the person {invitation.name}", ARGUMENTS)
     name = options["profile"] or "default"
     path = _own_path(name)
     ca_path = path.with_suffix(".crt")
-    saved = profiles.load(path) if path.exists() else None
-    if saved and not (
-        saved.user == invitation.user and ca_path.exists() and ca_path.read_text() == invitation.ca
-    ):
-        raise Failure(f"the profile {name} has another login: choose a name with --profile NAME")
-    certificate = _absolute(options["cert_file"]), _absolute(options["key_file"])
-    with redeemed(invitation, saved.password if saved else None, *certificate) as login:
+    with redeemed(invitation, saved_password(path, invitation, force=force), cert_file, key_file) as login:
         files.write(ca_path, invitation.ca)
         replace(login.profile, ca_file=str(ca_path)).save(path)
         profiles.choose(name)
@@ -150,15 +155,21 @@ def remove(name: str) -> None:
     Example:
       etcd-pyctl profile remove staging
     """
-    if not _own_path(name).exists():
+    _refuse_member(name)
+    if not profiles.path_of(name).exists():
         raise Failure(f"there is no profile {name}")
     profiles.remove(name)
 
 
 def _own_path(name: str) -> Path:
+    """Return where this user saves a profile."""
+    _refuse_member(name)
+    return profiles.folder() / f"{profiles.checked_name(name)}.json"
+
+
+def _refuse_member(name: str) -> None:
     if name == MEMBER_PROFILE.stem:
         raise Failure(f"the profile {name} belongs to the host's member: expected another name", ARGUMENTS)
-    return profiles.path_of(name)
 
 
 def _absolute(path: str | None) -> str | None:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import os
-import shutil
 import tempfile
 from pathlib import Path
 
 
-def write(path: Path, text: str, *, mode: int = 0o600, owner: str | None = None) -> bool:
-    """Replace a file durably, unless it has this text. Returns whether it has changed. Raises OSError."""
+def write(path: Path, text: str, *, mode: int = 0o600, owner: tuple[int, int] | None = None) -> bool:
+    """Replace a file durably, unless it has this text and owner. Returns whether it has changed.
+
+    owner: the IDs of a user and a group. Raises OSError.
+    """
     if path.exists() and path.read_bytes() == text.encode():
-        return False
+        status = path.stat()
+        if owner in (None, (status.st_uid, status.st_gid)):
+            return False
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
     try:
@@ -20,7 +24,7 @@ def write(path: Path, text: str, *, mode: int = 0o600, owner: str | None = None)
             file.flush()
             os.fchmod(descriptor, mode)
             if owner:
-                shutil.chown(temporary, owner, owner)
+                os.fchown(descriptor, *owner)
             os.fsync(descriptor)
         os.replace(temporary, path)
     finally:

@@ -23,22 +23,29 @@ class Kind(StrEnum):
     MEMBER = "member"
     AGENT = "agent"
     OPERATOR = "operator"
+    PROGRAM = "program"
 
     def user(self, name: str) -> str:
-        """Return the user of a host or a person. Raises SetupError for a name that cannot be used."""
+        """Return the user of a host, program or person. Raises SetupError for a name that cannot be used."""
         if self is not Kind.OPERATOR:
             return f"{self}-{checked_name(name)}"
+        # "program-" is not reserved, because people may have such names from before there were programs.
         if name == "root" or name.startswith(("member-", "agent-", "invitation-")):
             raise SetupError(f"the name {name!r} is reserved: expected the name of a person")
         return checked_name(name)
 
 
-_PROGRAMS = {Kind.MEMBER: "etcd-py", Kind.AGENT: "etcd-py-agent", Kind.OPERATOR: "etcd-pyctl"}
+_PROGRAMS = {
+    Kind.MEMBER: "etcd-py",
+    Kind.AGENT: "etcd-py-agent",
+    Kind.OPERATOR: "etcd-pyctl",
+    Kind.PROGRAM: "etcd-pyctl",
+}
 
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """What a host or a person needs to fetch their login.
+    """What a host, a program or a person needs to fetch their login.
 
     password: of the temporary user. key: decrypts the login. ca: in PEM. hosts: a member's addresses.
     """
@@ -63,8 +70,8 @@ class Invitation:
         return _MARK + base64.b64encode(zlib.compress(json.dumps(asdict(self)).encode())).decode()
 
 
-def decode(content: bytes, kind: Kind) -> Invitation:
-    """Parse an invitation, also one that is wrapped or quoted in the text of a mail. Raises SetupError."""
+def decode(content: bytes, kind: Kind, *others: Kind) -> Invitation:
+    """Parse an invitation of one of these kinds, also if a mail wraps or quotes it. Raises SetupError."""
     try:
         text = re.sub(r"[\s>]", "", text_of(content, wide=True))
     except ValueError:
@@ -83,7 +90,7 @@ def decode(content: bytes, kind: Kind) -> Invitation:
             raise ValueError
     except (ValueError, TypeError, KeyError, zlib.error):
         raise SetupError("the invitation is truncated or damaged: copy all of it again") from None
-    if invitation.kind is not kind:
+    if invitation.kind not in (kind, *others):
         command = f"{_PROGRAMS[invitation.kind]} join"
         raise SetupError(f"this invites the {invitation.kind} {invitation.name}: give it to `{command}`")
     return invitation

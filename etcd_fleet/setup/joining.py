@@ -10,17 +10,18 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import BinaryIO
 
 from cryptography.fernet import Fernet, InvalidToken
 
+from etcd_client.connection.members import current_endpoints
 from etcd_client.connection.transport import causes_of
-from etcd_client.errors import NotNow, PermissionDenied, Unauthenticated
+from etcd_client.errors import InputError, NotNow, PermissionDenied, Unauthenticated
 from etcd_fleet.protocol.codec import parse_object
 from etcd_fleet.setup import SetupError
 from etcd_fleet.setup.accounts import record_key, ticket_of
 from etcd_fleet.setup.invitation import MOST_BYTES, Invitation, Kind, decode
-from etcd_fleet.setup.members import current_endpoints
 from etcd_fleet.setup.profiles import Profile
 
 _CLOCK_S = 300
@@ -35,11 +36,32 @@ class Login:
     files: Mapping[str, str] = field(default_factory=dict, repr=False)
 
 
-def read_invitation(file: BinaryIO, kind: Kind) -> Invitation:
-    """Read an invitation from a file or a pipe. Raises SetupError."""
+def read_invitation(file: BinaryIO, kind: Kind, *others: Kind) -> Invitation:
+    """Read an invitation of one of these kinds from a file or a pipe. Raises SetupError."""
     if file.isatty():
         raise SetupError(f"expected the output of `etcd-pyctl invite {kind}`, as a file or from a pipe")
-    return decode(file.read(MOST_BYTES), kind)
+    return decode(file.read(MOST_BYTES), kind, *others)
+
+
+def saved_password(path: Path, invitation: Invitation, *, force: bool) -> str | None:
+    """Return the password that an earlier join with this user and cluster has saved in a profile, if any.
+
+    Raises InputError if the file is damaged or has another login, unless `force` lets it be replaced.
+    """
+    if not path.exists():
+        return None
+    try:
+        saved, ca_path = Profile.read(path), path.with_suffix(".crt")
+        if saved.user != invitation.user or not ca_path.exists() or ca_path.read_text() != invitation.ca:
+            raise SetupError(
+                f"the profile {path.stem} has another login: replace it with --force, "
+                "or choose a name with `etcd-pyctl join --profile NAME`"
+            )
+    except InputError:
+        if force:
+            return None
+        raise
+    return saved.password
 
 
 @contextmanager
@@ -94,7 +116,7 @@ def _reach(cluster: Profile) -> Profile:
     """Return the profile with today's members, after checking the connection and the clock."""
     with cluster.client() as client:
         try:
-            endpoints = current_endpoints(client)
+            endpoints = current_endpoints(client.pages())
             metrics = client.pages().fetch("GET", "/metrics").content
         except NotNow as error:
             advice = "check that a member runs, and that its port is open to this host"

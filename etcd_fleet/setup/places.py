@@ -2,7 +2,9 @@
 
 from pathlib import Path
 
+from etcd_client.connection import profiles
+
 CONFIGURATION = Path("/etc/etcd-py")
-MEMBER_PROFILE = CONFIGURATION / "profiles/member.json"
+MEMBER_PROFILE = profiles.MEMBER
 CA_FOLDER = CONFIGURATION / "ca"
 CA_FILES = ("ca.key", "ca.crt", "peer-ca.key", "peer-ca.crt")

@@ -1,33 +1,26 @@
-"""Saved connections: the endpoints of a cluster, its CA, and a login. One private JSON file for each."""
+"""Saves, lists and chooses profiles. The library reads them: `etcd_client/connection/profiles.py`."""
 
 from __future__ import annotations
 
 import json
 import os
-import re
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict
 from pathlib import Path
 
 from etcd_client.client import Client
-from etcd_client.connection.session import parse_endpoints
+from etcd_client.connection import profiles as saved
+from etcd_client.connection.profiles import folder as folder
+from etcd_client.connection.profiles import path_of as path_of
 from etcd_fleet.setup import SetupError
 from etcd_fleet.setup.places import MEMBER_PROFILE
 
-_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 _TIMEOUT_S = 15.0
 
 
-@dataclass(frozen=True, slots=True)
-class Profile:
-    """How to reach one cluster. With `follows_members`, the endpoints are updated from its members."""
+class Profile(saved.Profile):
+    """A profile as the commands use it."""
 
-    endpoints: tuple[str, ...]
-    ca_file: str | None = None
-    user: str | None = None
-    password: str | None = field(default=None, repr=False)
-    cert_file: str | None = None
-    key_file: str | None = None
-    follows_members: bool = False
+    __slots__ = ()
 
     def client(self) -> Client:
         """Return a client that logs in. Raises SetupError if a file cannot be used."""
@@ -35,7 +28,7 @@ class Profile:
             return Client(
                 self.endpoints,
                 ca_file=self.ca_file,
-                cert=(self.cert_file, self.key_file) if self.cert_file and self.key_file else None,
+                cert=self.cert,
                 user=self.user,
                 password=self.password or "",
                 timeout_s=_TIMEOUT_S,
@@ -43,48 +36,42 @@ class Profile:
         except ValueError as error:
             raise SetupError(str(error)) from None
 
+    def to_text(self) -> str:
+        """Return the content of its file."""
+        return json.dumps(asdict(self), indent=2) + "\n"
+
     def save(self, path: Path) -> None:
+        """Write the profile, for this user alone. Raises OSError."""
         from etcd_fleet.setup import files  # Most commands only read.
 
-        files.write(path, json.dumps(asdict(self), indent=2) + "\n")
+        files.write(path, self.to_text())
 
 
 def checked_name(name: str) -> str:
     """Return a name that is safe in paths, keys and settings. Raises SetupError."""
-    if not _NAME.fullmatch(name):
-        raise SetupError(f"name {name!r}: expected a letter or digit, then at most 63 of these or of . _ @ -")
+    if not saved.NAME.fullmatch(name):
+        raise SetupError(f"name {name!r}: expected {saved.NAME_RULE}")
     return name
 
 
 def load(path: Path) -> Profile:
-    """Read a profile. Raises SetupError, also if other users have access to it."""
-    if not os.path.exists(path):
-        raise SetupError(f"there is no profile {path.stem}; `etcd-pyctl profile list` shows the profiles")
-    if path.stat().st_mode & 0o077:
-        raise SetupError(f"{path} is open to other users: expected the mode 0600")
-    try:
-        fields = json.loads(path.read_bytes())
-        profile = Profile(**fields | {"endpoints": parse_endpoints(fields["endpoints"])})
-        texts = (profile.ca_file, profile.user, profile.password, profile.cert_file, profile.key_file)
-        if not all(isinstance(text, str | None) for text in texts):
-            raise TypeError
-    except (ValueError, TypeError, KeyError):
-        raise SetupError(f"{path} is damaged: remove it, and save the profile or join again") from None
-    return profile
+    """Read a profile. Raises InputError, also if other users have access to it."""
+    return Profile.read(path)
 
 
-def folder() -> Path:
-    """Return the folder of this user's profiles."""
-    return Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "etcd-py/profiles")
+def save_endpoints(path: Path, endpoints: tuple[str, ...]) -> None:
+    """Change the endpoints of a profile. Its owner stays, as root may use a program's. Raises OSError."""
+    from etcd_fleet.setup import files
 
-
-def path_of(name: str) -> Path:
-    return MEMBER_PROFILE if name == MEMBER_PROFILE.stem else folder() / f"{checked_name(name)}.json"
+    status, fields = path.stat(), json.loads(path.read_bytes()) | {"endpoints": endpoints}
+    text = json.dumps(fields, indent=2) + "\n"
+    files.write(path, text, mode=status.st_mode & 0o777, owner=(status.st_uid, status.st_gid))
 
 
 def names() -> list[str]:
-    paths = [*folder().glob("*.json"), MEMBER_PROFILE]
-    return sorted(path.stem for path in paths if os.access(path, os.R_OK))
+    """Return the names of the profiles that this user can read."""
+    paths = [*folder().glob("*.json"), *saved.PROGRAMS.glob("*.json"), MEMBER_PROFILE]
+    return sorted({path.stem for path in paths if os.access(path, os.R_OK)})
 
 
 def current() -> str | None:
@@ -102,7 +89,10 @@ def choose(name: str) -> None:
 
 
 def remove(name: str) -> None:
+    """Delete a profile with the files that `join` has written beside it."""
+    path = path_of(name)
     if current() == name:
         (folder() / "current").unlink()
-    path_of(name).unlink()
-    path_of(name).with_suffix(".crt").unlink(missing_ok=True)
+    path.unlink()
+    for suffix in (".crt", ".env"):
+        path.with_suffix(suffix).unlink(missing_ok=True)

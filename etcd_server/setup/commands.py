@@ -94,9 +94,10 @@ def setup(
             echo("If these data are from a backup, agents fail until you run `etcd-py-agent accept-cluster`.")
     first_member.finish(own)
     echo(
-        f"Keep a copy of {CA_FOLDER} in a safe place. To add hosts:",
+        f"Keep a copy of {CA_FOLDER} in a safe place. To add hosts and programs:",
         "  etcd-pyctl invite member NAME=ADDRESS | ssh ADDRESS etcd-py join",
         "  etcd-pyctl invite agent NAME --group GROUP --read PREFIX | ssh NAME etcd-py-agent join",
+        "  etcd-pyctl invite program NAME --read PREFIX | etcd-pyctl join --owner USER",
     )
     _doctor()
 
@@ -142,7 +143,7 @@ def renew() -> None:
         for path in certificates.renew(datetime.now(UTC)):
             echo(f"renewed {path}")
             if path.name == "ca.crt":
-                echo('Agents and people need a copy of it: see "Your company\'s CA" in docs/how-to/setup.md.')
+                echo('All clients need a copy of it: see "Your company\'s CA" in docs/how-to/setup.md.')
     finally:
         _end_invitations()
 

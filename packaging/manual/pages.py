@@ -69,6 +69,7 @@ FILES = {
     "etcd-pyctl": {
         "/usr/share/doc/etcd-py/docs/reference/etcd-pyctl.md": "The guide.",
         "~/.config/etcd-py/profiles": "Saved logins. Each option can also be set by a variable ETCDCTL_NAME.",
+        "/etc/etcd-py-client": "The logins of programs.",
     },
     "etcd-pyutl": {
         "/var/lib/etcd-py": "The data directory of etcd-py.service.",

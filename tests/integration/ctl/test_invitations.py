@@ -376,3 +376,22 @@ def test_resume_a_new_policy_and_a_revert_name_a_colleagues_change(admin, tmp_pa
         wait_until(lambda: all(fleet.content(name).startswith("new") for name in fleet.names), "the release")
     assert "by root" in person(f"revert /app/ --to {before} --dry-run").stderr
     assert "takes back" not in admin(f"revert /app/ --to {before} --dry-run").stderr
+
+
+@pytest.mark.parametrize(("own_name", "expected"), [(None, "clone"), ("%H-blue", "clone-blue")])
+def test_a_shared_invitation_drops_the_name_of_an_earlier_one(
+    admin, tmp_path, monkeypatch, own_name, expected
+):
+    def join(words):
+        text = admin(f"invite agent {words} --group imaged").stdout
+        return CliRunner().invoke(agent_cli, ["--config", str(path), "join", "--force"], input=text).output
+
+    path = tmp_path / "agent.toml"
+    join("golden")
+    admin("revoke agent golden")
+    if own_name:
+        path.write_text(path.read_text().replace('"golden"', f'"{own_name}"'))
+    monkeypatch.setattr("socket.gethostname", lambda: "clone")
+    assert f"reports as {expected}." in join("clones --shared")
+    assert load(str(path)).host_id == expected
+    admin("revoke agent clones")
