@@ -449,6 +449,9 @@ export const CHINESE = {
   "{name}: {file} has expired": "{name}：{file} 已过期",
   "{name} cannot write its archive": "{name} 无法写入归档",
   "the archive of {name} is {n} minutes behind": "{name} 的归档落后 {n} 分钟",
+  "the daily backup job of {name} has failed": "{name} 的每日备份任务失败",
+  "the daily backup job of {name} has made no base copy for {n} days":
+    "{name} 的每日备份任务已有 {n} 天没有生成基础副本",
   "there is no archive, and no snapshot since the members' start": "没有归档，成员启动后也没有保存过快照",
   "the last snapshot is {n} hours old": "最近一次快照是 {n} 小时前",
   "authentication is off: whoever reaches a member may read and change everything":

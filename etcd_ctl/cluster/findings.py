@@ -44,6 +44,8 @@ _DESCRIPTOR_SHARE = 0.9
 _CLOCK_S = 10
 _CERTIFICATE_DAYS, _LAST_DAYS = 30, 7
 _ARCHIVE_S = 600
+_BASE_COPY_S = 50 * 3600
+"""Two runs of the daily job, with their random delays."""
 _DAY_S = 86_400
 _MOST_NAMES = 5
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
@@ -76,6 +78,7 @@ def findings(cluster: Cluster) -> list[Finding]:
         _clocks,
         certificates,
         _archives,
+        _backup_jobs,
         _snapshots,
         _access,
         _agents,
@@ -396,6 +399,25 @@ def _archives(cluster: Cluster) -> Iterator[Finding]:
             yield Finding(WARNING, "backup", f"{each.name} cannot write its archive", fix)
         elif complete_s and (age_s := cluster.age_s(each, complete_s)) > _ARCHIVE_S:
             text = f"the archive of {each.name} is {age_s / 60:.0f} minutes behind"
+            yield Finding(WARNING, "backup", text, fix)
+
+
+def _backup_jobs(cluster: Cluster) -> Iterator[Finding]:
+    """Find members whose daily job has failed, or does not run: it would have added a base copy."""
+    for each in cluster.members:
+        base_s = each.metrics.get("etcdpy_archive_base_timestamp_seconds", 0)
+        if each.metrics.get("etcdpy_archive_job_failed"):
+            fix = (
+                f"journalctl -u etcd-py-backup  # on {each.name}; see docs/how-to/backups.md; "
+                "then: systemctl start etcd-py-backup"
+            )
+            yield Finding(WARNING, "backup", f"the daily backup job of {each.name} has failed", fix)
+        elif base_s and (age_s := cluster.age_s(each, base_s)) > _BASE_COPY_S:
+            text = f"the daily backup job of {each.name} has made no base copy for {age_s / _DAY_S:.0f} days"
+            fix = (
+                "systemctl enable --now etcd-py-backup.timer && "
+                f"systemctl start etcd-py-backup  # on {each.name}"
+            )
             yield Finding(WARNING, "backup", text, fix)
 
 

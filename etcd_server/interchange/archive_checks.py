@@ -116,10 +116,13 @@ class Inspection:
         reasons = ((file.path, (file.is_read and file.damage) or file.dispute) for file in files)
         return [*self.survey.problems, *(f"{path}: {reason}" for path, reason in reasons if reason)]
 
-    def prune(self, keep_ms: int, now_ms: int) -> list[str]:
-        """Remove what only states older than `keep_ms` need, after a new base copy; returns the paths."""
-        timeline = Timeline(self.survey)
-        for previous in self.survey.known_bases[-2:-1]:
+    def prune(self, keep_ms: int, now_ms: int, *, has_new_base: bool = True) -> list[str]:
+        """Remove what only states older than `keep_ms` need; returns the paths.
+
+        has_new_base: the newest base copy was made just now, so its time does not confirm `now_ms`.
+        """
+        timeline, known = Timeline(self.survey), self.survey.known_bases
+        for previous in known[-2:-1] if has_new_base else known[-1:]:
             # The machine was off for that long, or has started with a wrong date. The next run can tell.
             if now_ms - timeline.corrected_ms(previous) > keep_ms + _TIMER_SLACK_MS:
                 now_ms = timeline.corrected_ms(previous)

@@ -135,6 +135,8 @@ class Archiver:
         self._failures = 0
         self._gaps = 0
         self._complete_ms = 0
+        self._base_ms = 0
+        self._has_job_failed = False
         self._stopping = threading.Event()
         self._thread = start_thread("archive", self._run, post)
 
@@ -150,6 +152,8 @@ class Archiver:
             archive_gaps=self._gaps,
             archive_failures=self._failures,
             archive_failing=int(self._failed_since_s is not None or self._has_copy_failed),
+            archive_base_s=self._base_ms / 1000,
+            archive_job_failed=int(self._has_job_failed),
         )
 
     def _run(self) -> None:
@@ -169,6 +173,8 @@ class Archiver:
             if is_stopping or (is_due and now_s >= self._retry_s):
                 write_s = now_s
                 self._try_to_write(claim, now_s, is_stopping)
+            # Here, because a request for the metrics must not wait for the device.
+            self._has_job_failed = OPERATING_SYSTEM.exists(f"{self._folder}/{archive.JOB_FAILED}")
         self._release()
 
     def _try_to_write(self, claim: Claim, now_s: float, is_last: bool) -> None:
@@ -177,6 +183,7 @@ class Archiver:
             appender.check()
             self._write(appender, is_last)
             self._add_copy(appender)
+            self._base_ms = appender.base.time_ms if appender.base else 0
             self._copy_if_wanted(appender, now_s)
         except StorageError as error:
             claim.keep_limit()

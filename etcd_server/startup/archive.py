@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack
+from dataclasses import fields
 
 from etcd_server.config.settings import Config
 from etcd_server.runtime.archiver import Archiver, Times
@@ -29,7 +30,7 @@ def open_archive(
 ) -> Callable[[], ArchiveMetrics]:
     """Start the thread that writes to `--archive-dir`; `stack` ends it. Returns its metrics."""
     if not config.archive_dir:
-        nothing = ArchiveMetrics(archive_complete_s=0, archive_gaps=0, archive_failures=0, archive_failing=0)
+        nothing = ArchiveMetrics(**{field.name: 0 for field in fields(ArchiveMetrics)})
         return lambda: nothing
     machine, state = engine.machine, engine.state
     archiver = Archiver(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import time
 from collections.abc import Iterable
 from datetime import datetime
@@ -56,7 +57,8 @@ def create(archive: str, keep_days: int | None, limit_s: int) -> None:
     """Have the server add a base copy to its archive, and wait until it is complete.
 
     A restore then has fewer changes to apply, and older copies can be removed. Nothing is
-    removed that a later state needs because a newer copy is damaged.
+    removed that a later state needs because a newer copy is damaged. If the device may have
+    no room for the copy, --keep-days also prunes before.
 
     \b
     Example:
@@ -67,6 +69,8 @@ def create(archive: str, keep_days: int | None, limit_s: int) -> None:
     from etcd_server.storage.archive import folder
     from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
 
+    if keep_days is not None and _may_lack_room(archive):
+        _prune(archive, keep_days)
     request = f"{archive}/{folder.REQUEST}"
     OPERATING_SYSTEM.write_synced(request, b"")
     end_s = time.monotonic() + limit_s
@@ -74,7 +78,10 @@ def create(archive: str, keep_days: int | None, limit_s: int) -> None:
         while os.path.exists(request) and time.monotonic() < end_s:
             time.sleep(POLL_S)
     if os.path.exists(request):
-        raise click.ClickException(f"{archive}: no base copy in {limit_s} s; does a server write there?")
+        raise click.ClickException(
+            f"{archive}: no base copy in {limit_s} s; does a server write there? "
+            "If the device is full, `etcd-pyutl backup prune` makes room"
+        )
     with inspecting(archive) as inspection:
         copies = inspection.survey.bases
         if not copies:
@@ -86,6 +93,53 @@ def create(archive: str, keep_days: int | None, limit_s: int) -> None:
         if keep_days is not None:
             removed = inspection.prune(keep_days * DAY_MS, int(time.time() * 1000))
             echo(f"{len(removed)} old files removed")
+
+
+def _may_lack_room(archive: str) -> bool:
+    """Whether the device could not take a base copy if the state has doubled since the last one."""
+    from etcd_server.storage.archive import folder
+
+    last_bytes = sum(os.path.getsize(base.path) for base in folder.bases(archive)[-1:])
+    return shutil.disk_usage(archive).free < 2 * last_bytes + folder.LEFT_BYTES
+
+
+@backup.command()
+@archive_argument
+@click.option("--keep-days", type=click.IntRange(min=1), required=True, help="the retention")
+def prune(archive: str, keep_days: int) -> None:
+    """Remove what only older states need. It needs neither free space nor a server.
+
+    \b
+    Example:
+      etcd-pyutl backup prune /var/backups/etcd-py --keep-days 7
+    """
+    _prune(archive, keep_days)
+
+
+def _prune(archive: str, keep_days: int) -> None:
+    from etcd_server.interchange.archive import inspecting
+
+    with inspecting(archive) as inspection:
+        removed = inspection.prune(keep_days * DAY_MS, int(time.time() * 1000), has_new_base=False)
+    echo(f"{len(removed)} old files removed")
+
+
+@backup.command()
+@archive_argument
+@click.argument("result")
+def report(archive: str, result: str) -> None:
+    """Tell the server how the daily job has ended, for its metrics and for `doctor`.
+
+    RESULT is "success"; any other word is a failure. etcd-py-backup.service runs this.
+    """
+    from etcd_server.storage.archive.folder import JOB_FAILED
+    from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
+
+    if result == "success":
+        OPERATING_SYSTEM.remove(f"{archive}/{JOB_FAILED}")
+    else:  # The file is empty, so that a full device takes it.
+        OPERATING_SYSTEM.write_synced(f"{archive}/{JOB_FAILED}", b"")
+    OPERATING_SYSTEM.sync_directory(archive)
 
 
 @backup.command(name="list")

@@ -1,12 +1,18 @@
-"""The device of an archive is full for a while: the server continues, and nothing is missing afterwards."""
+"""The device of an archive is full: the server continues, old files can be pruned, and nothing is lost."""
 
 from __future__ import annotations
 
+import shutil
+import time
 from collections.abc import Callable
 from pathlib import Path
 
+from click.testing import CliRunner
+
 from etcd_server.interchange.archive import ranges, rebuild
 from etcd_server.storage.archive import folder as archive
+from etcd_server.utl.backup import DAY_MS, backup
+from tests.archives import Member, keys_of, restored
 from tests.faults.test_full_disk import Case, Junk, mount, on_each_disk, run
 from tests.live import NEVER_SLOW, LiveServer, in_mount_namespace
 from tests.waiting import wait_until
@@ -37,7 +43,31 @@ def scenario_full_for_a_while(kind: str, folder: str) -> None:
         run("umount", str(disk))
 
 
-CASES: tuple[Case, ...] = ((scenario_full_for_a_while, "tmpfs"),)
+def scenario_pruned_while_full(kind: str, folder: str) -> None:
+    """Each command begins without a free byte. The base copies are 12, 9, 6 and 3 days old."""
+    disk = mount(kind, Path(folder), "64m")
+    member = Member(Path(folder, "member"), 1, start_ms=int(time.time() * 1000) - 12 * DAY_MS)
+    for _ in range(4):
+        member.live(1).now_ms += 3 * DAY_MS
+    archived, junk = shutil.copytree(member.archive, disk / "archive"), Junk(disk)
+    try:
+        for left, status, words in (
+            (4, 0, ("prune", "--keep-days", 10)),
+            (3, 0, ("prune", "--keep-days", 7)),
+            (2, 1, ("create", "--keep-days", 4, "--timeout", 0)),  # No server answers.
+            (2, 0, ("report", "exit-code")),
+        ):
+            junk.fill()
+            done = CliRunner().invoke(backup, [words[0], str(archived), *map(str, words[1:])])
+            assert (done.exit_code, len(archive.bases(str(archived)))) == (status, left), done.output
+            assert ranges(str(archived))[1] == []
+        assert (archived / archive.JOB_FAILED).exists()
+        assert restored(archived, Path(folder, "work"))[1] == keys_of(member.lab)
+    finally:
+        run("umount", str(disk))
+
+
+CASES: tuple[Case, ...] = ((scenario_full_for_a_while, "tmpfs"), (scenario_pruned_while_full, "tmpfs"))
 
 
 @on_each_disk(CASES)

@@ -39,6 +39,7 @@ const DESCRIPTOR_SHARE = 0.9;
 const CLOCK_S = 10;
 const [CERTIFICATE_DAYS, LAST_DAYS] = [30, 7];
 const ARCHIVE_S = 600;
+const BASE_COPY_S = 50 * 3600;
 const DAY_S = 86_400;
 const MOST_NAMES = 5;
 
@@ -413,6 +414,30 @@ function* archives(facts: Facts): Findings {
   }
 }
 
+/** A job that runs adds a base copy each day. */
+function* backupJobs(facts: Facts): Findings {
+  for (const member of facts.members) {
+    const { name } = member;
+    const baseS = metric(member, "etcdpy_archive_base_timestamp_seconds");
+    const oldS = baseS && ageS(facts, member, baseS);
+    if (metric(member, "etcdpy_archive_job_failed"))
+      yield warning(
+        "backup",
+        t("the daily backup job of {name} has failed", { name }),
+        `journalctl -u etcd-py-backup  # on ${name}; see docs/how-to/backups.md; then: systemctl start etcd-py-backup`,
+      );
+    else if (oldS > BASE_COPY_S)
+      yield warning(
+        "backup",
+        t("the daily backup job of {name} has made no base copy for {n} days", {
+          name,
+          n: rounded(oldS / DAY_S),
+        }),
+        `systemctl enable --now etcd-py-backup.timer && systemctl start etcd-py-backup  # on ${name}`,
+      );
+  }
+}
+
 /** Any member may have the backup, so all that run must have told. */
 function* snapshots(facts: Facts): Findings {
   const { members, running, serving } = facts;
@@ -576,7 +601,7 @@ function* policies({ rollouts }: Fleet): Findings {
 // prettier-ignore
 const CHECKS = [
   quorum, eachMember, versions, hashes, alarms, quota, compaction, disks, descriptors, clocks, certificates,
-  archives, snapshots, access, hosts, agentCertificates, groups, policies,
+  archives, backupJobs, snapshots, access, hosts, agentCertificates, groups, policies,
 ];
 
 /** Names come from members and agents. A line break in one would end the comment of a command. */

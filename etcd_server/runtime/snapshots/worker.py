@@ -12,13 +12,11 @@ from etcd_server.runtime.disk_maintenance import lowest_room_bytes
 from etcd_server.runtime.reports import Post, start_thread
 from etcd_server.services.turn.events import SnapshotRequest
 from etcd_server.storage import snapshot
+from etcd_server.storage.archive.folder import LEFT_BYTES
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.encryption import DataKey
 from etcd_server.storage.errors import DamagedFile, StorageError
 from etcd_server.transport.peer.snapshots import Copied, Inspected
-
-LEFT_BYTES = 16 * 1024 * 1024
-"""Free space that a copy in an archive leaves on its device."""
 
 
 class SnapshotWorker:

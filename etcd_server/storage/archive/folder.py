@@ -4,6 +4,7 @@ A state can be restored if there is a base copy before it, and all entries from 
 of the first entry, or of the last one that the copy includes, and `survey.py` checks what they say:
 
     archive.manifest              lists the files that the server has written (`manifest.py`)
+    archive.job-failed            exists while the last run of the daily job has failed; empty
     archive.owner                 names the member that writes here (`owner.py`)
     base-INDEX-REVISION-TIME.db   a copy of state.db; TIME in milliseconds since 1970
     log-INDEX.segment             entries from INDEX on
@@ -16,7 +17,6 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable
-from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import pairwise
@@ -30,7 +30,10 @@ from etcd_server.storage.snapshot import SnapshotFile, inspect
 from etcd_server.storage.verify import problems_of_state
 
 REQUEST, LOCK, OWNER = "create", "lock", "archive.owner"
+JOB_FAILED = "archive.job-failed"
 UNFINISHED_BASE = "base.part"
+LEFT_BYTES = 16 * 1024 * 1024
+"""Free space that a base copy leaves on its device."""
 _BASE = re.compile(r"base-(\d{20})-(\d+)-(\d+)\.db")
 _SEGMENT = re.compile(r"log-(\d{20})\.segment")
 
@@ -152,10 +155,14 @@ def expire(
     for each, following in pairwise(sorted(filter(None, map(segment_at, paths)))):
         if following.first_index <= needed.index + 1 and not _has_entry_after(each.path, needed.index):
             removed.append(each.path)
-    with nullcontext() if listed is None else manifest.removing(folder, map(os.path.basename, removed)):
-        for path in removed:
-            OPERATING_SYSTEM.remove(path)
-        OPERATING_SYSTEM.sync_directory(folder)
+    if not removed:
+        return []  # Nothing is written, for which there may be no room.
+    if listed is not None:
+        manifest.remove_files(folder, [os.path.basename(path) for path in removed])
+        return removed
+    for path in removed:
+        OPERATING_SYSTEM.remove(path)
+    OPERATING_SYSTEM.sync_directory(folder)
     return removed
 
 

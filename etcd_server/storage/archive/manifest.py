@@ -4,7 +4,8 @@ Without it, a missing newest file or one of another history with the same indexe
 file is JSON, then a line with its CRC-32, and is replaced as a whole. Earlier versions wrote none.
 
 Invariant, also after a crash: it says nothing that is not on disk. So the row of a file that is being added
-or removed is optional, and that of the newest segment can be one write behind.
+or removed is optional, and that of the newest segment can be one write behind. The exception is a crash while
+a full device is pruned: the manifest then lists expired files until the next pruning.
 """
 
 from __future__ import annotations
@@ -12,13 +13,13 @@ from __future__ import annotations
 import fcntl
 import json
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from zlib import crc32
 
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of
-from etcd_server.storage.errors import DamagedFile, UnknownFormat
+from etcd_server.storage.errors import DamagedFile, DiskFull, UnknownFormat
 
 NAME = "archive.manifest"
 """It sorts before the other files, so that rsync copies it first: a copy then has all that it lists."""
@@ -131,3 +132,21 @@ def removing(folder: str, names: Iterable[str]) -> Iterator[None]:
     yield
     with editing(folder) as manifest:
         manifest.rows = {name: row for name, row in manifest.rows.items() if name not in leaving}
+
+
+def remove_files(folder: str, names: Sequence[str]) -> None:
+    """Remove these files and their rows, also from a full device. Raises StorageError."""
+
+    def remove() -> None:
+        for name in names:
+            OPERATING_SYSTEM.remove(f"{folder}/{name}")
+        OPERATING_SYSTEM.sync_directory(folder)
+
+    try:
+        with removing(folder, names):
+            remove()
+    except DiskFull:
+        # Only the files can make room for a new manifest. Its lock keeps the server from taking that room.
+        with editing(folder) as manifest:
+            remove()
+            manifest.rows = {name: row for name, row in manifest.rows.items() if name not in names}

@@ -150,6 +150,21 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: etcd-py, instance: bad}
             exp_annotations: {summary: "The archive of member bad lacks recent changes."}
+  - interval: 5m
+    input_series:
+      - {series: 'etcdpy_archive_job_failed{job="etcd-py", instance="bad"}', values: 1x620}
+      - {series: 'etcdpy_archive_job_failed{job="etcd-py", instance="good"}', values: 0x620}
+      - {series: 'etcdpy_archive_base_timestamp_seconds{job="etcd-py", instance="late"}', values: 60x620}
+      - {series: 'etcdpy_archive_base_timestamp_seconds{job="etcd-py", instance="good"}', values: 90000x620}
+      - {series: 'etcdpy_archive_base_timestamp_seconds{job="etcd-py", instance="without"}', values: 0x620}
+    alert_rule_test:
+      - alertname: EtcdPyBackupJobFailed
+        eval_time: 51h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: etcd-py, instance: bad}
+            exp_annotations: {summary: "The daily backup job of member bad has failed, or does not run."}
+          - exp_labels: {severity: warning, job: etcd-py, instance: late}
+            exp_annotations: {summary: "The daily backup job of member late has failed, or does not run."}
   - interval: 1m
     input_series:
       - {series: 'process_open_fds{job="etcd-py", instance="bad"}', values: 900x30}

@@ -82,6 +82,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The archive of member {{ $labels.instance }} lacks recent changes."
+      - alert: EtcdPyBackupJobFailed
+        expr: |-
+          etcdpy_archive_job_failed{job="etcd-py"} == 1
+          or time() - (etcdpy_archive_base_timestamp_seconds{job="etcd-py"} > 0) > 50 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The daily backup job of member {{ $labels.instance }} has failed, or does not run."
       - alert: EtcdPyFewDescriptors
         expr: process_open_fds{job="etcd-py"} / process_max_fds{job="etcd-py"} > 0.8
         for: 5m

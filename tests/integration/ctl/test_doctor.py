@@ -24,6 +24,7 @@ from tests.ctl import run_ctl
 from tests.integration.cluster.test_corrupt_members import change_behind_its_back
 from tests.integration.doctor_support import PASSWORD, Patient
 from tests.integration.fleet_support import AgentFleet
+from tests.integration.utl.test_restore_etcd import run as run_utl
 from tests.limits import expiring
 from tests.live_cluster import LiveMember
 from tests.proxies import Proxy, free_address
@@ -290,6 +291,12 @@ def test_backups(single: Patient, tmp_path: Path) -> None:
     single.expect("warning backup")
     assert single.finding("backup")["text"] == "infra0 cannot write its archive"
     archive.mkdir(parents=True)
+    single.expect()
+
+    run_utl("backup", "report", archive, "signal")
+    single.expect("warning backup")
+    assert single.finding("backup")["text"] == "the daily backup job of infra0 has failed"
+    run_utl("backup", "report", archive, "success")
     single.expect()
 
 

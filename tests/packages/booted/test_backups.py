@@ -75,6 +75,16 @@ def test_the_timer_makes_a_backup(old: Computer) -> None:
     assert len(old.shell(f"ls {ARCHIVE}/base-*.db").split()) == 2
 
 
+def test_a_killed_job_is_reported_until_one_succeeds(old: Computer) -> None:
+    """The stopped server keeps the job waiting."""
+    old.shell("systemctl stop etcd-py && systemctl start --no-block etcd-py-backup")
+    old.wait_for(f"test -e {ARCHIVE}/create")
+    old.shell("systemctl kill --signal KILL etcd-py-backup; systemctl start etcd-py")
+    old.wait_for("etcd-pyctl doctor | grep 'daily backup job of .* has failed'")
+    old.shell("systemctl start etcd-py-backup")
+    old.wait_for("curl -fs http://127.0.0.1:2379/metrics | grep '^etcdpy_archive_job_failed 0'")
+
+
 def test_a_new_machine_replaces_a_destroyed_one(old: Computer, new: Computer) -> None:
     old.shell("etcdctl put /app/config 2 && etcdctl put /app/db postgres://db1/app")
     complete_ms = archive_all(old)

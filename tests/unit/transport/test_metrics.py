@@ -33,10 +33,12 @@ from etcd_server.transport.metrics.tables import MetricsSnapshot
 from tests import metrics_of_etcd as etcd
 
 ETCD_PY = [
+    "etcdpy_archive_base_timestamp_seconds",
     "etcdpy_archive_complete_until_seconds",
     "etcdpy_archive_failing",
     "etcdpy_archive_failures_total",
     "etcdpy_archive_gaps_total",
+    "etcdpy_archive_job_failed",
     "etcdpy_audit_dropped_total",
     "etcdpy_audit_lines_total",
     "etcdpy_auto_compaction_retention",

@@ -158,3 +158,13 @@ class ArchiveMetrics:
             "etcdpy_archive_failing", "1 if the last attempt to write the archive or a base copy has failed."
         ),
     ]
+    archive_base_s: Annotated[
+        float,
+        Gauge(
+            "etcdpy_archive_base_timestamp_seconds", "Unix time of the newest base copy; 0: none is known."
+        ),
+    ]
+    archive_job_failed: Annotated[
+        int,
+        Gauge("etcdpy_archive_job_failed", "1 if the last run of the daily job has failed or was killed."),
+    ]
