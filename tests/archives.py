@@ -16,6 +16,7 @@ from etcd_server.storage.archive import folder as archive
 from etcd_server.storage.archive.appender import Appender
 from etcd_server.storage.archive.claim import Claim
 from etcd_server.storage.archive.segments import TIME_ONLY, Record, read
+from etcd_server.storage.encryption import DataKey
 from tests.unit.machine.machines import Lab
 
 Keys = list[tuple[bytes, bytes, int]]
@@ -70,6 +71,8 @@ class Member:
         """Time in milliseconds -> the revision from then on."""
         self.changes: dict[bytes, list[int]] = {}
         """Key -> the revisions of its changes."""
+        self.key: DataKey | None = None
+        """That of the archive."""
         self.appender: Appender | None = None
         self._segment = Path()
 
@@ -91,7 +94,7 @@ class Member:
             self._segment = self.archive / f"log-{len(self.log) + 1:020d}.segment"
             self._segment.write_bytes(b"etcdpyA1")
         else:
-            self.appender = Appender(str(self.archive), self, self.claim())
+            self.appender = Appender(str(self.archive), self, self.claim(), self.key)
 
     def stop(self) -> None:
         if self.appender is not None:
@@ -118,7 +121,9 @@ class Member:
 
     def copy(self) -> None:
         self.lab.machine.commit()
-        made = snapshot.make(self.lab.machine.database.path, str(self.archive / archive.UNFINISHED_BASE))
+        made = snapshot.make(
+            self.lab.machine.database.path, str(self.archive / archive.UNFINISHED_BASE), key=self.key
+        )
         assert made is not None
         self.now_ms += 100
         name = f"base-{len(self.log):020d}-{self.lab.machine.revision}-{self.now_ms}.db"

@@ -452,6 +452,9 @@ export const CHINESE = {
   "the daily backup job of {name} has failed": "{name} 的每日备份任务失败",
   "the daily backup job of {name} has made no base copy for {n} days":
     "{name} 的每日备份任务已有 {n} 天没有生成基础副本",
+  "the data of {names} are not encrypted, unlike those of other members":
+    "{names} 的数据未加密，与其他成员不同",
+  "the data of {name} are encrypted, but its archive is not": "{name} 的数据已加密，但其归档未加密",
   "there is no archive, and no snapshot since the members' start": "没有归档，成员启动后也没有保存过快照",
   "the last snapshot is {n} hours old": "最近一次快照是 {n} 小时前",
   "authentication is off: whoever reaches a member may read and change everything":

@@ -30,6 +30,7 @@ WARNING, CRITICAL = "warning", "critical"
 SYNCS = "etcd_disk_wal_fsync_duration_seconds"
 SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds"
 _ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds"
+_DATA_ENCRYPTED = "etcdpy_data_encrypted"
 _RETENTION = "etcdpy_auto_compaction_retention"
 _EARLY_COMPACTION = "etcdpy_early_compaction_enabled"
 _EARLY_COMPACTION_TIME = "etcdpy_early_compaction_timestamp_seconds"
@@ -80,6 +81,7 @@ def findings(cluster: Cluster) -> list[Finding]:
         _archives,
         _backup_jobs,
         _snapshots,
+        _encryption,
         _access,
         _agents,
         _agent_certificates,
@@ -439,6 +441,22 @@ def _snapshots(cluster: Cluster) -> Iterator[Finding]:
         yield Finding(WARNING, "backup", text, save)
     elif min(ages_s) > _DAY_S + 3600:
         yield Finding(WARNING, "backup", f"the last snapshot is {min(ages_s) / 3600:.0f} hours old", save)
+
+
+def _encryption(cluster: Cluster) -> Iterator[Finding]:
+    """Find readable copies of what some member encrypts. Earlier versions do not tell, and are left out."""
+    encrypted = [each for each in cluster.members if each.metrics.get(_DATA_ENCRYPTED)]
+    plain = [each.name for each in cluster.members if each.metrics.get(_DATA_ENCRYPTED) == 0]
+    guide = "see docs/how-to/encryption.md"
+    if encrypted and plain:
+        text = f"the data of {_listed(plain)} are not encrypted, unlike those of other members"
+        yield Finding(WARNING, "encryption", text, f"etcd-py rekey --help  # on {plain[0]}; {guide}")
+    for each in encrypted:
+        has_archive = each.metrics.get(_ARCHIVE_TIME) or _is_archive_failing(each)
+        if has_archive and not each.metrics.get("etcdpy_archive_encrypted"):
+            text = f"the data of {each.name} are encrypted, but its archive is not"
+            fix = f"etcd-pyutl backup rekey --help  # on {each.name}; {guide}"
+            yield Finding(WARNING, "encryption", text, fix)
 
 
 def _access(cluster: Cluster) -> Iterator[Finding]:

@@ -110,6 +110,11 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             "Existing directory for base copies and all later changes, from which any earlier state can be "
             "restored (etcd-pyutl backup); empty: none.",
         ),
+        _text(
+            "archive-key-file",
+            "",
+            "File with the key that encrypts the archive, 64 hexadecimal digits; empty: no encryption.",
+        ),
         _urls(
             "listen-client-urls",
             "http://localhost:2379",

@@ -65,6 +65,8 @@ class Config:
     """ "": the data are not encrypted. """
     archive_dir: str
     """ "": no archive. """
+    archive_key_file: str
+    """ "": the archive is not encrypted. """
     listen_client_urls: tuple[str, ...]
     listen_client_http_urls: tuple[str, ...]
     listen_peer_urls: tuple[str, ...]

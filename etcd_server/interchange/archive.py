@@ -22,6 +22,7 @@ from etcd_server.storage.archive.files import BaseFile
 from etcd_server.storage.archive.folder import Base, NotInArchive, shown
 from etcd_server.storage.archive.segments import TIME_ONLY, Record
 from etcd_server.storage.archive.timeline import Position, Timeline
+from etcd_server.storage.encryption import DataKey
 
 __all__ = ["Range", "Rebuilt", "apply_entry", "check", "inspecting", "last_change", "ranges", "rebuild"]
 
@@ -53,14 +54,16 @@ def rebuild(
     time_ms: int | None = None,
     before_key: bytes | None = None,
     allow_earlier: bool = False,
+    archive_key: DataKey | None = None,
 ) -> Rebuilt:
     """Write the latest state that is not after this revision and this time to a new state.db at `path`.
 
     before_key: the state before the last change of this key until `time_ms` instead.
     allow_earlier: if that state cannot be restored, write the latest one before it that can.
-    Raises NotInArchive, DamagedFile, DiskFull, DiskFailed.
+    archive_key: that of the archive. The new file has it too, as `encryption.key_of` then says.
+    Raises NotInArchive, WrongKey, DamagedFile, DiskFull, DiskFailed.
     """
-    search = _Search(folder, path, allow_earlier)
+    search = _Search(folder, path, allow_earlier, archive_key)
     if before_key is not None:
         revision, time_ms = search.last_change(before_key, time_ms) - 1, None
     return search.rebuild(revision, time_ms)
@@ -75,7 +78,7 @@ def last_change(folder: str, path: str, key: bytes, time_ms: int | None = None) 
 
 
 @contextmanager
-def inspecting(folder: str) -> Iterator[Inspection]:
+def inspecting(folder: str, key: DataKey | None = None) -> Iterator[Inspection]:
     """The inspection of an archive, with a temporary folder for its replays. Raises StorageError, OSError."""
     with ExitStack() as stack:
 
@@ -87,12 +90,12 @@ def inspecting(folder: str) -> Iterator[Inspection]:
             """
             return f"{stack.enter_context(tempfile.TemporaryDirectory(prefix='etcd-py-archive-'))}/state.db"
 
-        yield Inspection(folder, work_path)
+        yield Inspection(folder, work_path, key)
 
 
-def check(folder: str) -> Findings:
+def check(folder: str, key: DataKey | None = None) -> Findings:
     """Read all files of an archive. Raises StorageError, OSError."""
-    with inspecting(folder) as inspection:
+    with inspecting(folder, key) as inspection:
         return inspection.read_all()
 
 
@@ -105,8 +108,8 @@ def ranges(folder: str) -> tuple[list[Range], list[str]]:
 class _Search:
     """The search for one state in an archive."""
 
-    def __init__(self, folder: str, path: str, allow_earlier: bool) -> None:
-        self._inspection = Inspection(folder, lambda: path)
+    def __init__(self, folder: str, path: str, allow_earlier: bool, key: DataKey | None = None) -> None:
+        self._inspection = Inspection(folder, lambda: path, key)
         self._survey = self._inspection.survey
         self._path = path
         self._allow_earlier = allow_earlier
@@ -164,7 +167,7 @@ class _Search:
     def _rebuild(self, revision: int | None, time_ms: int | None) -> Rebuilt:
         # An older base copy needs the same entries and more, so it gets no further.
         base = next(self._bases(revision, time_ms))
-        with closing(Replay(base, self._path)) as replay:
+        with closing(Replay(base, self._path, key=self._inspection.key)) as replay:
             is_end = not self._run(replay, revision, time_ms)
             if is_end and not self._has_reached(replay, revision, time_ms):
                 is_latest = revision is None and time_ms is None and self._last_index is None
@@ -186,7 +189,7 @@ class _Search:
 
         searched: Base | None = None
         for base in self._bases(None, time_ms):
-            with closing(Replay(base, self._path, note)) as replay:
+            with closing(Replay(base, self._path, note, key=self._inspection.key)) as replay:
                 machine = replay.machine
                 if searched is None:
                     is_whole = self._run(replay, None, time_ms) or self._has_reached(replay, None, time_ms)

@@ -23,7 +23,7 @@ from etcd_server.storage.archive.folder import Base, expire, shown
 from etcd_server.storage.archive.survey import Survey
 from etcd_server.storage.archive.timeline import Timeline
 from etcd_server.storage.directory.files import abandon
-from etcd_server.storage.encryption import open_file
+from etcd_server.storage.encryption import DataKey, key_of, open_file, use_key
 from etcd_server.storage.errors import StorageError, translated
 from etcd_server.storage.schema import last_of, main_revision
 
@@ -72,9 +72,14 @@ class _Verdict(NamedTuple):
 class Inspection:
     """An archive whose files are checked when they are needed. All methods raise StorageError."""
 
-    def __init__(self, folder: str, work_path: Callable[[], str]) -> None:
-        """work_path: returns the path for a temporary state.db, which is overwritten, or raises OSError."""
-        self.survey = Survey(folder)
+    def __init__(self, folder: str, work_path: Callable[[], str], key: DataKey | None = None) -> None:
+        """work_path: returns the path for a temporary state.db, which is overwritten, or raises OSError.
+
+        key: that of the archive.
+        """
+        self.key = key
+        self.survey = Survey(folder, key)
+        use_key([os.path.dirname(f"{folder}/")], key)  # For the base copies.
         self.survey.compare_segments()
         self._work_path = work_path
         self._verdicts: dict[tuple[BaseFile | None, BaseFile], _Verdict] = {}
@@ -195,7 +200,10 @@ class Inspection:
         survey = self.survey
         text = f"the states after {shown(end_ms)}"
         # Only a replay shows the revision. Without room for one, the loss must still be reported.
-        with suppress(StorageError, OSError), closing(Replay(base, self._work_path())) as replay:
+        with (
+            suppress(StorageError, OSError),
+            closing(Replay(base, self._work_path(), key=self.key)) as replay,
+        ):
             replay.run(record for _, record in survey.records(base.index))
             text += f" (revision {replay.machine.revision})"
         if following is not None:
@@ -237,7 +245,7 @@ class Inspection:
         files: list[File] = [*filter(None, [earlier]), *dict.fromkeys(each.file for each in pieces), later]
         if len(files) == 1 or all(file.is_proven for file in files):
             return _Verdict(True, ())
-        with closing(Replay(earlier.base if earlier else None, self._work_path())) as replay:
+        with closing(Replay(earlier.base if earlier else None, self._work_path(), key=self.key)) as replay:
             machine = replay.machine
             spans: dict[File, range] = {earlier: range(machine.revision + 1)} if earlier else {}
             records = takewhile(lambda found: found[1].index <= end, self.survey.records(begin))
@@ -261,7 +269,7 @@ def _common_revisions(machine: Machine, base: Base) -> set[int] | None:
         return None
     own = machine.database.connection
     with translated(base.path):
-        other = open_file(base.path, apsw.SQLITE_OPEN_READONLY, key=None, is_immutable=True)
+        other = open_file(base.path, apsw.SQLITE_OPEN_READONLY, key=key_of(base.path), is_immutable=True)
         try:
             for question in _WITHOUT_REVISIONS if is_same_entry else ():
                 if own.execute(question).fetchall() != other.execute(question).fetchall():

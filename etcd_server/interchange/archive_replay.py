@@ -7,6 +7,7 @@ from which a state is reached.
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Callable, Iterable, Sequence
 
@@ -21,6 +22,7 @@ from etcd_server.storage.archive.folder import Base
 from etcd_server.storage.archive.segments import LEAST_STEP_MS, TIME_ONLY, Record
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of
+from etcd_server.storage.encryption import DataKey, use_key
 from etcd_server.storage.errors import DamagedFile
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
 
@@ -39,8 +41,14 @@ class Replay:
         base: Base | None,
         path: str,
         changed: Callable[[Sequence[Change]], None] = lambda changes: None,
+        *,
+        key: DataKey | None = None,
     ) -> None:
-        """base: None, or one without a path, for the empty state, with which a new cluster begins."""
+        """base: None, or one without a path, for the empty state, with which a new cluster begins.
+
+        key: that of the archive. It becomes that of the folder of `path`, so the state stays encrypted.
+        """
+        use_key([os.path.dirname(path)], key)
         for name in (path, f"{path}-wal", f"{path}-shm"):
             OPERATING_SYSTEM.remove(name)
         if base is not None and base.path:

@@ -28,6 +28,7 @@ from etcd_server.storage.archive.segments import LEAST_STEP_MS, Record
 from etcd_server.storage.archive.source import LogReader
 from etcd_server.storage.archive.timeline import Step
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, sync_file
+from etcd_server.storage.encryption import DataKey
 from etcd_server.storage.errors import StorageError
 from etcd_server.storage.snapshot import SnapshotFile
 from etcd_server.transport.metrics.tables.storage import ArchiveMetrics
@@ -101,6 +102,7 @@ class Archiver:
     def __init__(
         self,
         folder: str,
+        key: DataKey | None,
         owner: Owner,
         raft_log_path: str,
         claim_path: str,
@@ -110,9 +112,11 @@ class Archiver:
         snapshot_worker: SnapshotWorker,
         post: Post,
     ) -> None:
-        """folder: exists, unless its device is missing. snapshot_worker: makes the base copies.
+        """folder: exists, unless its device is missing. key: of the archive; None: it is not encrypted.
+        snapshot_worker: makes the base copies.
         applied_index, has_leader: of the member, called by this thread."""
         self._folder = folder
+        self._key = key
         self._owner = owner
         self._raft_log_path = raft_log_path
         self._claim_path = claim_path
@@ -152,6 +156,7 @@ class Archiver:
             archive_gaps=self._gaps,
             archive_failures=self._failures,
             archive_failing=int(self._failed_since_s is not None or self._has_copy_failed),
+            archive_encrypted=int(self._key is not None),
             archive_base_s=self._base_ms / 1000,
             archive_job_failed=int(self._has_job_failed),
         )
@@ -224,7 +229,7 @@ class Archiver:
         """Find the end of the archive. Raises StorageError."""
         self._lock = lock(self._folder)
         self._source = LogReader(self._raft_log_path)
-        self._appender = appender = Appender(self._folder, self._source, claim)
+        self._appender = appender = Appender(self._folder, self._source, claim, self._key)
         note_owner(self._folder, self._owner)
         if appender.problems:
             log.warning("the archive is damaged", extra={"error": "; ".join(appender.problems)})
@@ -301,7 +306,9 @@ class Archiver:
         is_wanted = not has_base or OPERATING_SYSTEM.exists(f"{self._folder}/{archive.REQUEST}")
         if is_wanted and self._times.committed_index >= max(self._gap_index, 1):
             self._is_copying = True
-            self._snapshot_worker.copy_to(f"{self._folder}/{archive.UNFINISHED_BASE}", self._copied)
+            self._snapshot_worker.copy_to(
+                f"{self._folder}/{archive.UNFINISHED_BASE}", self._key, self._copied
+            )
 
     def _copied(self, copy: SnapshotFile | StorageError, time_s: float) -> None:
         """Sync a finished base copy, and hand it over. Called by the thread that copies."""

@@ -14,6 +14,7 @@ from etcd_server.services.member.engine import Engine
 from etcd_server.storage.archive.claim import CLAIM_FILE
 from etcd_server.storage.archive.owner import Owner
 from etcd_server.storage.directory.datadir import DataDirectory
+from etcd_server.storage.encryption import DataKey
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.transport.metrics.tables.storage import ArchiveMetrics
 
@@ -22,6 +23,7 @@ CLOSE_LIMIT_S = 5.0
 
 def open_archive(
     config: Config,
+    key: DataKey | None,
     engine: Engine,
     directory: DataDirectory,
     raft_log: RaftLog,
@@ -35,6 +37,7 @@ def open_archive(
     machine, state = engine.machine, engine.state
     archiver = Archiver(
         config.archive_dir,
+        key,
         Owner(config.name, socket.gethostname()),
         directory.raft_log_path,
         str(directory.path / CLAIM_FILE),

@@ -152,6 +152,7 @@ def run(config: Config) -> int:
     """
     allow_deep_messages()
     tokens = signed_tokens(config.auth_token)
+    archive_key = read_key(config.archive_key_file)
     with ExitStack() as stack:
         transport = build_transport(config)
         config, certificates, addresses = open_ports(config, transport, stack)
@@ -181,7 +182,9 @@ def run(config: Config) -> int:
         snapshot_worker = SnapshotWorker(directory, transport.post, measured.copied)
         files = build_files(engine, transport, snapshot_worker, links, directory)
         audit = open_audit(config, engine, transport.post, stack)
-        archive_metrics = open_archive(config, engine, directory, raft_log, snapshot_worker, stack)
+        archive_metrics = open_archive(
+            config, archive_key, engine, directory, raft_log, snapshot_worker, stack
+        )
         readers = Readers(
             directory.state_path, transport.post, engine.state.reading, transport.guard, observer.read
         )
@@ -232,9 +235,9 @@ def run(config: Config) -> int:
             end_at_once(config, error)
 
 
-def read_data_key(config: Config) -> DataKey | None:
-    """The key of --data-key-file. Raises WrongKey."""
-    if not config.data_key_file:
+def read_key(path: str) -> DataKey | None:
+    """The key of --data-key-file or --archive-key-file; None without a path. Raises WrongKey."""
+    if not path:
         return None
     import resource
 
@@ -244,12 +247,12 @@ def read_data_key(config: Config) -> DataKey | None:
     most_bytes = resource.getrlimit(resource.RLIMIT_CORE)[1]
     limit_bytes = 0 if most_bytes == 0 else 1
     resource.setrlimit(resource.RLIMIT_CORE, (limit_bytes, limit_bytes))
-    return DataKey.read(config.data_key_file)
+    return DataKey.read(path)
 
 
 def open_directory(config: Config, stack: ExitStack) -> DataDirectory:
     """The locked and checked data directory; `stack` closes it. Raises StorageError."""
-    directory = DataDirectory.open(config.data_dir, config.wal_dir, read_data_key(config))
+    directory = DataDirectory.open(config.data_dir, config.wal_dir, read_key(config.data_key_file))
     stack.callback(directory.close)
     look_over(directory)
     return directory

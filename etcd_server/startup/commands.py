@@ -170,7 +170,7 @@ def _discover(config: Config) -> int:
     if peer_urls := fallback.stored_peers(config):
         return fallback.forward(config, peer_urls)
     try:
-        config = waiting.with_discovered_members(config, assembly.read_data_key(config))
+        config = waiting.with_discovered_members(config, assembly.read_key(config.data_key_file))
     except waiting.Terminated:
         return 0
     except rendezvous.Refusal as refusal:

@@ -67,5 +67,6 @@ def build_collector(
         archive=archive,
         certificate_days=certificates.days_left,
         features=features(config),
+        is_encrypted=bool(config.data_key_file),
         is_extensive=config.metrics == "extensive",
     )

@@ -4,7 +4,7 @@ The PyPI package `apsw-sqlite3mc` has the same module `apsw` as the package `aps
 cipher is AEGIS-256, which also authenticates each page. So encrypted files need no checksums of pages.
 
 A key belongs to a folder: `use_key` names it once, and every database file in that folder is opened with it.
-Files in other folders, such as those of an archive, are not encrypted.
+Files in other folders are not encrypted. An archive can have a key of its own (`archive/cipher.py`).
 """
 
 from __future__ import annotations
@@ -232,14 +232,15 @@ def check_key(directory: str, paths: Iterable[str], key: DataKey | None) -> None
             f"encrypt them: etcd-py rekey {directory} --new-data-key-file FILE"
         )
     # A single file that does not open is damaged; its name is reported when it is used.
-    if found and not any(_opens(path, key) for path in found):
+    if found and not any(opens(path, key) for path in found):
         raise WrongKey(
             f"{directory}: the data are encrypted with another key than that of --data-key-file; "
             "give the file with the right one"
         )
 
 
-def _opens(path: str, key: DataKey) -> bool:
+def opens(path: str, key: DataKey) -> bool:
+    """Whether this is the key of the encrypted file at `path`. Raises StorageError."""
     has_journal = os.path.exists(f"{path}-wal")
     flags = apsw.SQLITE_OPEN_READONLY
     connection = open_file(path, flags, key=key, is_immutable=not has_journal)

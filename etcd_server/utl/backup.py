@@ -8,13 +8,16 @@ import time
 from collections.abc import Iterable
 from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from etcd_common.display.streams import echo
 from etcd_common.times import TimeError, parse_time
-from etcd_server.utl.options import member_options, new_member
+from etcd_server.utl.options import LOCK_TIMEOUT_S, member_options, new_member
+
+if TYPE_CHECKING:
+    from etcd_server.storage.encryption import DataKey
 
 POLL_S = 0.2
 DAY_MS = 24 * 3600 * 1000
@@ -41,7 +44,25 @@ def _named(context: click.Context, parameter: click.Parameter, value: str) -> st
     return value
 
 
+def _read_key(context: click.Context, parameter: click.Parameter, path: str | None) -> DataKey | None:
+    """The key in this file; None without one. Raises WrongKey."""
+    if not path or context.resilient_parsing:
+        return None
+    from etcd_server.storage.encryption import DataKey, check_available
+
+    check_available()
+    return DataKey.read(path)
+
+
 archive_argument = click.argument("archive", type=click.Path(), callback=_named)
+archive_key_option = click.option(
+    "--archive-key-file",
+    "archive_key",
+    envvar="ETCD_ARCHIVE_KEY_FILE",
+    metavar="FILE",
+    callback=_read_key,
+    help="the key of the archive, if it is encrypted",
+)
 
 
 @click.group()
@@ -53,7 +74,8 @@ def backup() -> None:
 @archive_argument
 @click.option("--keep-days", type=click.IntRange(min=1), help="then remove what only older states need")
 @click.option("--timeout", "limit_s", default=3600, show_default=True, help="how long to wait, in seconds")
-def create(archive: str, keep_days: int | None, limit_s: int) -> None:
+@archive_key_option
+def create(archive: str, keep_days: int | None, limit_s: int, archive_key: DataKey | None) -> None:
     """Have the server add a base copy to its archive, and wait until it is complete.
 
     A restore then has fewer changes to apply, and older copies can be removed. Nothing is
@@ -67,10 +89,12 @@ def create(archive: str, keep_days: int | None, limit_s: int) -> None:
     from etcd_common.display.progress import waiting
     from etcd_server.interchange.archive import inspecting
     from etcd_server.storage.archive import folder
+    from etcd_server.storage.archive.survey import Survey
     from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
 
+    Survey(archive, archive_key)  # A wrong key is reported at once, and not after the wait.
     if keep_days is not None and _may_lack_room(archive):
-        _prune(archive, keep_days)
+        _prune(archive, keep_days, archive_key)
     request = f"{archive}/{folder.REQUEST}"
     OPERATING_SYSTEM.write_synced(request, b"")
     end_s = time.monotonic() + limit_s
@@ -82,7 +106,7 @@ def create(archive: str, keep_days: int | None, limit_s: int) -> None:
             f"{archive}: no base copy in {limit_s} s; does a server write there? "
             "If the device is full, `etcd-pyutl backup prune` makes room"
         )
-    with inspecting(archive) as inspection:
+    with inspecting(archive, archive_key) as inspection:
         copies = inspection.survey.bases
         if not copies:
             raise click.ClickException(f"{archive}: the base copy was removed")
@@ -106,20 +130,21 @@ def _may_lack_room(archive: str) -> bool:
 @backup.command()
 @archive_argument
 @click.option("--keep-days", type=click.IntRange(min=1), required=True, help="the retention")
-def prune(archive: str, keep_days: int) -> None:
+@archive_key_option
+def prune(archive: str, keep_days: int, archive_key: DataKey | None) -> None:
     """Remove what only older states need. It needs neither free space nor a server.
 
     \b
     Example:
       etcd-pyutl backup prune /var/backups/etcd-py --keep-days 7
     """
-    _prune(archive, keep_days)
+    _prune(archive, keep_days, archive_key)
 
 
-def _prune(archive: str, keep_days: int) -> None:
+def _prune(archive: str, keep_days: int, archive_key: DataKey | None) -> None:
     from etcd_server.interchange.archive import inspecting
 
-    with inspecting(archive) as inspection:
+    with inspecting(archive, archive_key) as inspection:
         removed = inspection.prune(keep_days * DAY_MS, int(time.time() * 1000), has_new_base=False)
     echo(f"{len(removed)} old files removed")
 
@@ -144,7 +169,8 @@ def report(archive: str, result: str) -> None:
 
 @backup.command(name="list")
 @archive_argument
-def list_copies(archive: str) -> None:
+@archive_key_option
+def list_copies(archive: str, archive_key: DataKey | None) -> None:
     """List the base copies with their times, revisions and sizes.
 
     It warns of files that are missing or not of this archive. Only `verify` reads everything.
@@ -153,7 +179,7 @@ def list_copies(archive: str) -> None:
     from etcd_server.storage.archive.folder import shown
     from etcd_server.storage.archive.survey import Survey
 
-    survey = Survey(archive)
+    survey = Survey(archive, archive_key)
     for base in (file.base for file in survey.bases):
         size_text = size(os.path.getsize(base.path))
         echo(f"{shown(base.time_ms)}  revision {base.revision}  {size_text}  {base.path}")
@@ -163,7 +189,8 @@ def list_copies(archive: str) -> None:
 @backup.command()
 @archive_argument
 @click.option("--allow-gaps", is_flag=True, help="accept changes that the server could not archive")
-def verify(archive: str, allow_gaps: bool) -> None:
+@archive_key_option
+def verify(archive: str, allow_gaps: bool, archive_key: DataKey | None) -> None:
     """Read everything in an archive, and print which times can be restored.
 
     The exit status is 0 only if every state from the first base copy on can be restored, and no file
@@ -174,7 +201,7 @@ def verify(archive: str, allow_gaps: bool) -> None:
     from etcd_server.storage.archive.folder import shown
 
     with waiting(f"reading {archive}"):
-        found = check(archive)
+        found = check(archive, archive_key)
     for each in found.ranges:
         echo(f"complete from {shown(each.begin_ms)} (revision {each.revision}) until {shown(each.end_ms)}")
     _warn(found.notes)
@@ -194,6 +221,7 @@ def _warn(texts: Iterable[str]) -> None:
 @click.option("--to-time", "time_ms", type=Moment(), help="restore the state of this time: 2h-ago, 10:00")
 @click.option("--before-key-change", "key", help="restore the state before the last change of this key")
 @click.option("--allow-earlier", is_flag=True, help="if that state is lost, restore the latest one before it")
+@archive_key_option
 @member_options
 def restore(
     archive: str,
@@ -201,6 +229,7 @@ def restore(
     time_ms: int | None,
     key: str | None,
     allow_earlier: bool,
+    archive_key: DataKey | None,
     **member: Any,
 ) -> None:
     """Make the data directory of a new member from an archive, as of any time.
@@ -230,11 +259,58 @@ def restore(
                 time_ms=time_ms,
                 before_key=None if key is None else os.fsencode(key),
                 allow_earlier=allow_earlier,
+                archive_key=archive_key,
             )
         _warn(rebuilt.problems)
         if rebuilt.is_earlier:
             _warn(["this is the latest state within reach; the one that was asked for can be later"])
         echo(f"{archive}: revision {rebuilt.revision}, {shown(rebuilt.time_ms)}")
+    if archive_key is not None:
+        _warn(["the new data directory is not encrypted; run `etcd-py rekey` before its first start"])
+
+
+@backup.command()
+@archive_argument
+@click.option(
+    "--archive-key-file", "key", metavar="FILE", callback=_read_key, help="the present key, if it has one"
+)
+@click.option("--new-archive-key-file", "new_key", metavar="FILE", callback=_read_key, help="the new key")
+@click.option("--decrypt", is_flag=True, help="write the archive without encryption")
+def rekey(archive: str, key: DataKey | None, new_key: DataKey | None, decrypt: bool) -> None:
+    """Encrypt an archive that no server writes to, change its key, or decrypt it.
+
+    It keeps all states, and needs free space for a copy. If it is interrupted, run it again.
+
+    \b
+    Example:
+      etcd-pyutl backup rekey /var/backups/etcd-py --new-archive-key-file /etc/etcd-py/archive.key
+    """
+    from etcd_common.display.progress import waiting
+    from etcd_server.interchange import archive_rekey
+    from etcd_server.storage.archive.folder import LOCK
+
+    if (new_key is None) != decrypt:
+        raise click.UsageError("expected either --new-archive-key-file or --decrypt")
+    with os.fdopen(_lock(archive)), waiting(f"writing {archive} anew"):
+        archive_rekey.give_to_owner(archive, f"{archive}/{LOCK}")
+        is_changed = archive_rekey.rekey(archive, key, new_key)
+    now = "not encrypted" if decrypt else "encrypted with the new key"
+    echo(f"{archive}: the archive is {now}{'' if is_changed else ' already'}")
+
+
+def _lock(archive: str) -> int:
+    """Return the lock of the archive. A server that has another key takes it for a moment at each attempt."""
+    from etcd_server.storage.archive.owner import lock
+    from etcd_server.storage.errors import DirectoryInUse
+
+    end_s = time.monotonic() + LOCK_TIMEOUT_S
+    while True:
+        try:
+            return lock(archive)
+        except DirectoryInUse as error:
+            if time.monotonic() > end_s:
+                raise click.ClickException(f"{archive}: a server writes there; stop it first") from error
+            time.sleep(POLL_S)
 
 
 @backup.command()

@@ -92,7 +92,7 @@ def sql(
         path /= "state.db"
     if not path.exists():
         raise click.ClickException(f"{path}: No such file; expected --data-dir with the data of a member")
-    # A base copy of an archive is not encrypted, also if the variable names the key of the member.
+    # A base copy of an archive can be unencrypted, although the variable names the key of the member.
     key = DataKey.read(data_key_file) if data_key_file and is_encrypted(str(path)) else None
     check_key(data_dir, [str(path)], key)
     use_key([os.path.dirname(path)], key)

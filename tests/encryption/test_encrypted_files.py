@@ -127,7 +127,7 @@ def test_a_copy_for_another_member(
     receiver.close()
 
 
-def test_a_copy_in_an_archive_is_not_encrypted(tmp_path: Path) -> None:
+def test_a_copy_in_an_archive_without_a_key_is_not_encrypted(tmp_path: Path) -> None:
     member = Member(tmp_path / "data", KEY)
     member.fill()
     made = snapshot.make(member.directory.state_path, str(tmp_path / "base"))

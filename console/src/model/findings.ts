@@ -26,6 +26,7 @@ export interface Finding {
 export const SYNCS = "etcd_disk_wal_fsync_duration_seconds";
 const SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds";
 const ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds";
+const DATA_ENCRYPTED = "etcdpy_data_encrypted";
 const EARLY_COMPACTION = "etcdpy_early_compaction_enabled";
 const EARLY_COMPACTION_TIME = "etcdpy_early_compaction_timestamp_seconds";
 const RETENTION = "etcdpy_auto_compaction_retention";
@@ -454,6 +455,29 @@ function* snapshots(facts: Facts): Findings {
     yield warning("backup", t("the last snapshot is {n} hours old", { n: rounded(newestS / 3600) }), save);
 }
 
+/** Earlier versions do not tell, and are left out. */
+function* encryption({ members }: Facts): Findings {
+  const encrypted = members.filter((each) => metric(each, DATA_ENCRYPTED));
+  const plain = namesOf(members.filter(({ metrics }) => metrics[DATA_ENCRYPTED] === 0));
+  const guide = "see docs/how-to/encryption.md";
+  if (encrypted.length && plain.length)
+    yield warning(
+      "encryption",
+      t("the data of {names} are not encrypted, unlike those of other members", { names: listed(plain) }),
+      `etcd-py rekey --help  # on ${plain[0]}; ${guide}`,
+    );
+  for (const member of encrypted) {
+    const { name } = member;
+    const hasArchive = metric(member, ARCHIVE_TIME) || isArchiveFailing(member);
+    if (hasArchive && !metric(member, "etcdpy_archive_encrypted"))
+      yield warning(
+        "encryption",
+        t("the data of {name} are encrypted, but its archive is not", { name }),
+        `etcd-pyutl backup rekey --help  # on ${name}; ${guide}`,
+      );
+  }
+}
+
 function* access({ isOpen, agents }: Facts): Findings {
   if (!isOpen) return;
   const [hosts, enable] = [Object.keys(agents).sort(), "etcd-pyctl user add root && etcd-pyctl auth enable"];
@@ -601,7 +625,7 @@ function* policies({ rollouts }: Fleet): Findings {
 // prettier-ignore
 const CHECKS = [
   quorum, eachMember, versions, hashes, alarms, quota, compaction, disks, descriptors, clocks, certificates,
-  archives, backupJobs, snapshots, access, hosts, agentCertificates, groups, policies,
+  archives, backupJobs, snapshots, encryption, access, hosts, agentCertificates, groups, policies,
 ];
 
 /** Names come from members and agents. A line break in one would end the comment of a command. */

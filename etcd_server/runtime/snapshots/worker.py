@@ -46,12 +46,17 @@ class SnapshotWorker:
         key = DataKey.random() if encrypted or self._directory.key is not None else None
         self._jobs.put(lambda: self._copy(request, path, key))
 
-    def copy_to(self, path: str, done: Callable[[snapshot.SnapshotFile | StorageError, float], None]) -> None:
-        """Copy state.db to `path`, which can be on another device. The copy is not encrypted.
+    def copy_to(
+        self,
+        path: str,
+        key: DataKey | None,
+        done: Callable[[snapshot.SnapshotFile | StorageError, float], None],
+    ) -> None:
+        """Copy state.db to `path`, which can be on another device. key: encrypts the copy, or None.
 
         done: called in the thread with the copy, or why there is none, and with the Unix time of the state.
         """
-        self._jobs.put(lambda: self._copy_to(path, done))
+        self._jobs.put(lambda: self._copy_to(path, key, done))
 
     def inspect(self, file_id: int, path: str, key: DataKey | None) -> None:
         """Read from a received file, which is encrypted with `key`, which state it holds; `Inspected` is
@@ -113,7 +118,10 @@ class SnapshotWorker:
         self.post(Copied(request, made, "" if made is not None else error))
 
     def _copy_to(
-        self, path: str, done: Callable[[snapshot.SnapshotFile | StorageError, float], None]
+        self,
+        path: str,
+        key: DataKey | None,
+        done: Callable[[snapshot.SnapshotFile | StorageError, float], None],
     ) -> None:
         times_s: list[float] = []
 
@@ -127,7 +135,11 @@ class SnapshotWorker:
         try:
             with self._using_state:
                 result = snapshot.make(
-                    self._directory.state_path, path, least_free_bytes=LEFT_BYTES, is_cancelled=is_cancelled
+                    self._directory.state_path,
+                    path,
+                    key=key,
+                    least_free_bytes=LEFT_BYTES,
+                    is_cancelled=is_cancelled,
                 )
         except StorageError as error:
             result = error

@@ -22,6 +22,7 @@ from etcd_server.storage.archive.manifest import Manifest, Row
 from etcd_server.storage.archive.segments import LEAST_STEP_MS, TIME_ONLY, Label, Record, Writer, scan
 from etcd_server.storage.archive.survey import Survey
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
+from etcd_server.storage.encryption import DataKey
 from etcd_server.storage.errors import DamagedFile, StorageError
 from etcd_server.storage.snapshot import SnapshotFile
 
@@ -47,14 +48,15 @@ class Appender:
     is_broken: the latest state could not be restored then, so it needs a new base copy.
     """
 
-    def __init__(self, folder: str, log: Log, claim: Claim) -> None:
-        """Raises StorageError, also if the archive is of another history."""
+    def __init__(self, folder: str, log: Log, claim: Claim, key: DataKey | None = None) -> None:
+        """Raises StorageError, also if the archive is of another history, or has not this key."""
         self._folder = folder
         self._writer: Writer | None = None
         self._segment_id = ""
         with suppress(DamagedFile):
             manifest.load(folder)  # One that cannot be read at the moment must not be replaced.
-        survey = Survey(folder)
+        survey = Survey(folder, key)
+        self._cipher = survey.cipher
         labels = [file.label.archive_id for file in survey.segments if file.label]
         archive_id = survey.manifest.archive_id if survey.manifest else labels[-1] if labels else ""
         is_empty = not (survey.last_index or survey.bases)
@@ -63,7 +65,7 @@ class Appender:
         self._archive_id = archive_id or secrets.token_hex(_ID_BYTES)
         claim.take(self._archive_id)
         if survey.manifest is None:
-            manifest.store(folder, Manifest(self._archive_id, _rows_of(survey)))
+            manifest.store(folder, Manifest(self._archive_id, _rows_of(survey), self._cipher.key_id))
         else:
             with self._editing() as rows:
                 _update(rows, survey)
@@ -91,7 +93,7 @@ class Appender:
             self.end_segment()
         writer = self._writer or self._begin_segment()
         self._list(writer)
-        writer.append(records)
+        writer.append(map(self._cipher.encrypt, records))
         self.last_index, self.last_term = records[-1].index, records[-1].term
         self.last_ms = records[-1].time_ms
 
@@ -184,7 +186,7 @@ class Appender:
     @contextmanager
     def _editing(self) -> Iterator[dict[str, Row]]:
         with manifest.editing(self._folder) as listed:
-            if listed.archive_id != self._archive_id:
+            if (listed.archive_id, listed.key_id) != (self._archive_id, self._cipher.key_id):
                 raise StorageError(f"{self._folder}/{manifest.NAME}: it describes another archive")
             yield listed.rows
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from etcd_server.storage.archive import segments
+from etcd_server.storage.archive.cipher import Cipher
 from etcd_server.storage.archive.folder import Base, problem_of
 from etcd_server.storage.archive.manifest import Row
 from etcd_server.storage.archive.segments import Label, Record, Run, Scan
@@ -73,6 +74,7 @@ class SegmentFile:
     first_index: int
     head: Record | None
     row: Row
+    cipher: Cipher
     is_newest: bool = False
     dispute: str = ""
     _failure: str = ""
@@ -92,7 +94,7 @@ class SegmentFile:
     @cached_property
     def scan(self) -> Scan:
         try:
-            return segments.scan(self.path, self.row.size_bytes)
+            return segments.scan(self.path, self.row.size_bytes, self.cipher.is_authentic)
         except StorageError as error:
             self._failure = reason_of(error, self.path)
             return Scan(damage=[0])
@@ -114,11 +116,13 @@ class SegmentFile:
         return scan.runs if last in found else labelled
 
     def records(self, run: Run) -> Iterator[Record]:
-        """The records of a run. Raises StorageError."""
+        """The records of a run, decrypted. Raises StorageError."""
         size_bytes = run.start_bytes
-        for record in segments.read(self.path, run.start_bytes):
+        for stored in segments.read(self.path, run.start_bytes):
+            if (record := self.cipher.decrypt(stored)) is None:
+                break
             yield record
-            size_bytes += record.size_bytes
+            size_bytes += stored.size_bytes
             if size_bytes == run.end_bytes:
                 return
         raise StorageError(f"{self.path}: the file has changed while it was read; try again")

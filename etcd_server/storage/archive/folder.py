@@ -6,6 +6,7 @@ of the first entry, or of the last one that the copy includes, and `survey.py` c
     archive.manifest              lists the files that the server has written (`manifest.py`)
     archive.job-failed            exists while the last run of the daily job has failed; empty
     archive.owner                 names the member that writes here (`owner.py`)
+    archive.rekeying, .rekeyed    folders with the new files of `backup rekey`: unfinished, and complete
     base-INDEX-REVISION-TIME.db   a copy of state.db; TIME in milliseconds since 1970
     log-INDEX.segment             entries from INDEX on
     create                        asks the server for a new base copy; it removes the file afterwards
@@ -31,6 +32,7 @@ from etcd_server.storage.verify import problems_of_state
 
 REQUEST, LOCK, OWNER = "create", "lock", "archive.owner"
 JOB_FAILED = "archive.job-failed"
+REKEYING, REKEYED = "archive.rekeying", "archive.rekeyed"
 UNFINISHED_BASE = "base.part"
 LEFT_BYTES = 16 * 1024 * 1024
 """Free space that a base copy leaves on its device."""

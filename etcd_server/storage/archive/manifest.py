@@ -16,6 +16,7 @@ import os
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from typing import BinaryIO
 from zlib import crc32
 
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of
@@ -23,7 +24,8 @@ from etcd_server.storage.errors import DamagedFile, DiskFull, UnknownFormat
 
 NAME = "archive.manifest"
 """It sorts before the other files, so that rsync copies it first: a copy then has all that it lists."""
-_FORMAT = 1
+_FORMAT, _ENCRYPTED_FORMAT = 1, 2
+"""The second one has the ID of the key. Its number keeps earlier versions from writing to the archive."""
 
 
 @dataclass(slots=True)
@@ -45,10 +47,11 @@ class Row:
 
 @dataclass(slots=True)
 class Manifest:
-    """The list of an archive's files. rows: by the names of the files."""
+    """The list of an archive's files. rows: by their names. key_id: see `Cipher`; empty: not encrypted."""
 
     archive_id: str
     rows: dict[str, Row] = field(default_factory=dict)
+    key_id: str = ""
 
     @property
     def last_index(self) -> int:
@@ -76,11 +79,14 @@ def _parsed(content: bytes, path: str) -> Manifest:
         raise DamagedFile(f"{path}: the file is damaged: it does not match its checksum")
     try:
         fields = json.loads(body)
-        if fields["format"] == _FORMAT:
-            return Manifest(fields["archive"], {name: Row(**row) for name, row in fields["files"].items()})
+        if fields["format"] in (_FORMAT, _ENCRYPTED_FORMAT):
+            rows = {name: Row(**row) for name, row in fields["files"].items()}
+            return Manifest(fields["archive"], rows, "" if fields["format"] == _FORMAT else fields["key"])
     except (ValueError, LookupError, TypeError, AttributeError) as error:
         raise DamagedFile(f"{path}: the file is damaged: it is no manifest") from error
-    raise UnknownFormat(f"{path}: is of format {fields['format']}; this version of etcd-py knows {_FORMAT}")
+    raise UnknownFormat(
+        f"{path}: is of format {fields['format']}; this version of etcd-py knows up to {_ENCRYPTED_FORMAT}"
+    )
 
 
 def _with_checksum(body: bytes) -> bytes:
@@ -94,7 +100,10 @@ def store(folder: str, manifest: Manifest, owner: os.stat_result | None = None) 
     """
     path = f"{folder}/{NAME}"
     files = {name: {key: getattr(row, key) for key in Row.__slots__} for name, row in manifest.rows.items()}
-    body = json.dumps({"format": _FORMAT, "archive": manifest.archive_id, "files": files})
+    fields = {"format": _FORMAT, "archive": manifest.archive_id, "files": files}
+    if manifest.key_id:
+        fields |= {"format": _ENCRYPTED_FORMAT, "key": manifest.key_id}
+    body = json.dumps(fields)
     OPERATING_SYSTEM.remove(f"{path}.new")
     OPERATING_SYSTEM.write_synced(f"{path}.new", _with_checksum(f"{body}\n".encode()))
     if owner is not None and owner.st_uid != os.geteuid() == 0:
@@ -105,8 +114,8 @@ def store(folder: str, manifest: Manifest, owner: os.stat_result | None = None) 
 
 
 @contextmanager
-def editing(folder: str) -> Iterator[Manifest]:
-    """The manifest, which is stored afterwards. The server and `backup create` take turns by a lock on it.
+def locked(folder: str) -> Iterator[BinaryIO]:
+    """The open manifest. The server and the commands that change it take turns by a lock on it.
 
     Raises StorageError, also if there is none.
     """
@@ -114,12 +123,19 @@ def editing(folder: str) -> Iterator[Manifest]:
     while True:
         with failures_of(path), open(path, "r+b") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
-            status = os.fstat(file.fileno())
-            if os.path.samestat(status, os.stat(path)):  # Otherwise the holder of the lock has replaced it.
-                manifest = _parsed(file.read(), path)
-                yield manifest
-                store(folder, manifest, status)
+            # Otherwise the holder of the lock has replaced it.
+            if os.path.samestat(os.fstat(file.fileno()), os.stat(path)):
+                yield file
                 return
+
+
+@contextmanager
+def editing(folder: str) -> Iterator[Manifest]:
+    """The locked manifest, which is stored afterwards. Raises StorageError, also if there is none."""
+    with locked(folder) as file:
+        manifest = _parsed(file.read(), f"{folder}/{NAME}")
+        yield manifest
+        store(folder, manifest, os.fstat(file.fileno()))
 
 
 @contextmanager

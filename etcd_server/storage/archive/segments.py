@@ -1,8 +1,9 @@
 """The files of an archive that hold log entries: segments.
 
 A segment is MAGIC, then records. A record is a head (`_HEAD`: length of the data, CRC-32 of the rest of the
-head and the data, index, term, time, kind) and the data of the entry. The first record is a `Label`, except
-in the segments of versions without a manifest, which skip it like any record without an entry.
+head and the data, index, term, time, kind) and the data of the entry (`cipher.py`). The first record is a
+`Label`, except in the segments of versions without a manifest, which skip it like any record without an
+entry.
 
 A killed writer or a full disk leaves an unfinished record at the end, and a later segment continues from the
 last valid one. `scan` tells this from damage, and finds the valid records behind damage.
@@ -12,7 +13,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from struct import Struct
 from typing import NamedTuple
@@ -159,8 +160,13 @@ def _record_at(content: bytes, offset: int) -> Record | None:
     return Record(index, term, time_ms, kind, content[offset + _HEAD.size : end])
 
 
-def scan(path: str, checked_bytes: int = 0) -> Scan:
-    """Read a whole segment, also behind damage. checked_bytes: see `Scan.checksum`. Raises DiskFailed."""
+def scan(
+    path: str, checked_bytes: int = 0, is_authentic: Callable[[Record], bool] = lambda record: True
+) -> Scan:
+    """Read a whole segment, also behind damage. Raises DiskFailed.
+
+    checked_bytes: see `Scan.checksum`. is_authentic: a record for which it is False counts as damage.
+    """
     with failures_of(path), open(path, "rb") as file:
         content = file.read()
     found = Scan(size_bytes=len(content), checksum=crc32(memoryview(content)[:checked_bytes]))
@@ -178,6 +184,10 @@ def scan(path: str, checked_bytes: int = 0) -> Scan:
             offset = following
             continue
         end = offset + record.size_bytes
+        if not is_authentic(record):
+            found.damage.append(offset)
+            offset = end
+            continue
         if run is not None and (record.after_index < run.last.index or Label.of(record)):
             found.damage.append(offset)
             break  # The rest is of another file.

@@ -17,14 +17,16 @@ from typing import NamedTuple
 
 from etcd_server.storage.archive import folder as archive
 from etcd_server.storage.archive import manifest
+from etcd_server.storage.archive.cipher import Cipher
 from etcd_server.storage.archive.files import FOREIGN, BaseFile, SegmentFile, sha256_of
 from etcd_server.storage.archive.folder import Base
 from etcd_server.storage.archive.manifest import Manifest, Row
 from etcd_server.storage.archive.segments import MAGIC, TIME_ONLY, Label, Record, Run, read
 from etcd_server.storage.directory.ownership import require_access
-from etcd_server.storage.errors import DamagedFile, DiskFailed
+from etcd_server.storage.encryption import DataKey
+from etcd_server.storage.errors import DamagedFile, DiskFailed, StorageError
 
-_OF_SQLITE = ("-wal", "-shm", "-journal")
+OF_SQLITE = ("-wal", "-shm", "-journal")
 """Ends of the names that a query on a base copy can leave."""
 _UNLISTED = "the server has not written it to this archive: it is a second copy, or of another history"
 
@@ -45,9 +47,10 @@ class Survey:
     last_index: of the last entry that the archive has had. unknown_end: why it may have had more, or empty.
     """
 
-    def __init__(self, folder: str) -> None:
-        """Raises DiskFailed, UnknownFormat."""
+    def __init__(self, folder: str, key: DataKey | None = None) -> None:
+        """key: that of the archive. Raises WrongKey, DiskFailed, UnknownFormat, StorageError."""
         self.folder = folder
+        self.cipher = Cipher(key)
         self.bases: list[BaseFile] = []
         self.segments: list[SegmentFile] = []
         self.problems: list[str] = []
@@ -55,14 +58,22 @@ class Survey:
         self.has_lost_manifest = False
         # In this order: the server lists a file before it creates it.
         names = set(archive.names(folder))
+        if archive.REKEYED in names:
+            raise StorageError(
+                f"{folder}: `etcd-pyutl backup rekey` has not ended; if it was interrupted, run it again"
+            )
         # A file that this user cannot read is not damaged, and must not be treated so.
         own_names = sorted(name for name in names if name.startswith(("log-", "base-", manifest.NAME)))
         require_access(Path(folder), own_names, writes=False)
         self.manifest = self._load()
         names = {name for name in names | self._rows.keys() if os.path.lexists(f"{folder}/{name}")}
         heads = {name: _head(f"{folder}/{name}") for name in sorted(names) if name.startswith("log-")}
-        copies = sorted(name for name in names if name.startswith("base-") and not name.endswith(_OF_SQLITE))
+        copies = sorted(name for name in names if name.startswith("base-") and not name.endswith(OF_SQLITE))
         self._check_manifest({label.archive_id for label in map(Label.of, heads.values()) if label}, copies)
+        if self.manifest is not None:
+            self.cipher.check_id(folder, self.manifest.key_id)
+        else:
+            self.cipher.check_copies(folder, (f"{folder}/{name}" for name in copies))
         self.missing = {name for name, row in self._rows.items() if name not in names and not row.is_optional}
         self.problems += [f"{folder}/{name}: the file is missing" for name in sorted(self.missing)]
         self.last_index = self._listed_index = self.manifest.last_index if self.manifest else 0
@@ -156,7 +167,7 @@ class Survey:
             return
         if path != (proper := archive.segment_path(self.folder, first_index)):
             self.problems.append(f"{path}: it is a copy of {os.path.basename(proper)}, or was renamed")
-        self.segments.append(SegmentFile(path, first_index, head, row or Row()))
+        self.segments.append(SegmentFile(path, first_index, head, row or Row(), self.cipher))
 
     def _find_end(self) -> None:
         self.segments.sort(key=lambda file: file.first_index)

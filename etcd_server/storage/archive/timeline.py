@@ -254,7 +254,8 @@ class Timeline:
         for file in self._files:
             if not (file.label and file.label.records_steps):
                 with suppress(DiskFailed):  # It is reported if the file is needed.
-                    records = (record for record in read(file.path) if record != file.head or not file.label)
+                    whole = filter(None, map(file.cipher.decrypt, read(file.path)))
+                    records = (record for record in whole if record != file.head or not file.label)
                     yield from ((bool(number), record) for number, record in enumerate(records))
 
     def last_proposed(self, doubt: Doubt, time_ms: int) -> int:

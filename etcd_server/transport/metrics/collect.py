@@ -90,6 +90,8 @@ class Collector:
     certificate_days: Callable[[], Mapping[tuple[str, ...], float]]
     features: Mapping[tuple[str, ...], float]
     """The features of --feature-gates by name and stage; 1: on."""
+    is_encrypted: bool
+    """The member has a data key."""
     is_extensive: bool
     """--metrics=extensive."""
     health: HealthCounts = field(default_factory=HealthCounts)
@@ -190,6 +192,7 @@ class Collector:
         checkpoint = measured.checkpoint.value()
         return DiskMetrics(
             quota=max(engine.settings.quota_bytes, 0),
+            is_encrypted=self.is_encrypted,
             is_stalled=engine.state.disk_stalled,
             log_sync=log_sync,
             log_write=log_sync,

@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parents[3]
 PACKAGES = ROOT / ".venv" / "encryption"
 
 
-@pytest.mark.parametrize("name", ["encrypted_files", "encrypted_members", "rekey"])
+@pytest.mark.parametrize("name", ["encrypted_archive", "encrypted_files", "encrypted_members", "rekey"])
 def test_with_encryption(name: str, tmp_path: Path) -> None:
     if not (PACKAGES / "apsw").exists():
         pytest.skip(f"{PACKAGES}: missing; scripts/setup.sh test installs it")

@@ -132,9 +132,12 @@ def test_watching(packaged: Computer) -> None:
 def test_encrypting(packaged: Computer) -> None:
     # "Installing from packages" has replaced etcd-py.conf by the settings of another etcd.
     packaged.shell("rm /etc/systemd/system/etcd-py.service.d/etcd-conf.conf && systemctl daemon-reload")
+    packaged.shell(" && ".join(commands("Turning backups on")))
+    packaged.wait_for("grep -r hello /var/backups/etcd-py/base-*.db")
     follow(packaged, "Encrypting the data")
+    packaged.shell("systemctl start etcd-py-backup")
     assert packaged.shell("etcdctl get --print-value-only /motd") == "hello\n"
-    packaged.refuses("grep -r hello /var/lib/etcd-py")
+    packaged.refuses("grep -r hello /var/lib/etcd-py /var/backups/etcd-py")
     packaged.shell("etcd-pyctl snapshot save /tmp/of-encrypted.db")
 
 

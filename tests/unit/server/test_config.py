@@ -103,6 +103,7 @@ def test_defaults_are_those_of_etcd() -> None:
         warning_unary_request_duration_s=0.3,
         data_key_file="",
         archive_dir="",
+        archive_key_file="",
         audit_log="",
         audit_level="changes",
     )

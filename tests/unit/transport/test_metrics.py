@@ -35,6 +35,7 @@ from tests import metrics_of_etcd as etcd
 ETCD_PY = [
     "etcdpy_archive_base_timestamp_seconds",
     "etcdpy_archive_complete_until_seconds",
+    "etcdpy_archive_encrypted",
     "etcdpy_archive_failing",
     "etcdpy_archive_failures_total",
     "etcdpy_archive_gaps_total",
@@ -44,6 +45,7 @@ ETCD_PY = [
     "etcdpy_auto_compaction_retention",
     "etcdpy_client_connections_left",
     "etcdpy_client_connections_refused_total",
+    "etcdpy_data_encrypted",
     "etcdpy_disk_all_sound_timestamp_seconds",
     "etcdpy_disk_pages_checked_total",
     "etcdpy_disk_stalled",

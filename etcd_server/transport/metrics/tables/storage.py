@@ -16,6 +16,7 @@ class DiskMetrics:
     """The databases on disk."""
 
     quota: Annotated[int, Gauge("etcd_server_quota_backend_bytes", "Limit for the size of the data.")]
+    is_encrypted: Annotated[bool, Gauge("etcdpy_data_encrypted", "1 if the databases are encrypted.")]
     is_stalled: Annotated[
         bool,
         Gauge("etcdpy_disk_stalled", "1 while a write to the disk has waited two election timeouts."),
@@ -167,4 +168,7 @@ class ArchiveMetrics:
     archive_job_failed: Annotated[
         int,
         Gauge("etcdpy_archive_job_failed", "1 if the last run of the daily job has failed or was killed."),
+    ]
+    archive_encrypted: Annotated[
+        int, Gauge("etcdpy_archive_encrypted", "1 if the member writes only to an encrypted archive.")
     ]
