@@ -65,6 +65,7 @@ class ClusterMember:
         self.folder = cluster.folder / self.name
         self.folder.mkdir(exist_ok=True)
         self.is_running = False
+        self.is_stopping = False
         self.version = "3.6.0"
         self.release: Release | None = OWN_RELEASE
         """What it announces."""
@@ -173,7 +174,8 @@ class ClusterMember:
         batch.snapshots_received, self.snapshots_received = tuple(self.snapshots_received), []
         batch.durable_index, self.durable_index = self.durable_index, 0
         batch.passwords, self.passwords = tuple(self.passwords), []
-        first = effects = self.engine.handle(batch, self.cluster.now)
+        handle = self.engine.handle_while_stopping if self.is_stopping else self.engine.handle
+        first = effects = handle(batch, self.cluster.now)
         while persisted := self._perform(effects):
             if effects.install is not None:
                 again = Batch(persisted=persisted, restored=True)

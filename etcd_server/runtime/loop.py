@@ -396,6 +396,8 @@ class Loop:
         while engine.state.leader_id in (0, own_id) and time.monotonic() < deadline_s:
             self._finish_calls(wait_s)
             wait_s = self._tick_s
+            if engine.state.is_leader and not engine.transfer_leadership():
+                break  # The other voters have stopped too.
         if engine.state.leader_id in (0, own_id):
             log.warning("could not hand the leadership over in time")
         else:

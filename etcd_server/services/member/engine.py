@@ -35,7 +35,7 @@ from etcd_server.machine.apply import Machine
 from etcd_server.machine.watch.hub import WatchHub
 from etcd_server.raft.errors import EntriesLost, Implausible, ProposalDropped
 from etcd_server.raft.log import LogStorage
-from etcd_server.raft.messages import ForwardProposal, InstallSnapshot
+from etcd_server.raft.messages import ForwardProposal, InstallSnapshot, TimeoutNow
 from etcd_server.raft.node import Node
 from etcd_server.services.access.access import Access
 from etcd_server.services.access.logins import Logins
@@ -54,6 +54,7 @@ from etcd_server.services.member.publication import Publication
 from etcd_server.services.member.root_password import RootPassword
 from etcd_server.services.member.snapshots import Snapshots
 from etcd_server.services.member.streams import Streams
+from etcd_server.services.member.succession import Succession
 from etcd_server.services.rpc.auth import Auth
 from etcd_server.services.rpc.backups import Backups
 from etcd_server.services.rpc.cluster import Cluster
@@ -207,6 +208,7 @@ class Engine:
         self.applier = Applier(self.state, node, log_storage, self.services)
         node.check_data_with(self.state.entries.find_fault)
         self._is_stopped = False
+        self._succession = Succession(self.state, node)
         self._streams = Streams(self.state, self.services, self.access, self.reads)
         self.coroutines.handle = self._handle_calls
         self.coroutines.take_events = self._streams.take
@@ -663,21 +665,9 @@ class Engine:
     # --- stopping -----------------------------------------------------------------------------------------
 
     def transfer_leadership(self) -> bool:
-        """If this member is the leader, begin to transfer the leadership to the voter with the most entries.
-        Returns whether a transfer was begun; it is complete when `state.is_leader` is False."""
-        if not self.state.is_leader:
-            return False
-        status, peers = self.node.status, self.state.peers
-        reached = [
-            peer
-            for peer in status.peers
-            if peer.member_id in status.configuration.voters
-            and (peer.recently_active or peers.is_connected(peer.member_id))
-        ]
-        if not reached:
-            return False
-        self.node.transfer_leadership(max(reached, key=lambda peer: peer.match_index).member_id)
-        return True
+        """If this member is the leader, transfer the leadership (`succession.py`); call it after each turn.
+        Returns whether a transfer is under way; it is complete when `state.is_leader` is False."""
+        return self._succession.hand_over()
 
     def handle_while_stopping(self, batch: Batch, now: float) -> Effects:
         """Handle a turn while the member stops: new streams are refused. Calls are served until `stop`,
@@ -690,7 +680,11 @@ class Engine:
         opened = [stream_id for kind, stream_id, _ in batch.streams if kind == STREAM_OPEN]
         batch.streams = []
         self.coroutines.is_stopping = True
+        offers = [message for message in batch.messages if isinstance(message, TimeoutNow)]
+        batch.messages = [message for message in batch.messages if not isinstance(message, TimeoutNow)]
         effects = self.handle(batch, now)
+        if offers:
+            self._succession.decline(offers[-1])
         effects.answers.extend((call_id, errors.NoLeader()) for call_id in refused)
         effects.ended.extend((stream_id, errors.Stopped()) for stream_id in opened)
         return effects
