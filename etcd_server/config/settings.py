@@ -142,6 +142,11 @@ class Config:
     has_initial_cluster: bool = field(default=False, compare=False)
     """Whether --initial-cluster was given."""
 
+    @property
+    def own_peer_urls(self) -> tuple[str, ...]:
+        """The URLs from whose hosts requests to other members should come, the preferred ones first."""
+        return (*self.initial_advertise_peer_urls, *self.listen_peer_urls)
+
 
 @dataclass(frozen=True, slots=True)
 class Notice:

@@ -49,7 +49,8 @@ def fetch_hash(config: Config, identity: Identity, peer_url: str, revision: int)
     """The hash of the member at `peer_url`, from its page /members/hashkv. Raises FetchFailed."""
     headers = {"X-Etcd-Cluster-ID": f"{identity.cluster_id:x}", PROBE_HEADER: "1"}
     body = json.dumps({"revision": revision}).encode()
-    _, answer = fetch_page(f"{peer_url}/members/hashkv", LIMIT_S, headers, config.peer_tls, body)
+    url = f"{peer_url}/members/hashkv"
+    _, answer = fetch_page(url, LIMIT_S, headers, config.peer_tls, body, config.own_peer_urls)
     try:
         found = json.loads(answer)
         return KeysHash(int(found["hash_revision"]), int(found["compact_revision"]), int(found["hash"]))

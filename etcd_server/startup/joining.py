@@ -25,6 +25,7 @@ from etcd_server.config.settings import Config
 from etcd_server.config.tls import TlsFiles
 from etcd_server.machine.members import cluster_id
 from etcd_server.startup.bootstrap import BootstrapError, check_members, parse_initial_cluster
+from etcd_server.startup.sources import sources_toward
 from etcd_server.storage.directory.identity import Identity
 
 if TYPE_CHECKING:
@@ -73,9 +74,10 @@ def fetch_members(
     limit_s: float,
     headers: Mapping[str, str] | None = None,
     tls: TlsFiles | None = None,
+    own_urls: Iterable[str] = (),
 ) -> Remote:
     """The cluster of the member at `peer_url`, from its page /members. Raises FetchFailed."""
-    told, body = fetch_page(f"{peer_url}/members", limit_s, headers, tls)
+    told, body = fetch_page(f"{peer_url}/members", limit_s, headers, tls, own_urls=own_urls)
     try:
         remote_id = int(told.get("X-Etcd-Cluster-Id", ""), 16)
         if not 0 < remote_id < 1 << 64:
@@ -94,9 +96,31 @@ def fetch_page(
     headers: Mapping[str, str] | None = None,
     tls: TlsFiles | None = None,
     body: bytes | None = None,
+    own_urls: Iterable[str] = (),
 ) -> tuple[Mapping[str, str], bytes]:
     """GET a page of another member's peer port: the headers and the body of the answer. Raises FetchFailed,
-    also if the status is not 200."""
+    also if the status is not 200.
+
+    own_urls: of this member; the request comes from one of their hosts if possible.
+    """
+    reasons = []
+    for source in sources_toward(url, own_urls):
+        try:
+            return _fetch_from(source, url, limit_s, headers, tls, body)
+        except FetchFailed as failure:
+            reasons.append(str(failure))
+    raise FetchFailed("; ".join(dict.fromkeys(reasons)))
+
+
+def _fetch_from(
+    source: str | None,
+    url: str,
+    limit_s: float,
+    headers: Mapping[str, str] | None,
+    tls: TlsFiles | None,
+    body: bytes | None,
+) -> tuple[Mapping[str, str], bytes]:
+    """GET a page from one local address; None lets the kernel choose. Raises FetchFailed."""
     import requests  # imported here, because a single member does not need it
 
     try:
@@ -104,6 +128,10 @@ def fetch_page(
             session.trust_env = False
             if tls is not None and url.startswith("https:"):
                 _secure(session, tls)
+            if source is not None:
+                for adapter in session.adapters.values():
+                    assert isinstance(adapter, requests.adapters.HTTPAdapter)
+                    adapter.init_poolmanager(1, 1, source_address=(source, 0))
             answer = session.get(
                 url, timeout=limit_s, allow_redirects=False, stream=True, headers=headers, data=body
             )
@@ -113,6 +141,8 @@ def fetch_page(
         raise FetchFailed("no answer in time") from None
     except (requests.RequestException, OSError) as error:
         raise FetchFailed(_reason(error)) from None
+    if answer.status_code == 403:  # The text names the address for which the certificate is not valid.
+        raise FetchFailed(f"status 403: {' '.join(told.decode(errors='replace').split())[:300]}")
     if answer.status_code != 200:
         raise FetchFailed(f"status {answer.status_code}")
     return answer.headers, told
@@ -168,7 +198,7 @@ def join(config: Config, identity: Identity | None = None, fetch: Fetch | None =
     """
     named = parse_initial_cluster(config.initial_cluster)
     check_members(config, named)
-    fetch = fetch or partial(fetch_members, tls=config.peer_tls)
+    fetch = fetch or partial(fetch_members, tls=config.peer_tls, own_urls=config.own_peer_urls)
     remote = _ask_one(_peer_urls(config, named), fetch)
     _check_same(config, named, remote)
     own_urls = frozenset(named[config.name])
@@ -199,7 +229,9 @@ def refuse_second_beginning(
     """
     named = parse_initial_cluster(config.initial_cluster)
     peer_urls = _peer_urls(config, named)
-    fetch = fetch or partial(fetch_members, headers={PROBE_HEADER: "1"}, tls=config.peer_tls)
+    fetch = fetch or partial(
+        fetch_members, headers={PROBE_HEADER: "1"}, tls=config.peer_tls, own_urls=config.own_peer_urls
+    )
     for found in _probe_all(peer_urls, fetch, attend):
         for member in found.members:
             if identity.member_id == member.ID and member.clientURLs:
