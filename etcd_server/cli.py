@@ -30,7 +30,7 @@ def _run(arguments: list[str]) -> int:
 
         print(describe(), end="")
         return 0
-    if arguments and arguments[0] in ("setup", "join", "renew"):
+    if arguments and arguments[0] in ("setup", "join", "renew", "recover"):
         from etcd_server.setup import commands
 
         return commands.run(arguments)

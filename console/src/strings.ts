@@ -481,6 +481,8 @@ export const CHINESE = {
   "agents and rollouts": "代理和发布",
   "Not checked: {what}.": "未检查：{what}。",
   "{name} turns new clients away: it has too few file descriptors": "{name} 拒绝新的客户端：文件描述符不足",
+  "{name} runs with --force-new-cluster, so its next start removes all other members":
+    "{name} 带 --force-new-cluster 运行，下次启动时会移除所有其他成员",
   "Latest changes": "最近的变更",
   Revert: "还原",
   "Revert revision {revision}?": "还原修订号 {revision}？",

@@ -19,7 +19,7 @@ Fetch = Callable[[str, Json | None], Awaitable[bytes]]
 _NO_LEADER = re.compile(rb"^etcd_server_has_leader 0(?:\.0)?$", re.MULTILINE)
 _OWN_ID = re.compile(rb'^etcd_server_id\{server_id="([0-9a-f]+)"\} 1', re.MULTILINE)
 _ACTIVE = re.compile(rb'^etcd_network_active_peers\{[^}]*Remote="([0-9a-f]+)"[^}]*\} 1', re.MULTILINE)
-_IF_LOST = "restart one remaining member once with --force-new-cluster"
+_IF_LOST = "run `etcd-py recover` on a survivor (without the packages: one start with --force-new-cluster)"
 
 
 async def diagnose(fetch: Fetch) -> str:

@@ -36,6 +36,7 @@ _EARLY_COMPACTION = "etcdpy_early_compaction_enabled"
 _EARLY_COMPACTION_TIME = "etcdpy_early_compaction_timestamp_seconds"
 _COMPACTED = "etcd_debugging_mvcc_compact_revision"
 CONNECTIONS_LEFT = "etcdpy_client_connections_left"
+FORCED = "etcdpy_force_new_cluster"
 SETUP_CERTIFICATE = 'etcdpy_tls_certificate_days_left{file="/etc/etcd-py/certificates/server.crt"}'
 _LAG_ENTRIES = 5000
 _QUOTA_SHARE = 0.8
@@ -69,6 +70,7 @@ def findings(cluster: Cluster) -> list[Finding]:
     checks = (
         _quorum,
         _members,
+        _forced,
         _versions,
         _hashes,
         _alarms,
@@ -206,6 +208,22 @@ def replacement_by_invitation(name: str) -> str:
         f"etcd-pyctl revoke member {shlex.quote(name)} && "
         f"etcd-pyctl invite member {shlex.quote(name)}=ADDRESS | ssh ADDRESS etcd-py join"
     )
+
+
+def forced_cluster(name: str, members: int) -> Finding:
+    """Return the finding for a member that runs with --force-new-cluster, among so many members."""
+    text = f"{name} runs with --force-new-cluster, so its next start removes all other members"
+    fix = (
+        "vi /etc/etcd-py/etcd-py.conf  "
+        f"# on {name}; remove ETCD_FORCE_NEW_CLUSTER, and only then: systemctl restart etcd-py"
+    )
+    return Finding(CRITICAL if members > 1 else WARNING, "forced", text, fix)
+
+
+def _forced(cluster: Cluster) -> Iterator[Finding]:
+    for each in cluster.members:
+        if each.metrics.get(FORCED):
+            yield forced_cluster(each.name, len(cluster.members))
 
 
 def _versions(cluster: Cluster) -> Iterator[Finding]:

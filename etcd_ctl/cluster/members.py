@@ -6,7 +6,10 @@ import re
 
 import click
 
+from etcd_client.admin.gateway import call
+from etcd_common.display.progress import waiting
 from etcd_ctl.cluster.endpoints import ask, member_list
+from etcd_ctl.cluster.forced import warn_of_forced_members
 from etcd_ctl.cluster.replace import replace
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.formats import show
@@ -80,7 +83,10 @@ def add(settings: Settings, *, name: str, more: tuple[str, ...], peer_urls: str,
         urls = [f", did you mean --peer-urls={word}" for word in more if word.lower().startswith("http")]
         raise Failure(f"too many arguments{''.join(urls)}", ARGUMENTS)
     request = {"peerURLs": _listed(peer_urls), "isLearner": learner}
-    show_answer(settings, "MemberAdd", request, name=name, peer_urls=peer_urls)
+    with settings.client() as client, waiting("waiting for the server"):
+        added = call(client, "MemberAdd", request)
+    show(settings, "MemberAdd", added, name=name, peer_urls=peer_urls)
+    warn_of_forced_members(settings, added["members"])
 
 
 @member.command()

@@ -18,6 +18,7 @@ from etcd_common.display.streams import echo
 from etcd_ctl.cluster import metrics
 from etcd_ctl.cluster.endpoints import member_list
 from etcd_ctl.cluster.findings import SETUP_CERTIFICATE, replacement_by_invitation
+from etcd_ctl.cluster.forced import warn_of_forced_members
 from etcd_ctl.cluster.survey import Seen, quorum_of, survey
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.formats.simple import start_variables
@@ -70,6 +71,7 @@ def replace(settings: Settings, *, name: str, peer_urls: str, wait_s: float, yes
             "a member of `etcd-py setup` needs certificates: as root on a member, run "
             f"`{replacement_by_invitation(name)}`; nothing was changed"
         )
+    warn_of_forced_members(settings, [each.member for each in running])
     # A learner, also one at the old address, would refuse these calls.
     with changed(settings, discovery_srv=None).client(
         *(each.url for each in running), lasting=True

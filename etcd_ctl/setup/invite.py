@@ -24,6 +24,8 @@ from etcd_client.certificates.cluster import PEER_PORT, member_from
 from etcd_client.certificates.pem import read_certificates, text_of
 from etcd_client.client import Client
 from etcd_common.display.streams import echo
+from etcd_ctl.cluster.endpoints import member_list
+from etcd_ctl.cluster.forced import forced_members
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.settings import Duration, Settings, with_settings
 from etcd_ctl.setup import permissions
@@ -96,6 +98,8 @@ def member(settings: Settings, *, text: str, ttl_s: float | None) -> None:
             # Both are equal if a join was interrupted.
             if known.name and (known.name == new.name) != (new.url(PEER_PORT) in known.peer_urls):
                 raise Failure(f"the member {known.name} at {known.peer_urls[0]} has this name or address")
+        if forced := forced_members(settings, member_list(client)["members"]):
+            raise Failure(forced[0])
         invitation = replace(invitation, hosts=list(new.hosts), ca=files["ca.crt"])
         _issue(client, invitation, ttl_s or _HOUR_S, [ROOT], [], files)
 

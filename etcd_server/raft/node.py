@@ -101,6 +101,7 @@ class Status:
     last_index: int
     configuration: Configuration
     peers: tuple[PeerStatus, ...]
+    last_term: int
 
 
 class Node:
@@ -420,4 +421,5 @@ class Node:
             log.last_index,
             raft.configuration,
             peers,
+            log.last_term,
         )

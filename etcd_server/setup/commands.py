@@ -1,4 +1,4 @@
-"""The options, questions and output of `etcd-py setup`, `join` and `renew`."""
+"""The options, questions and output of `etcd-py setup`, `join`, `renew` and `recover`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import socket
 import subprocess
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import BinaryIO
 
 import click
@@ -22,7 +23,7 @@ from etcd_fleet.setup.accounts import Accounts
 from etcd_fleet.setup.invitation import Kind
 from etcd_fleet.setup.joining import read_invitation
 from etcd_fleet.setup.places import CA_FOLDER, CONFIGURATION, MEMBER_PROFILE
-from etcd_server.setup import certificates, first_member, further_member, unit
+from etcd_server.setup import certificates, first_member, further_member, kept_data, recovery, survivors, unit
 
 _FIREWALL = click.option(
     "--firewall/--no-firewall", default=True, help="Open the ports in firewalld, or not."
@@ -148,6 +149,53 @@ def renew() -> None:
         _end_invitations()
 
 
+@commands.command()
+@click.option(
+    "--copy-to",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    help="The folder for the copy of the data.  [default: beside them]",
+)
+@click.option("--dry-run", is_flag=True, help="Only compare the members, and show the plan.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+def recover(copy_to: Path | None, dry_run: bool, yes: bool) -> None:
+    """Go on with this host's member alone, after a majority of the members is permanently lost.
+
+    It refuses if the cluster has a quorum, or if another survivor has newer data. It keeps a copy of the
+    data, and changes no setting. After an interruption, run it again.
+
+    \b
+    Example:
+      etcd-py recover
+    """
+    _take_host()
+    recovery.start_if_stopped(dry_run=dry_run)
+    member = recovery.examine()
+    if member.found.others:
+        echo("The members:", *(f"  {each}" for each in (member.found.own, *member.found.others)))
+        survivors.refuse_harm(member.found)
+        copy = kept_data.place_for_copy(member.data_dir, copy_to)
+        echo("The plan:", *(f"  {step}" for step in recovery.plan(member, copy)))
+        if dry_run:
+            return
+        echo("Members that are only cut off from this one would go on as a second cluster.")
+        _confirm("Are those that do not answer permanently lost?", yes=yes)
+        if not yes:  # They may have returned while the question was open.
+            survivors.refuse_harm(recovery.examine().found)
+        recovery.go_on_alone(member, copy)
+    echo(f"{member.found.own.name} is the only member.")
+    if dry_run:
+        return
+    if not MEMBER_PROFILE.exists():
+        echo("Add the others with `etcd-pyctl member add`, each with an empty data directory.")
+        return
+    recovery.revoke_lost_members(member.config)
+    echo(
+        "To add the others, on new hosts or on their former ones:",
+        "  etcd-pyctl invite member NAME=ADDRESS | ssh ADDRESS etcd-py join",
+    )
+    _doctor()
+
+
 def _update_certificates(member: Member, *, dry_run: bool, yes: bool) -> None:
     needed = certificates.needed(member, datetime.now(UTC))
     if not needed:
@@ -182,7 +230,7 @@ def _take_host() -> None:
     try:
         fcntl.flock(os.open(CONFIGURATION, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        raise SetupError("another `etcd-py setup` or `join` is running on this host") from None
+        raise SetupError("another `etcd-py setup`, `join` or `recover` is running on this host") from None
 
 
 def _doctor() -> None:

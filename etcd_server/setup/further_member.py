@@ -22,8 +22,9 @@ from etcd_fleet.setup.accounts import Accounts
 from etcd_fleet.setup.invitation import Invitation
 from etcd_fleet.setup.joining import Login, redeemed
 from etcd_fleet.setup.places import CA_FILES, CA_FOLDER, MEMBER_PROFILE
-from etcd_server.setup import certificates
-from etcd_server.setup.unit import USER, Unit
+from etcd_server.setup import certificates, kept_data
+from etcd_server.setup.unit import USER, Unit, last_log_line
+from etcd_server.startup.sources import sources_toward
 from etcd_server.storage.directory.datadir import HARMLESS
 from etcd_server.storage.directory.identity import IDENTITY_FILE, Identity
 
@@ -43,7 +44,12 @@ def join(unit: Unit, invitation: Invitation, patience_s: float) -> None:
         )
     saved = profiles.load(MEMBER_PROFILE).password if ca_path.exists() and MEMBER_PROFILE.exists() else None
     with redeemed(invitation, saved) as login, login.profile.client() as client:
-        own = _check(unit, client.member_list())
+        members = client.member_list()
+        # Default settings give the same IDs to unrelated members, so the CA must agree too.
+        was_removed = ca_path.exists() and _has_data_of_removed(unit, client, members)
+        own = _check(unit, members, was_removed=was_removed)
+        if was_removed:
+            _put_data_aside(unit)
         if own is None or own.is_learner:
             _become_voter(unit, client, login, own or _add_learner(unit, client), patience_s)
         else:
@@ -53,18 +59,19 @@ def join(unit: Unit, invitation: Invitation, patience_s: float) -> None:
         Accounts(client).sweep()
 
 
-def _check(unit: Unit, members: Sequence[Member]) -> Member | None:
+def _check(unit: Unit, members: Sequence[Member], *, was_removed: bool) -> Member | None:
     """Return the member that an earlier run has added, if any. Raises SetupError if this host cannot join."""
     own = next((member for member in members if unit.peer_url in member.peer_urls), None)
     name = unit.member.name
     if any(member.name == name and member is not own for member in members):
         raise SetupError(f"another member has the name {name}: invite this host with another one")
-    if unit.has_data and not (own and _stored_id(unit) == own.member_id):
+    stored, has_data = _stored_identity(unit), unit.has_data and not was_removed
+    if has_data and not (own and stored and stored.member_id == own.member_id):
         raise SetupError(
             f"{unit.data_dir} has the data of another member: save the keys that you need with `etcd-pyctl "
             f"export`, run `systemctl stop etcd-py && mv {unit.data_dir} {unit.data_dir}.old`, and join again"
         )
-    if own and own.name and not unit.has_data:
+    if own and own.name and not has_data:
         raise SetupError(
             f"the member {own.name} at this address has lost its data: run `etcd-pyctl revoke member "
             f"{own.name}` on another member, and invite it again"
@@ -73,26 +80,49 @@ def _check(unit: Unit, members: Sequence[Member]) -> Member | None:
         unit.check_archive()
         for member in members:
             if not member.is_learner:
-                _check_peer_port(member)
+                _check_peer_port(unit, member)
     return own
 
 
-def _stored_id(unit: Unit) -> int | None:
+def _stored_identity(unit: Unit) -> Identity | None:
     try:
-        return Identity.from_text((unit.data_dir / IDENTITY_FILE).read_text()).member_id
+        return Identity.from_text((unit.data_dir / IDENTITY_FILE).read_text()) if unit.has_data else None
     except ValueError:
         return None
 
 
-def _check_peer_port(member: Member) -> None:
+def _has_data_of_removed(unit: Unit, client: Client, members: Sequence[Member]) -> bool:
+    """Whether the data are those of a member that this cluster has removed. They can never be used again."""
+    stored = _stored_identity(unit)
+    if stored is None or any(member.member_id == stored.member_id for member in members):
+        return False
+    return bool(stored.cluster_id == call(client, "MemberList", {})["header"]["cluster_id"])
+
+
+def _put_data_aside(unit: Unit) -> None:
+    """Empty the data directory. After a recovery, the copy may have writes that the cluster has lost."""
+    copy = kept_data.place_for_copy(unit.data_dir)
+    unit.control("stop")
+    kept_data.keep_copy(unit.data_dir, copy)
+    kept_data.empty(unit.data_dir)
+    echo(f"This host's member was removed from the cluster. Its data are in {copy} until you delete them.")
+
+
+def _check_peer_port(unit: Unit, member: Member) -> None:
+    """Raise SetupError unless the port can be reached from an address that the member will try."""
     url = urlsplit(member.peer_urls[0])
-    try:
-        socket.create_connection((url.hostname, url.port or 0), _CONNECT_S).close()
-    except OSError as error:
-        raise SetupError(
-            f"cannot connect to {member.name} at {url.netloc} ({error.strerror or error}): start it, or open "
-            f"that port; if it is lost, run `etcd-pyctl revoke member {member.name}` first"
-        ) from None
+    for source in sources_toward(member.peer_urls[0], [unit.peer_url]):
+        try:
+            local = (source, 0) if source else None
+            socket.create_connection((url.hostname, url.port or 0), _CONNECT_S, local).close()
+        except OSError as error:
+            reason = error.strerror or error
+        else:
+            return
+    raise SetupError(
+        f"cannot connect to {member.name} at {url.netloc} ({reason}): start it, or open "
+        f"that port; if it is lost, run `etcd-pyctl revoke member {member.name}` first"
+    )
 
 
 def _add_learner(unit: Unit, client: Client) -> Member:
@@ -170,7 +200,7 @@ def _promote(unit: Unit, client: Client, member_id: int, patience_s: float) -> N
         time.sleep(_POLL_S)
     raise SetupError(
         f"the member has received nothing for {patience_s:g} s: is the port of {unit.peer_url} open to the "
-        f"other members? Its log ends with: {unit.last_log_line()}"
+        f"other members? Its log ends with: {last_log_line()}"
     )
 
 

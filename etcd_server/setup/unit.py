@@ -153,10 +153,7 @@ class Unit:
         try:
             host.run("systemctl", *verb, NAME)
         except SetupError as error:
-            raise SetupError(f"{error} Its log ends with: {self.last_log_line()}") from None
-
-    def last_log_line(self) -> str:
-        return host.run("journalctl", f"_SYSTEMD_UNIT={NAME}.service", "--lines=1", "--output=cat")
+            raise SetupError(f"{error} Its log ends with: {last_log_line()}") from None
 
     def enable(self) -> None:
         host.run("systemctl", "enable", "--now", NAME, f"{NAME}-backup.timer", f"{NAME}-renew.timer")
@@ -184,6 +181,11 @@ def inspect(member: cluster.Member, metrics_sources: Sequence[str], *, firewall:
             _try_to_listen(address, port)
             _try_to_listen("127.0.0.1", port)
     return unit
+
+
+def last_log_line() -> str:
+    """Return the member's last words, for an error."""
+    return host.run("journalctl", f"_SYSTEMD_UNIT={NAME}.service", "--lines=1", "--output=cat")
 
 
 def read_variables(path: Path) -> dict[str, str]:

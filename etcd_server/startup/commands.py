@@ -37,6 +37,7 @@ Usage:
   etcd-py setup --address ...  start a cluster with TLS, users and backups; see etcd-py setup --help
   etcd-py join [FILE]          join such a cluster, with the output of etcd-pyctl invite member
   etcd-py renew                renew the certificates of such a member; a timer does this
+  etcd-py recover              go on with this host's member alone, after the quorum is lost for ever
   etcd-py check-config [flags] check flags, variables and --config-file, and start nothing
   etcd-py verify [DATA-DIR]    check the files of a member that is not running; exit status 1: not sound
   etcd-py rekey DATA-DIR ...   encrypt the files of a member that is not running, or change their key

@@ -22,6 +22,7 @@ from etcd_server.raft.messages import HardState
 from etcd_server.startup import bootstrap, joining, recovery
 from etcd_server.startup.contradictions import check_flags
 from etcd_server.startup.initial_check import check_initially
+from etcd_server.storage.directory import recovery_request
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
 from etcd_server.storage.directory.identity import IDENTITY_FILE, Identity
@@ -50,7 +51,7 @@ def identify(
         is_restored = read_origin(directory.path).restored_revision > 0
         check_flags(config, identity.member_id, machine.members, is_restored=is_restored)
     remotes: tuple[rpc_pb2.Member, ...] = ()
-    if config.force_new_cluster:
+    if recovery_request.take(directory.path) or config.force_new_cluster:
         identity = recovery.go_on_alone(config, identity, raft_log, machine)
     elif config.initial_cluster_state == "existing":
         if identity is None or not knows_itself(machine, identity.member_id):

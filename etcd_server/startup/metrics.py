@@ -69,4 +69,5 @@ def build_collector(
         features=features(config),
         is_encrypted=bool(config.data_key_file),
         is_extensive=config.metrics == "extensive",
+        is_forced=config.force_new_cluster,
     )

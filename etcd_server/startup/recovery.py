@@ -1,4 +1,4 @@
-"""--force-new-cluster: makes this member the only one, with its data, after the quorum is permanently lost.
+"""--force-new-cluster and `etcd-py recover`: makes this member the only one, with its data.
 
 Appends the entries that a leader would have written: this member becomes a voter, and all others are removed,
 and the member gets its new peer URLs if it has moved.
@@ -60,7 +60,9 @@ def go_on_alone(config: Config, identity: Identity | None, raft_log: RaftLog, ma
     ]
     raft_log.append(HardState(term, identity.member_id, entries[-1].index), entries)
     log.warning(
-        "forced a new cluster: start without --force-new-cluster from now on",
+        "forced a new cluster: start without --force-new-cluster from now on"
+        if config.force_new_cluster
+        else "forced a new cluster for etcd-py recover",
         extra={
             "local-member-id": f"{identity.member_id:x}",
             "removed": ",".join(f"{number:x}" for number in sorted(others)),

@@ -315,7 +315,8 @@ def server_completions() -> dict[str, str]:
     flags = [(flag.name, flag.help) for _, group in honoured() for flag in group]
     of_proxies = {flag.name: flag.help for proxy in PROXIES.values() for flag in proxy.flags}
     flags = list((of_proxies | dict(flags)).items())
-    commands = " ".join(["setup", "join", "renew", "check-config", "verify", "rekey", "version", *PROXIES])
+    own = ["setup", "join", "renew", "recover", "check-config", "verify", "rekey", "version"]
+    commands = " ".join([*own, *PROXIES])
     words = " ".join([commands, "start", *(f"--{name}" for name, _ in flags)])
     fish = [f"complete -c etcd-py -l {name} -d '{text.replace(chr(39), '')}'" for name, text in flags]
     zsh = [

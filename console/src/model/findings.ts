@@ -32,6 +32,7 @@ const EARLY_COMPACTION_TIME = "etcdpy_early_compaction_timestamp_seconds";
 const RETENTION = "etcdpy_auto_compaction_retention";
 const COMPACTED = "etcd_debugging_mvcc_compact_revision";
 const CONNECTIONS_LEFT = "etcdpy_client_connections_left";
+const FORCED = "etcdpy_force_new_cluster";
 const LAG_ENTRIES = 5000;
 const QUOTA_SHARE = 0.8;
 const UNCOMPACTED_REVISIONS = 100_000;
@@ -303,6 +304,16 @@ function* disks({ members }: Facts): Findings {
       `iostat -x 5  # on ${name}; give it a disk of its own; a restart resets the count`,
     );
   }
+}
+
+function* forced({ members }: Facts): Findings {
+  for (const { name, metrics } of members)
+    if (metrics[FORCED])
+      yield (members.length > 1 ? critical : warning)(
+        "forced",
+        t("{name} runs with --force-new-cluster, so its next start removes all other members", { name }),
+        `vi /etc/etcd-py/etcd-py.conf  # on ${name}; remove ETCD_FORCE_NEW_CLUSTER, and only then: systemctl restart etcd-py`,
+      );
 }
 
 function* descriptors({ members }: Facts): Findings {
@@ -624,8 +635,9 @@ function* policies({ rollouts }: Fleet): Findings {
 
 // prettier-ignore
 const CHECKS = [
-  quorum, eachMember, versions, hashes, alarms, quota, compaction, disks, descriptors, clocks, certificates,
-  archives, backupJobs, snapshots, encryption, access, hosts, agentCertificates, groups, policies,
+  quorum, eachMember, forced, versions, hashes, alarms, quota, compaction, disks, descriptors, clocks,
+  certificates, archives, backupJobs, snapshots, encryption, access, hosts, agentCertificates, groups,
+  policies,
 ];
 
 /** Names come from members and agents. A line break in one would end the comment of a command. */

@@ -17,6 +17,7 @@
       fixtures/   generated certificates and their keys, with --auto-tls and --peer-auto-tls
       snapshot/   copies of state.db for or from other members, and the plan while one is installed
       rekey       exists while `etcd-py rekey` replaces the databases
+      recover     exists while `etcd-py recover` starts the member
       root-password   exists from `etcd-pyutl reset-root-password` until the cluster has the new password
 
 Both databases also have a journal (-wal), its index (-shm), and a link to it (`journal_link.py`).

@@ -94,6 +94,8 @@ class Collector:
     """The member has a data key."""
     is_extensive: bool
     """--metrics=extensive."""
+    is_forced: bool
+    """--force-new-cluster."""
     health: HealthCounts = field(default_factory=HealthCounts)
 
     def snapshot(self) -> MetricsSnapshot:
@@ -137,6 +139,7 @@ class Collector:
             auto_compaction_retention=settings.auto_compaction_retention,
             compact_near_quota=settings.compact_near_quota,
             early_compaction_unix_s=self.engine.early_compaction.unix_time_s,
+            is_forced=self.is_forced,
             features=self.features,
             known_members={(own_id, f"{member.ID:x}"): 1.0 for member in machine.members.all()},
             releases={self._release(member.ID, member.name): 1.0 for member in machine.members.all()},
@@ -149,13 +152,15 @@ class Collector:
 
     def _raft(self) -> RaftMetrics:
         engine = self.engine
-        state, counters = engine.state, engine.counters
+        state, counters, status = engine.state, engine.counters, engine.node.status
         return RaftMetrics(
             has_leader=state.leader_id != 0,
             is_leader=state.is_leader,
             is_learner=state.is_learner,
             leader_changes=counters.leader_changes_total,
             handovers=engine.handover.total,
+            last_index=status.last_index,
+            last_term=status.last_term,
             proposals_committed=engine.applier.applied_total,
             proposals_applied=engine.applier.applied_total,
             proposals_pending=len(state.proposals),

@@ -48,6 +48,7 @@ class MemberMetrics:
             "When this member last compacted because of the quota; 0: not since its start.",
         ),
     ]
+    is_forced: Annotated[bool, Gauge("etcdpy_force_new_cluster", "1 with --force-new-cluster, otherwise 0.")]
     features: Annotated[
         Mapping[tuple[str, ...], float],
         Labelled(
@@ -90,6 +91,8 @@ class RaftMetrics:
             "Transfers of the leadership that this member has begun because of its disk or its links.",
         ),
     ]
+    last_index: Annotated[int, Gauge("etcdpy_raft_last_index", "Index of the last entry of the log.")]
+    last_term: Annotated[int, Gauge("etcdpy_raft_last_term", "Term of the last entry of the log.")]
     proposals_committed: Annotated[
         int, Gauge("etcd_server_proposals_committed_total", "Log entries committed.")
     ]
