@@ -44,10 +44,9 @@ def join(unit: Unit, invitation: Invitation, patience_s: float) -> None:
         )
     saved = profiles.load(MEMBER_PROFILE).password if ca_path.exists() and MEMBER_PROFILE.exists() else None
     with redeemed(invitation, saved) as login, login.profile.client() as client:
-        members = client.member_list()
         # Default settings give the same IDs to unrelated members, so the CA must agree too.
-        was_removed = ca_path.exists() and _has_data_of_removed(unit, client, members)
-        own = _check(unit, members, was_removed=was_removed)
+        was_removed = ca_path.exists() and _has_data_of_removed(unit, client)
+        own = _check(unit, client.member_list(), was_removed=was_removed)
         if was_removed:
             _put_data_aside(unit)
         if own is None or own.is_learner:
@@ -91,12 +90,14 @@ def _stored_identity(unit: Unit) -> Identity | None:
         return None
 
 
-def _has_data_of_removed(unit: Unit, client: Client, members: Sequence[Member]) -> bool:
+def _has_data_of_removed(unit: Unit, client: Client) -> bool:
     """Whether the data are those of a member that this cluster has removed. They can never be used again."""
     stored = _stored_identity(unit)
-    if stored is None or any(member.member_id == stored.member_id for member in members):
+    if stored is None:
         return False
-    return bool(stored.cluster_id == call(client, "MemberList", {})["header"]["cluster_id"])
+    listed = call(client, "MemberList", {"linearizable": True})
+    is_listed = any(member["ID"] == stored.member_id for member in listed["members"])
+    return not is_listed and stored.cluster_id == listed["header"]["cluster_id"]
 
 
 def _put_data_aside(unit: Unit) -> None:

@@ -47,7 +47,7 @@ class Member:
 
 def start_if_stopped(*, dry_run: bool) -> None:
     """Start the member as usual, because only a running one can be compared. Raises SetupError."""
-    if host.unit_property(unit.NAME, "MainPID") != "0":
+    if host.unit_property(unit.NAME, "MainPID") != "0" or host.unit_property(unit.NAME, "Job"):
         return
     variables = unit.read_variables(CONFIGURATION / "etcd-py.conf")
     if variables.get("ETCD_FORCE_NEW_CLUSTER", "") not in ("", "false"):

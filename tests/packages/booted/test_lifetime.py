@@ -20,7 +20,7 @@ KILLING_SYSTEMCTL = """#!/bin/sh
 """
 
 
-def killed_at_each_step(computer, command):
+def killed_at_each_step(computer, command, least_steps=4):
     """Run the command until it completes; yield after each kill, which comes one step later each time."""
     computer.write("/srv/bin/systemctl", KILLING_SYSTEMCTL, 0o755)
     for step in range(1, 20):
@@ -28,7 +28,7 @@ def killed_at_each_step(computer, command):
             "sh", "-c", f": >/srv/calls; KILL_AT={step} PATH=/srv/bin:$PATH {command}; exit $?"
         )
         if done.returncode != 137:
-            assert done.returncode == 0 and step > 3, done
+            assert done.returncode == 0 and step >= least_steps, done
             return
         yield
     pytest.fail(f"{command} never completes")
@@ -127,7 +127,8 @@ def test_a_restore_on_new_machines(site, make):
         markdown.section(markdown.read("docs/how-to/setup.md"), "Restoring on new machines")
     )
     for line in block.text.splitlines():
-        site["m1"].shell(line.removeprefix("$ "))
+        if " invite " not in line:  # The new machines have no keys for ssh.
+            site["m1"].shell(line.removeprefix("$ "))
     invite(site, "m2")
     site["m2"].shell("etcd-py join /srv/invitation")
     assert "member-m3" not in site["m2"].shell("etcd-pyctl user list")

@@ -46,6 +46,8 @@ ROTATION = "Replacing a CA"
 """Its commands run in `tests/certificates/test_rotation.py`."""
 REHEARSAL = "A rehearsal on one machine"
 """Its commands run in `tests/convert/test_guides.py`."""
+RECOVER = "When the quorum is permanently lost"
+"""Its commands run in `test_recover.py`."""
 ETCD_UNIT = """
 [Service]
 Type=notify
@@ -249,7 +251,7 @@ def test_the_quorum_is_lost(computers: list[Computer], processes: list[subproces
         computer.cut_power()
     computers[0].shell("kill $(cat /srv/pid)")
     processes[0].wait(SCENARIO_S)
-    (command,) = commands("When the quorum is permanently lost")
+    (command,) = commands("A lost quorum without the packages")
     ran.add(command)
     usual = flags(1).partition(" ")[2].partition(" ")[2]
     processes.append(start(computers[0], command.replace("...", usual)))
@@ -323,7 +325,7 @@ def test_moving_from_etcd(computers: list[Computer]) -> None:
 def test_every_command_was_run() -> None:
     elsewhere = {
         command
-        for heading in (*SECURED, ROTATION, BACKUPS, QUERIES, DISCOVERY, DNS, REHEARSAL)
+        for heading in (*SECURED, ROTATION, BACKUPS, QUERIES, DISCOVERY, DNS, REHEARSAL, RECOVER)
         for command in commands(heading)
     }
     assert set(commands("")) == ran | elsewhere
