@@ -67,9 +67,10 @@ def rekey(folder: str, key: DataKey | None, new_key: DataKey | None) -> bool:
 
 
 def give_to_owner(folder: str, path: str) -> None:
-    """Give what root has created to the owner of the archive, who is the server's user. Raises OSError."""
+    """Give what root has created to the server's user, who owns the manifest. Raises OSError."""
     if os.geteuid() == 0:
-        status = os.stat(folder)
+        listing = f"{folder}/{manifest.NAME}"
+        status = os.stat(listing if os.path.exists(listing) else folder)
         os.chown(path, status.st_uid, status.st_gid, follow_symlinks=False)
 
 

@@ -25,6 +25,7 @@ from etcd_server.storage.archive.segments import TIME_ONLY, Record
 from etcd_server.storage.encryption import DataKey, is_available
 from etcd_server.storage.errors import DamagedFile, DiskFull, StorageError, WrongKey
 from etcd_server.utl.backup import backup
+from etcd_server.utl.sql import sql
 from tests.archives import Member, flip, keys_of, restored
 from tests.encryption.members import MARK, legible
 from tests.live import LiveServer
@@ -236,5 +237,7 @@ def test_the_commands_with_a_server(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         assert "\netcdpy_archive_encrypted 1" in page and "\netcdpy_data_encrypted 0" in page
     assert not legible(folder)
     assert run("verify").count("complete from") == 1 and run("list").count("/base-") >= 2
+    query = ["SELECT value FROM keys", "--data-dir", archive.bases(str(folder))[-1].path]
+    assert MARK.decode() in CliRunner().invoke(sql, [*query, "--data-key-file", str(key_file)]).output
     said = run("restore", "--data-dir", tmp_path / "new")
     assert "revision 4, 3 keys" in said and "is not encrypted" in said
