@@ -5,14 +5,8 @@
     owner: root
     files: [ca.crt, "{{ inventory_hostname }}/agent.key", "{{ inventory_hostname }}/agent.crt"]
 
-- name: Give a new agent its login
-  ansible.builtin.include_tasks: join.yml
-  vars:
-    program: etcd-py-agent
-    words: [agent, "{{ inventory_hostname }}", "--group={{ etcd_py_agent_group }}"]
-  when:
-    - etcd_py_setup | bool
-    - _installed.files | selectattr('path', 'search', '/agent.login/ca.crt$') | list == []
+- ansible.builtin.import_tasks: agent_login.yml
+  when: etcd_py_setup | bool
 
 - name: Let the group read its keys
   ansible.builtin.command:
@@ -76,7 +70,11 @@
     set -e
     changes=$({{ _changed_since_start }} -print)
     [ -n "$changes" ] || exit 0
-    etcd-py-agent check-config
+    if [ -n "$(find /etc/etcd-py-agent/conf.d /etc/etcd-py-agent/services.d -name '[!.]*.toml' 2>/dev/null)" ]; then
+      etcd-py-agent check-config
+    else
+      etcd-py-agent roles >/dev/null  # It only reads the settings; check-config also demands a resource.
+    fi
     systemctl restart etcd-py-agent
     echo "$changes"
   register: _agent_changes

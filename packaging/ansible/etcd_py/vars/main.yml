@@ -28,6 +28,11 @@ _joined: >-
   {{ _asked.results | default([]) | selectattr('rc', 'defined') | rejectattr('rc') | map(attribute='item') | list }}
 _inviter: "{{ (_joined + etcd_py_members) | first }}"
 
+# With etcd_py_setup: whether the agent has joined, and whether it has to join again, in another group.
+_has_login: "{{ _installed.files | selectattr('path', 'search', '/agent.login/ca.crt$') | list | length > 0 }}"
+_moving: /etc/etcd-py-agent/agent.login/changes-its-group
+_is_moving: "{{ _noted.stat.exists | default(false) }}"
+
 # The metrics have no TLS, so they are on loopback until some host may read them.
 _metrics_address: "{{ '0.0.0.0' if etcd_py_metrics_sources else '127.0.0.1' }}"
 
