@@ -34,6 +34,10 @@ def _run(arguments: list[str]) -> int:
         from etcd_server.setup import commands
 
         return commands.run(arguments)
+    if len(arguments) == 2 and arguments[0] == "inside-unit":  # Only for `setup` and `join`.
+        from etcd_server.setup import inside_unit
+
+        return inside_unit.run(arguments[1])
     from etcd_server.startup.commands import run
 
     return run(arguments)

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from etcd_agent.model.access import ServiceAccess, Use
+from etcd_common.unit_files import quoted
 
 HOMES = ("/home", "/root", "/run/user")
 """The folders that ProtectHome= hides."""
@@ -14,7 +15,6 @@ TEMPORARY = ("/tmp", "/var/tmp")
 """The folders that PrivateTmp= hides."""
 FOR_OTHER_USER = ("CAP_KILL", "CAP_SETUID", "CAP_SETGID")
 """The capabilities to signal the process of another user, and to run a check as that user."""
-_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%"})
 
 
 def directives(
@@ -48,11 +48,6 @@ def text_of(name: str, lines: Iterable[str]) -> str:
         "[Service]",
     )
     return "\n".join((*head, *lines)) + "\n"
-
-
-def quoted(word: str) -> str:
-    """Return a word as it is written in a unit file."""
-    return f'"{word.translate(_ESCAPES)}"'
 
 
 def _optional(path: str) -> str:

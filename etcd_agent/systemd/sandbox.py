@@ -10,23 +10,15 @@ import os
 import shlex
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from etcd_agent.errors import CheckError, ReloadError
 from etcd_agent.process import commands
 from etcd_agent.systemd import units
-from etcd_agent.systemd.drop_in import quoted
+from etcd_common import unit_files
 
-_RUNTIME_UNITS = "/run/systemd/system"
-_UNIT_FOLDERS = ("/usr/lib/systemd/system", _RUNTIME_UNITS, "/etc/systemd/system")
-# The beginnings of the settings that say how the service runs, and not what it may do.
-_LIFE_CYCLE = (
-    *("ExecStart", "ExecStop", "ExecReload", "ExecCondition"),
-    *("Type", "PIDFile", "BusName", "RemainAfterExit", "NotifyAccess", "Watchdog"),
-    *("Restart", "StartLimit", "FailureAction", "SuccessExitStatus", "Timeout", "RuntimeMax", "Standard"),
-)
 _ASK_LIMIT_S = 30.0
 
 
@@ -47,7 +39,7 @@ class Sandbox:
 
         ``unit`` has no suffix. ``drop_ins`` are texts by path, which count as if they were written.
         """
-        if not os.path.isdir(_RUNTIME_UNITS):
+        if not os.path.isdir(unit_files.RUNTIME_UNITS):
             raise NoSandboxError("systemd is not running")
         if os.geteuid() != 0:
             raise NoSandboxError("that needs root")
@@ -57,14 +49,8 @@ class Sandbox:
             raise NoSandboxError(str(error)) from error
         if not os.path.isfile(fragment := shown.get("FragmentPath", "")):
             raise NoSandboxError("the unit is masked or not installed")
-        # systemd does not know the drop-ins that were added since its last daemon-reload.
-        on_disk = filter(os.path.exists, (*shown.get("DropInPaths", "").split(), *_drop_ins_of(unit)))
-        by_name = {os.path.basename(path): path for path in (*on_disk, *drop_ins)}
-        paths = (fragment, *(by_name[name] for name in sorted(by_name)))
-        texts = (
-            drop_ins[path] if path in drop_ins else os.fsdecode(Path(path).read_bytes()) for path in paths
-        )
-        return cls(unit, [setting for text in texts for setting in service_settings(text)])
+        loaded = shown.get("DropInPaths", "").split()
+        return cls(unit, unit_files.settings_at_next_start(unit, fragment, loaded, drop_ins))
 
     @property
     def hides_homes(self) -> bool:
@@ -77,7 +63,7 @@ class Sandbox:
         """
         stem, at, instance = self.unit.partition("@")
         name = f"{stem}-check-{os.getpid()}{at}{instance}.service"
-        unit_file, started_s = Path(_RUNTIME_UNITS, name), time.time()
+        unit_file, started_s = Path(unit_files.RUNTIME_UNITS, name), time.time()
         with tempfile.TemporaryDirectory(prefix=f"{stem}-check-", dir="/run") as folder:
             Path(folder, "input").write_bytes(given)
             try:
@@ -94,40 +80,4 @@ class Sandbox:
     def _unit_text(self, arguments: Sequence[str], folder: str, timeout_s: float) -> str:
         commands_of_unit = (shlex.split(value) for name, value in self.settings if name == "ExecStart")
         program = next((words[0] for words in commands_of_unit if words), "")
-        lines = [
-            "[Unit]",
-            f"Description=Check inside the sandbox of {self.unit}",
-            "CollectMode=inactive-or-failed",
-            "[Service]",
-            "Slice=system.slice",  # an instance would leave a slice of its own behind
-            *(f"{name}={value}" for name, value in self.settings if not name.startswith(_LIFE_CYCLE)),
-            "Type=oneshot",
-            f"ExecStart={' '.join(map(quoted, (program, *arguments)))}",
-            f"TimeoutStartSec={timeout_s:.0f}",
-            "RuntimeDirectoryPreserve=yes",  # it is that of the running service
-            f"StandardInput=file:{folder}/input",
-            f"StandardOutput=file:{folder}/output",
-            "StandardError=journal",
-        ]
-        return "\n".join(lines) + "\n"
-
-
-def service_settings(text: str) -> Iterator[tuple[str, str]]:
-    """Yield the names and values in the section [Service] of a unit file."""
-    lines = (line.strip() for line in text.removeprefix("\ufeff").split("\n"))
-    without_comments = "\n".join(line for line in lines if not line.startswith(("#", ";")))
-    section = ""
-    for line in f"{without_comments}\n".replace("\\\n", " ").split("\n"):
-        name, equals, value = line.partition("=")
-        if line.startswith("["):
-            section = line
-        elif equals and section == "[Service]":
-            yield name.strip(), value.strip()
-
-
-def _drop_ins_of(unit: str) -> Iterator[str]:
-    """Yield the drop-ins of a unit and of its template. A later one replaces an earlier one of its name."""
-    stem, at, _ = unit.partition("@")
-    for folder in _UNIT_FOLDERS:
-        for name in (stem + at, unit):
-            yield from map(str, Path(folder, f"{name}.service.d").glob("[!.]*.conf"))
+        return unit_files.oneshot_text(self.unit, self.settings, (program, *arguments), folder, timeout_s)

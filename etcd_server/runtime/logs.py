@@ -104,6 +104,11 @@ def reopen() -> None:
                 handler.release()
 
 
+def is_file_output(output: str) -> bool:
+    """Whether a value of --log-outputs is the path of a file."""
+    return output != "stdout" and output not in _TO_STANDARD_ERROR
+
+
 def _handler(output: str, rotation: LogRotation | None) -> logging.Handler:
     if output == "stdout":
         return logging.StreamHandler(sys.stdout)

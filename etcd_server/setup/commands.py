@@ -69,30 +69,18 @@ def setup(
     own = unit.inspect(
         Member(profiles.checked_name(name), hosts_from(address)), metrics_from, firewall=firewall
     )
-    is_secured = first_member.is_secured(own)
-    if is_secured:
-        echo(f"{name} is set up already.")
-        _update_certificates(own.member, dry_run=dry_run, yes=yes)
-    else:
-        certificates.check(own.member, datetime.now(UTC))
-        echo("The plan:", *(f"  {step}" for step in first_member.plan(own)))
-        if certificates.lacks_root():
-            echo(f"Append the root to {CA_FOLDER}/ca.crt, or all clients will need each renewal of this CA.")
+    checked = first_member.check(own)
+    _show_plan(own, checked)
     if dry_run:
         return
-    if not is_secured:
+    # Nothing has been changed up to here. A check belongs into `first_member.check`.
+    if not checked.is_secured:
         _confirm("Set up this member?", yes=yes)
-        is_tried_alone = own.is_running and not unit.SETTINGS.exists()
-        may_be_restored = own.has_data and not is_tried_alone
-        had_cas = len(certificates.existing_cas()) > 1
-        first_member.secure(own)
-        if had_cas:
-            echo(
-                f"The CAs in {CA_FOLDER} were kept. "
-                'For new ones, see "Replacing the CAs" in docs/how-to/setup.md.'
-            )
-        if may_be_restored:
-            echo("If these data are from a backup, agents fail until you run `etcd-py-agent accept-cluster`.")
+        _secure(own)
+    elif checked.certificates:
+        _confirm("Issue the certificates?", yes=yes)
+        certificates.reissue(checked.certificates, unit.USER, datetime.now(UTC))
+        echo("The certificates are issued. The member needs no restart.")
     first_member.finish(own)
     echo(
         f"Keep a copy of {CA_FOLDER} in a safe place. To add hosts and programs:",
@@ -196,17 +184,33 @@ def recover(copy_to: Path | None, dry_run: bool, yes: bool) -> None:
     _doctor()
 
 
-def _update_certificates(member: Member, *, dry_run: bool, yes: bool) -> None:
-    needed = certificates.needed(member, datetime.now(UTC))
-    if not needed:
+def _show_plan(own: unit.Unit, checked: first_member.Checked) -> None:
+    """Print what `setup` is about to do."""
+    if not checked.is_secured:
+        echo("The plan:", *(f"  {step}" for step in first_member.plan(own)))
+        if certificates.lacks_root():
+            echo(f"Append the root to {CA_FOLDER}/ca.crt, or all clients will need each renewal of this CA.")
         return
-    echo("The plan:")
-    for name, wanted in needed.items():
+    echo(f"{own.member.name} is set up already.")
+    if checked.certificates:
+        echo("The plan:")
+    for name, wanted in checked.certificates.items():
         echo(f"  issue {certificates.FOLDER}/{name}.crt for {', '.join(wanted.hosts)}")
-    if not dry_run:
-        _confirm("Issue the certificates?", yes=yes)
-        certificates.reissue(needed, unit.USER, datetime.now(UTC))
-        echo("The certificates are issued. The member needs no restart.")
+
+
+def _secure(own: unit.Unit) -> None:
+    """Secure the first member, and say what that means for CAs and data that it has found."""
+    is_tried_alone = own.is_running and not unit.SETTINGS.exists()
+    may_be_restored = own.has_data and not is_tried_alone
+    had_cas = len(certificates.existing_cas()) > 1
+    first_member.secure(own)
+    if had_cas:
+        echo(
+            f"The CAs in {CA_FOLDER} were kept.",
+            'For new ones, see "Replacing the CAs" in docs/how-to/setup.md.',
+        )
+    if may_be_restored:
+        echo("If these data are from a backup, agents fail until you run `etcd-py-agent accept-cluster`.")
 
 
 def _confirm(question: str, *, yes: bool) -> None:

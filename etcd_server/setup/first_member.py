@@ -6,13 +6,15 @@ Invariant: it listens on the network only after authentication is on.
 from __future__ import annotations
 
 import time
-from dataclasses import replace
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from etcd_client.admin.gateway import call
 from etcd_client.admin.permissions import ROOT
 from etcd_client.admin.users import Users
 from etcd_client.certificates.cluster import CLIENT_PORT, PEER_PORT
+from etcd_client.certificates.issue import Wanted
 from etcd_client.client import Client
 from etcd_client.errors import EtcdError
 from etcd_common.display.streams import echo
@@ -22,14 +24,43 @@ from etcd_fleet.setup.invitation import Kind
 from etcd_fleet.setup.joining import can_log_in
 from etcd_fleet.setup.places import CA_FOLDER, MEMBER_PROFILE
 from etcd_fleet.setup.profiles import Profile
-from etcd_server.setup import certificates
+from etcd_server.setup import certificates, checks
 from etcd_server.setup.unit import METRICS_PORT, SETTINGS, USER, Unit, read_variables
 
 _LOOPBACK = "https://127.0.0.1"
 _RESET_S = 30.0
 
 
-def is_secured(unit: Unit) -> bool:
+@dataclass(frozen=True, slots=True)
+class Checked:
+    """What `check` has found. certificates: those that a member which is secured already needs."""
+
+    is_secured: bool
+    certificates: Mapping[str, Wanted]
+
+
+def check(unit: Unit) -> Checked:
+    """Do all checks of `setup`. Changes nothing. Raises InputError."""
+    now, stored = datetime.now(UTC), checks.read_stored(unit)
+    if _is_secured(unit, stored.members):
+        if not unit.is_running:
+            checks.check_start(unit)
+        return Checked(True, certificates.needed(unit.member, now))
+    if stored.alarms:
+        raise SetupError(
+            f"the data have the alarm {', '.join(stored.alarms)}, so the member refuses changes: remove its "
+            "cause, and run `etcd-pyctl alarm disarm`"
+        )
+    if unit.variables.get("ETCD_ENABLE_GRPC_GATEWAY", "").lower() in ("false", "f", "0"):
+        raise SetupError(
+            "`setup` creates the users through the JSON gateway: remove ETCD_ENABLE_GRPC_GATEWAY"
+        )
+    certificates.check(unit.member, now)
+    checks.check_start(unit)
+    return Checked(False, {})
+
+
+def _is_secured(unit: Unit, members: int) -> bool:
     """Whether an earlier run has secured this member. Raises SetupError if `setup` would harm a cluster."""
     written = read_variables(SETTINGS)
     saved = profiles.load(MEMBER_PROFILE) if MEMBER_PROFILE.exists() else None
@@ -37,7 +68,6 @@ def is_secured(unit: Unit) -> bool:
         written.get("ETCD_NAME") == unit.member.name
         and written.get("ETCD_ADVERTISE_CLIENT_URLS") == unit.client_url
     )
-    members = unit.stored_members()
     if members > 1:
         if saved and is_same:
             return True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import socket
+import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -19,10 +20,11 @@ from etcd_client.types import Member
 from etcd_common.display.streams import echo
 from etcd_fleet.setup import SetupError, files, profiles
 from etcd_fleet.setup.accounts import Accounts
+from etcd_fleet.setup.authorities import CA_OF, try_ca, wanted_by
 from etcd_fleet.setup.invitation import Invitation
 from etcd_fleet.setup.joining import Login, redeemed
 from etcd_fleet.setup.places import CA_FILES, CA_FOLDER, MEMBER_PROFILE
-from etcd_server.setup import certificates, kept_data
+from etcd_server.setup import certificates, checks, kept_data
 from etcd_server.setup.unit import USER, Unit, last_log_line
 from etcd_server.startup.sources import sources_toward
 from etcd_server.storage.directory.datadir import HARMLESS
@@ -46,7 +48,8 @@ def join(unit: Unit, invitation: Invitation, patience_s: float) -> None:
     with redeemed(invitation, saved) as login, login.profile.client() as client:
         # Default settings give the same IDs to unrelated members, so the CA must agree too.
         was_removed = ca_path.exists() and _has_data_of_removed(unit, client)
-        own = _check(unit, client.member_list(), was_removed=was_removed)
+        own = _check(unit, client.member_list(), login, was_removed=was_removed)
+        # Nothing has been changed up to here. A check belongs into `_check`.
         if was_removed:
             _put_data_aside(unit)
         if own is None or own.is_learner:
@@ -58,8 +61,8 @@ def join(unit: Unit, invitation: Invitation, patience_s: float) -> None:
         Accounts(client).sweep()
 
 
-def _check(unit: Unit, members: Sequence[Member], *, was_removed: bool) -> Member | None:
-    """Return the member that an earlier run has added, if any. Raises SetupError if this host cannot join."""
+def _check(unit: Unit, members: Sequence[Member], login: Login, *, was_removed: bool) -> Member | None:
+    """Do the checks of `join`, and return the member that an earlier run has added. Raises SetupError."""
     own = next((member for member in members if unit.peer_url in member.peer_urls), None)
     name = unit.member.name
     if any(member.name == name and member is not own for member in members):
@@ -76,11 +79,26 @@ def _check(unit: Unit, members: Sequence[Member], *, was_removed: bool) -> Membe
             f"{own.name}` on another member, and invite it again"
         )
     if own is None or own.is_learner:
-        unit.check_archive()
         for member in members:
             if not member.is_learner:
                 _check_peer_port(unit, member)
+    _check_cas(unit, login)
+    if own is None or own.is_learner or not unit.is_running:
+        checks.check_start(unit)
     return own
+
+
+def _check_cas(unit: Unit, login: Login) -> None:
+    """Raise InputError unless the CAs can serve this member: the invitation's, or those of an earlier run."""
+    now = datetime.now(UTC)
+    if not login.files:
+        certificates.check(unit.member, now)
+        return
+    with tempfile.TemporaryDirectory(dir="/run") as folder:  # In memory, as they include the keys.
+        for name in CA_FILES:
+            files.write(Path(folder, name), login.files[name])
+        for name, wanted in wanted_by(unit.member).items():
+            try_ca(Path(folder), CA_OF[name], wanted, now)
 
 
 def _stored_identity(unit: Unit) -> Identity | None:
@@ -148,7 +166,6 @@ def _add_learner(unit: Unit, client: Client) -> Member:
 def _install(unit: Unit, login: Login) -> None:
     for name in CA_FILES if login.files else ():
         files.write(CA_FOLDER / name, login.files[name])
-    certificates.check(unit.member, datetime.now(UTC))
     certificates.install(unit.member, USER, datetime.now(UTC))
     endpoints = tuple(dict.fromkeys((*login.profile.endpoints, unit.client_url)))
     replace(login.profile, endpoints=endpoints, ca_file=f"{certificates.FOLDER}/ca.crt").save(MEMBER_PROFILE)

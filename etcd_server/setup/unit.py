@@ -6,25 +6,28 @@ which overrides it.
 
 from __future__ import annotations
 
-import errno
+import glob
 import ipaddress
-import json
 import re
+import shlex
 import socket
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from etcd_client.certificates import cluster
+from etcd_common import unit_files
 from etcd_fleet.setup import SetupError, files, host
 from etcd_fleet.setup.places import CONFIGURATION
-from etcd_server.setup import archive, certificates
+from etcd_server.setup import archive, certificates, ports
 from etcd_server.setup.archive import ARCHIVE
 from etcd_server.startup.bootstrap import is_new
 
 NAME = USER = "etcd-py"
 SETTINGS = CONFIGURATION / "member.conf"
 METRICS_PORT = 2381
+TIMERS = (f"{NAME}-renew.timer", f"{NAME}-backup.timer")
 _UNITS = Path("/etc/systemd/system")
 _HEAD = "# Written by `etcd-py setup` or `etcd-py join`."
 _CONFLICTING = (
@@ -76,16 +79,6 @@ class Unit:
     def peer_url(self) -> str:
         return self.member.url(cluster.PEER_PORT)
 
-    def stored_members(self) -> int:
-        """Return the number of members that the data directory knows. The member may be running."""
-        if not self.has_data:
-            return 0
-        key_file = self.variables.get("ETCD_DATA_KEY_FILE", "")
-        options = ("--data-dir", str(self.data_dir), "--data-key-file", key_file, "-w", "json")
-        owner = (self.data_dir / "state.db").owner()  # Root, after a restore.
-        query = "SELECT member FROM members"
-        return len(json.loads(host.run("etcd-pyutl", "sql", query, *options, user=owner)))
-
     def flags(self) -> dict[str, cluster.Setting]:
         """Return the flags of a member whose clients have passwords, and whose peers have certificates."""
         # A further address may be only for the certificates, such as that of a load balancer.
@@ -99,30 +92,36 @@ class Unit:
 
     def configure(self, flags: Flags) -> None:
         """Write the settings for the next start."""
-        note = f"{_HEAD} These settings override those of etcd-py.conf."
-        files.write(SETTINGS, "\n".join([note, *cluster.lines(flags, "env"), ""]), mode=0o644)
+        files.write(SETTINGS, self.settings_text(flags), mode=0o644)
         self.write_drop_ins()
+
+    def settings_text(self, flags: Flags) -> str:
+        """Return the text of member.conf."""
+        note = f"{_HEAD} These settings override those of etcd-py.conf."
+        return "\n".join([note, *cluster.lines(flags, "env"), ""])
 
     def write_drop_ins(self) -> bool:
         """Write the defaults for backups, audit log and metrics. Returns whether they have changed."""
-        backup = _archive_setting(Path(_written(f"{NAME}-backup", "ETCD_ARCHIVE_DIR=") or ARCHIVE))
-        metrics = host.metrics_address(self.metrics_sources, METRICS_PORT)
-        if not self.metrics_sources:
-            metrics = _written(NAME, "ETCD_LISTEN_METRICS_URLS=http://") or metrics
-        _write_drop_in(f"{NAME}-backup", backup)
-        has_changed = _write_drop_in(
-            NAME,
-            f"{backup}Environment=ETCD_AUDIT_LOG=/var/log/etcd-py/audit.log\n"
-            f"Environment=ETCD_LISTEN_METRICS_URLS=http://{metrics}\nEnvironmentFile={SETTINGS}\n"
-            # Removing the package disables the timers; a member that is started again still needs them.
-            f"[Unit]\nWants={NAME}-renew.timer {NAME}-backup.timer\n",
-        )
+        _write_drop_in(f"{NAME}-backup", _written_archive_setting())
+        has_changed = _write_drop_in(NAME, self.drop_in_text(SETTINGS))
         host.run("systemctl", "daemon-reload")
         return has_changed
 
+    def drop_in_text(self, settings: Path) -> str:
+        """Return the member's drop-in, which names this file as member.conf."""
+        metrics = host.metrics_address(self.metrics_sources, METRICS_PORT)
+        if not self.metrics_sources:
+            metrics = _written(NAME, "ETCD_LISTEN_METRICS_URLS=http://") or metrics
+        return (
+            f"{_written_archive_setting()}Environment=ETCD_AUDIT_LOG=/var/log/etcd-py/audit.log\n"
+            f"Environment=ETCD_LISTEN_METRICS_URLS=http://{metrics}\nEnvironmentFile={settings}\n"
+            # Removing the package disables the timers; a member that is started again still needs them.
+            f"[Unit]\nWants={' '.join(TIMERS)}\n"
+        )
+
     def unconfigure(self) -> None:
         for unit in (NAME, f"{NAME}-backup"):
-            _drop_in(unit).unlink(missing_ok=True)
+            drop_in(unit).unlink(missing_ok=True)
         SETTINGS.unlink(missing_ok=True)
         host.run("systemctl", "daemon-reload")
 
@@ -156,31 +155,43 @@ class Unit:
             raise SetupError(f"{error} Its log ends with: {last_log_line()}") from None
 
     def enable(self) -> None:
-        host.run("systemctl", "enable", "--now", NAME, f"{NAME}-backup.timer", f"{NAME}-renew.timer")
+        host.run("systemctl", "enable", "--now", NAME, *TIMERS)
 
 
 def inspect(member: cluster.Member, metrics_sources: Sequence[str], *, firewall: bool) -> Unit:
-    """Check that this host can run the member. Changes nothing. Raises SetupError."""
-    variables: dict[str, str] = {}
-    for line in host.unit_property(NAME, "EnvironmentFiles").splitlines():
-        if (path := Path(line.rpartition(" (")[0])) != SETTINGS:
-            variables |= read_variables(path)
+    """Read and check the unit's settings and the member's address. Changes nothing. Raises SetupError."""
+    variables = _administrators_variables()
     for name in _CONFLICTING:
         if variables.get(f"ETCD_{name}", "") not in ("", "false"):
             raise SetupError(
-                f"this member is configured by hand, with ETCD_{name}: remove that from "
-                f"{CONFIGURATION}/etcd-py.conf, or go on by hand as in docs/how-to/certificates.md"
+                f"this member is configured by hand, with ETCD_{name}: remove that from {CONFIGURATION}/"
+                "etcd-py.conf or the unit's drop-in, or go on by hand as in docs/how-to/certificates.md"
             )
     if not variables.get("ETCD_DATA_DIR"):
         raise SetupError(f"{CONFIGURATION}/etcd-py.conf: expected ETCD_DATA_DIR")
     address = _own_address(member.hosts[0])
     zones = host.firewall_zones(_reached_at(member.hosts[0], address)) if firewall else []
-    unit = Unit(member, variables, zones, host.networks(metrics_sources))
-    if not unit.is_running:
-        for port in (cluster.CLIENT_PORT, cluster.PEER_PORT, METRICS_PORT):
-            _try_to_listen(address, port)
-            _try_to_listen("127.0.0.1", port)
-    return unit
+    return Unit(member, variables, zones, host.networks(metrics_sources))
+
+
+def service_settings(own_drop_in: str) -> list[unit_files.Setting]:
+    """Return the lines of the unit's [Service], as they would be with this text in our drop-in."""
+    fragment, loaded = (host.unit_property(NAME, name) for name in ("FragmentPath", "DropInPaths"))
+    return unit_files.settings_at_next_start(
+        NAME, fragment, loaded.split(), {str(drop_in(NAME)): own_drop_in}
+    )
+
+
+def _administrators_variables() -> dict[str, str]:
+    """Return the variables that the unit has without our drop-in. Its files override Environment=."""
+    settings, variables = service_settings(""), {}
+    for line in unit_files.values_of(settings, "Environment"):
+        with suppress(ValueError):  # systemd ignores a line with an open quote too.
+            variables |= dict(word.split("=", 1) for word in shlex.split(line) if "=" in word)
+    for pattern in unit_files.values_of(settings, "EnvironmentFile"):
+        for path in sorted(glob.glob(pattern.removeprefix("-"))):
+            variables |= read_variables(Path(path))
+    return variables
 
 
 def last_log_line() -> str:
@@ -204,7 +215,7 @@ def _own_address(name: str) -> str:
     address = min(found, key=lambda each: ipaddress.ip_address(each).is_link_local)
     if address in ("0.0.0.0", "::"):
         raise SetupError(f"{name}: expected the address at which other hosts reach this one")
-    _try_to_listen(address, 0)
+    ports.can_listen(address, 0)
     return address
 
 
@@ -221,25 +232,19 @@ def _reached_at(name: str, address: str) -> list[str]:
 
 def _is_own_address(name: str) -> bool:
     try:
-        _try_to_listen(str(ipaddress.ip_address(name.strip("[]"))), 0)
+        ports.can_listen(str(ipaddress.ip_address(name.strip("[]"))), 0)
     except (ValueError, SetupError):
         return False
     return True
 
 
-def _try_to_listen(address: str, port: int) -> None:
-    try:
-        socket.create_server(
-            (address, port), family=socket.AF_INET6 if ":" in address else socket.AF_INET
-        ).close()
-    except OSError as error:
-        if error.errno == errno.EADDRINUSE:
-            raise SetupError(f"another program listens on port {port} of {address}: stop it") from None
-        raise SetupError(f"{address} is not an address of this host; `ip address` shows them") from None
-
-
-def _drop_in(unit: str) -> Path:
+def drop_in(unit: str) -> Path:
+    """Return the path of our drop-in for a service."""
     return _UNITS / f"{unit}.service.d/setup.conf"
+
+
+def _written_archive_setting() -> str:
+    return _archive_setting(Path(_written(f"{NAME}-backup", "ETCD_ARCHIVE_DIR=") or ARCHIVE))
 
 
 def _archive_setting(folder: Path) -> str:
@@ -249,11 +254,11 @@ def _archive_setting(folder: Path) -> str:
 
 def _written(unit: str, beginning: str) -> str | None:
     """Return the rest of the variable that begins so in the drop-in of an earlier run."""
-    text = _drop_in(unit).read_text() if _drop_in(unit).exists() else ""
+    text = drop_in(unit).read_text() if drop_in(unit).exists() else ""
     found = re.search(rf"^Environment={beginning}(.+)$", text, re.MULTILINE)
     return found[1] if found else None
 
 
 def _write_drop_in(unit: str, text: str) -> bool:
-    _drop_in(unit).parent.mkdir(exist_ok=True)
-    return files.write(_drop_in(unit), text, mode=0o644)
+    drop_in(unit).parent.mkdir(exist_ok=True)
+    return files.write(drop_in(unit), text, mode=0o644)

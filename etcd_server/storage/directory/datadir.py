@@ -98,7 +98,7 @@ class DataDirectory:
             _create(directory)
             require_access(directory, _READ, writes=False)
             _require_databases(directory, writes=True)
-            _refuse_foreign(directory)
+            refuse_foreign(directory)
             locks = [_locked(directory, os.O_RDWR | os.O_CREAT, fcntl.LOCK_EX)]
             try:
                 if not (directory / "format").exists():
@@ -131,7 +131,7 @@ class DataDirectory:
         try:
             require_access(directory, _READ, writes=False)
             _require_databases(directory, writes=False)
-            _refuse_foreign(directory)
+            refuse_foreign(directory)
             if not (directory / "format").exists():
                 raise UnknownFormat(f"{directory}: not a data directory of etcd-py")
             lock = _locked(directory, os.O_RDONLY, fcntl.LOCK_SH)
@@ -336,7 +336,8 @@ def _make_private(directory: Path) -> None:
                     os.chmod(entry.path, 0o600)
 
 
-def _refuse_foreign(directory: Path) -> None:
+def refuse_foreign(directory: Path) -> None:
+    """Raises UnknownFormat unless the directory is empty, or has data that this version can open."""
     names = set(os.listdir(directory))
     if "format" in names:
         found = (directory / "format").read_text(encoding="utf-8", errors="replace")

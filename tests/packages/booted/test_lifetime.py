@@ -15,7 +15,8 @@ from tests.waiting import WAIT_S
 # Kills its caller after the call of systemctl that has the number $KILL_AT among those that change something.
 KILLING_SYSTEMCTL = """#!/bin/sh
 /usr/bin/systemctl "$@" || exit
-[ "$1" = show ] || echo >>/srv/calls
+case "$*" in show* | *-check-*) exit ;; esac
+echo >>/srv/calls
 [ "$(wc -l </srv/calls)" != "$KILL_AT" ] || kill -9 $PPID
 """
 
@@ -61,6 +62,9 @@ def test_a_failed_join_changes_nothing(site):
     second.shell(
         f"{way_out} && nft 'add table ip t; add chain ip t c {{ type filter hook input priority 0; }}'"
     )
+    second.shell("echo ETCD_DATA_KEY_FILE=/etc/missing.key >>/etc/etcd-py/etcd-py.conf")
+    assert "nothing was changed" in second.refuses("etcd-py join /srv/invitation")
+    second.shell("sed -i /missing.key/d /etc/etcd-py/etcd-py.conf")
     second.shell("nft add rule ip t c tcp dport 2380 drop")
     assert "the cluster is as before" in second.refuses("etcd-py join --wait 5 /srv/invitation")
     assert (

@@ -8,7 +8,7 @@ import pytest
 
 from etcd_agent import Access, ServiceAccess, Use
 from etcd_agent.systemd import drop_in
-from etcd_agent.systemd.sandbox import service_settings
+from etcd_common.unit_files import service_settings
 from tests.unit.agent.command import run
 
 

@@ -17,7 +17,8 @@ ACTIVE = "internal\n  interfaces: eth0\nwork\n  sources: 10.0.5.0/24 fd00::/64 i
 def added(tmp_path, monkeypatch):
     """The zones and options of the running rules that are added on a host whose member runs."""
     (tmp_path / "conf").write_text(f"ETCD_DATA_DIR={tmp_path}/data\n")
-    properties = {"EnvironmentFiles": f"{tmp_path}/conf (ignore_errors=yes)", "MainPID": "1"}
+    (tmp_path / "unit").write_text(f"[Service]\nEnvironmentFile=-{tmp_path}/conf\n")
+    properties = {"FragmentPath": f"{tmp_path}/unit", "DropInPaths": ""}
     added = []
 
     def firewall_cmd(_, first, *more):
