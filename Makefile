@@ -7,7 +7,7 @@ NO_HARM_TESTS := $(BOOTED)/test_no_harm.py $(BOOTED)/test_several_units.py $(BOO
 	$(BOOTED)/test_wrong_values.py
 GROUP_TESTS := $(BOOTED)/test_group_mistakes.py
 PLUGIN_TESTS := $(BOOTED)/test_plugin_contract.py
-SETUP_TESTS := $(BOOTED)/test_lifetime.py $(BOOTED)/test_recover.py $(BOOTED)/test_ansible_setup.py
+SETUP_TESTS := $(BOOTED)/test_lifetime.py $(BOOTED)/test_recover.py $(BOOTED)/test_ansible_setup.py $(BOOTED)/test_one_member.py
 ON_MACHINES := TEST_PACKAGES=1 $(PYTHON) -m pytest
 PACKAGE_TESTS := $(ON_MACHINES) -n 3 --dist loadfile --durations 10 $(BOOTED) \
 	$(addprefix --ignore=,$(NO_HARM_TESTS) $(GROUP_TESTS) $(PLUGIN_TESTS) $(SETUP_TESTS))

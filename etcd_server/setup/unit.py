@@ -184,7 +184,8 @@ def service_settings(own_drop_in: str) -> list[unit_files.Setting]:
 
 def _administrators_variables() -> dict[str, str]:
     """Return the variables that the unit has without our drop-in. Its files override Environment=."""
-    settings, variables = service_settings(""), {}
+    settings = service_settings("")
+    variables: dict[str, str] = {}
     for line in unit_files.values_of(settings, "Environment"):
         with suppress(ValueError):  # systemd ignores a line with an open quote too.
             variables |= dict(word.split("=", 1) for word in shlex.split(line) if "=" in word)

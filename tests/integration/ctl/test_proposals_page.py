@@ -12,7 +12,7 @@ from pathlib import Path
 from urllib.request import urlopen
 
 from tests.ctl import Done, run_ctl
-from tests.integration.fleet.test_second_day import PASSWORD, member, running
+from tests.integration.ctl.tls_members import PASSWORD, member, running
 from tests.integration.fleet_support import AgentFleet
 from tests.limits import CTL_VARIABLES
 from tests.markdown import blocks, read

@@ -1,4 +1,7 @@
-"""Runs docs/how-to/gunicorn.md with a store, agent, nginx and gunicorn. A shell function is systemctl."""
+"""Runs docs/how-to/gunicorn.md with a store, agent, nginx and gunicorn. A shell function is systemctl.
+
+The store has no users; tests/packages/booted/test_one_member.py runs the guide with an invited program.
+"""
 
 from __future__ import annotations
 
@@ -105,7 +108,7 @@ def test_no_request_fails_while_the_instances_restart(tmp_path, spawn):
         return answers
 
     with start_server("etcd-py", tmp_path) as store, ThreadPoolExecutor() as pool:
-        local = {"http://127.0.0.1:2379": store.url, "/srv/shop/venv/bin": BIN, "8080": site}
+        local = {"/srv/shop/venv/bin": BIN, "8080": site}
         local |= {"/srv/": f"{tmp_path}/srv/", "/etc/": f"{tmp_path}/etc/", "/var/cache/shop": tmp_path}
         local |= dict(zip(("8001", "8002", "8003"), ports, strict=True))
         page = re.sub(
@@ -113,11 +116,14 @@ def test_no_request_fails_while_the_instances_restart(tmp_path, spawn):
         )
         blocks = markdown.blocks(page)
         save_files(blocks, tmp_path, store.url)
-        start, restart = (block.text for block in blocks if block.language == "sh")
+        (start,) = (block.text.replace("$ ", "") for block in blocks if "systemctl start" in block.text)
+        restart = (tmp_path / "srv/shop/restart.sh").read_text()
         host = HOST.format(root=tmp_path, gunicorn=re.search("ExecStart=(.*)", page)[1])
         path = f"{BIN}:{os.environ['PATH']}:/usr/sbin"
         environment = {"PATH": path, "HOME": str(tmp_path), "ETCDCTL_ENDPOINTS": store.url}
-        script = f"{host}{start}read\n{restart}etcd-pyctl put /shop/greeting Again"
+        script = (
+            f"{host}etcd-pyctl profile save shop\n{start}read\n{restart}etcd-pyctl put /shop/greeting Again"
+        )
         shell = spawn("bash", "-c", script, env=environment, stdin=subprocess.PIPE)
 
         before = await_all("Welcome")

@@ -1,0 +1,36 @@
+"""Runs the second day and the guide to gunicorn, as they are printed, on `m1` of the first hour."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from pathlib import Path
+
+import gunicorn
+
+from tests import markdown
+from tests.packages.booted.computer import Computer
+from tests.packages.booted.first_hour import follow
+
+SECOND_DAY = markdown.read("docs/tutorials/second-day.md")
+GUNICORN = markdown.read("docs/how-to/gunicorn.md")
+_TIMES_AND_REVISIONS = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|(?<=revision )\d+")
+
+
+def follow_page(computer: Computer, page: str) -> None:
+    """Save the files of a page, and run its `$` lines."""
+    for block in markdown.blocks(page):
+        if named := re.search(r"`(/[^`]+)`:$", block.before):
+            computer.write(named[1], block.text)
+        elif block.language == "console":
+            follow(computer, _TIMES_AND_REVISIONS.sub("...", block.text))
+
+
+def install_gunicorn(computer: Computer) -> None:
+    """Stand in for the guide's pip, as the machine has no index. The library is that of the packages."""
+    computer.shell("python3 -m venv --without-pip /srv/shop/venv")
+    (modules,) = computer.root.glob("srv/shop/venv/lib/python*/site-packages")
+    shutil.copytree(Path(gunicorn.__file__).parent, modules / "gunicorn")
+    (modules / "library.pth").write_text("/usr/lib/etcd-py/site-packages\n")
+    launcher = "#!/srv/shop/venv/bin/python\nfrom gunicorn.app.wsgiapp import run\nrun()\n"
+    computer.write("/srv/shop/venv/bin/gunicorn", launcher, 0o755)

@@ -1,0 +1,166 @@
+"""One host of `etcd-py setup`: what it refuses before any change, and the pages after the first hour.
+
+`make test-setup` runs it. The tests run in the order of this file.
+"""
+
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests import markdown
+from tests.markdown import ROOT
+from tests.packages.booted import first_hour
+from tests.packages.booted.computer import ETCDCTL
+from tests.packages.booted.later_pages import GUNICORN, SECOND_DAY, follow_page, install_gunicorn
+from tests.packages.booted.network import Network
+from tests.packages.booted.test_ansible import counts, play
+
+SETUP = "etcd-py setup --address 10.0.0.1 --yes"
+DROP_IN = "/etc/systemd/system/etcd-py.service.d/override.conf"
+STATE = "systemctl show -p MainPID etcd-py; ls -R /etc/etcd-py /etc/systemd/system/etcd-py* /var/backups"
+LISTENER = "systemd-run --unit=other python3 -m http.server --bind 10.0.0.1 2380"
+PLAYBOOK = """
+- hosts: all
+  gather_facts: false
+  roles: [etcd_py]
+  vars: {etcd_py_setup: true, etcd_py_package_manager: dnf, etcd_py_agent_read: [/a/]}
+"""
+INVENTORY = """
+[etcd_py_members]
+m1 ansible_host=10.0.0.1 ansible_connection=local ansible_python_interpreter=/usr/bin/python3
+[etcd_py_agents]
+m1
+"""
+
+
+@pytest.fixture(scope="module")
+def network():
+    network = Network(1)
+    yield network
+    network.take_down()
+
+
+@pytest.fixture(scope="module")
+def m1(make, network):
+    """A host whose member has been tried alone."""
+    computer = make("m1", network.hosts[0])
+    computer.write("/srv/shell", "FOLDER=/srv\n")
+    computer.write(DROP_IN, "")
+    computer.shell("yum -y install etcd-py etcd-py-agent etcd-py-encryption && systemctl start etcd-py nginx")
+    computer.shell("etcd-pyctl put /tried alone")
+    computer.shell(
+        "umask 077; mkdir -p /etc/credstore; openssl rand -hex 32 >/etc/credstore/etcd-py.data.key"
+    )
+    return computer
+
+
+def credential():
+    """The drop-in that gives the member its key."""
+    blocks = markdown.blocks(markdown.read("docs/how-to/encryption.md"))
+    return next(block.text for block in blocks if "LoadCredential" in block.text)
+
+
+def assert_refused(computer, reason):
+    before = computer.shell(STATE)
+    assert reason in computer.refuses(SETUP)
+    assert computer.shell(STATE) == before
+
+
+@pytest.mark.parametrize(
+    ("setting", "reason"),
+    [
+        ("Environment=ETCD_QUOTA_BACKEND_BYTES=much", "much"),
+        ("Environment=ETCD_CLIENT_CERT_AUTH=true", "configured by hand"),
+        ("Environment=ETCD_AUDIT_LOG=/srv/audit.log\nEnvironmentFile=/srv/later", "cannot write to /srv"),
+        ("Environment=ETCD_DATA_KEY_FILE=/etc/credstore/etcd-py.data.key", "Permission denied"),
+        ("LoadCredential=data.key:/etc/credstore/missing", "credentials"),
+        (None, "the data are not encrypted"),
+    ],
+)
+def test_settings_with_which_the_member_cannot_start(m1, setting, reason):
+    m1.write("/srv/later", "ETCD_AUDIT_LOG=/srv/audit.log\n")
+    m1.write(DROP_IN, f"[Service]\n{setting}\n" if setting else credential())
+    assert_refused(m1, reason)
+    m1.write(DROP_IN, "")
+
+
+@pytest.mark.parametrize(
+    ("harm", "repair", "reason"),
+    [
+        (f"{LISTENER}; until curl -s 10.0.0.1:2380; do sleep 0.1; done", "systemctl stop other", "port 2380"),
+        ("systemctl mask etcd-py-renew.timer", "systemctl unmask etcd-py-renew.timer", "etcd-py-renew.timer"),
+        ("mount -o bind,ro /etc/etcd-py /etc/etcd-py", "umount /etc/etcd-py", "Read-only"),
+        ("touch /var/backups/etcd-py", "rm /var/backups/etcd-py", "/var/backups/etcd-py"),
+    ],
+)
+def test_hosts_on_which_a_later_step_would_fail(m1, harm, repair, reason):
+    m1.shell(harm)
+    assert_refused(m1, reason)
+    m1.shell(repair)
+
+
+def test_data_of_root_with_the_key_as_a_credential(m1):
+    m1.shell("systemctl stop etcd-py")
+    m1.shell("etcd-py rekey /var/lib/etcd-py --new-data-key-file /etc/credstore/etcd-py.data.key")
+    m1.shell("chown -R root: /var/lib/etcd-py/*")
+    m1.write(DROP_IN, credential())
+    m1.shell(SETUP)
+    assert "etcd.example.com" in m1.shell("etcd-py setup --address 10.0.0.1,etcd.example.com --yes")
+    assert "alone" in m1.shell("etcd-pyctl get /tried")
+
+
+def test_the_second_day(m1):
+    (site,) = markdown.blocks(markdown.section(first_hour.PAGE, "An example site"))
+    first_hour.follow(m1, site.text.replace(" && firewall-cmd --add-service=http", "") + "$ cd /srv\n")
+    m1.shell("etcd-pyctl invite agent m1 --group web --read /nginx/ | etcd-py-agent join")
+    first_hour.follow_blocks({"m1": m1}, adoption())
+    follow_page(m1, SECOND_DAY.replace("3 of 3 voters answer; the cluster survives 1 failure", "..."))
+    m1.wait_for("etcd-pyctl doctor")
+
+
+def adoption():
+    """The part of the first hour in which nginx is adopted, for one host."""
+    part = markdown.section(first_hour.PAGE, "4. Let the agents adopt nginx")
+    return part.replace("On each host:", "On `m1`:")
+
+
+def test_the_login_of_a_program(m1):
+    follow_page(m1, markdown.section(markdown.read("docs/how-to/setup.md"), "Programs"))
+    assert "denied" in m1.refuses("runuser -u nobody cat /etc/etcd-py-client/billing.json")
+    unit = "systemd-run --wait --pipe -p EnvironmentFile=/etc/etcd-py-client/billing.env -p User=nobody"
+    assert "localhost:5432" in m1.shell(f"{unit} {ETCDCTL} get --prefix /billing/")
+
+
+def test_no_request_fails_while_gunicorn_restarts(m1):
+    install_gunicorn(m1)
+    before, _, restart = GUNICORN.partition("## 5. ")
+    follow_page(m1, before)
+    for port in (8001, 8002, 8003):
+        m1.wait_for(f"curl -fs 127.0.0.1:8080 | grep 'Welcome from {port}'")
+    requests = "until [ -e /srv/done ]; do curl -sS -d x 127.0.0.1:8080 2>&1; sleep 0.1; done"
+    with ThreadPoolExecutor() as pool:
+        answers = pool.submit(m1.shell, requests)
+        try:
+            follow_page(m1, restart)
+        finally:
+            m1.write("/srv/done", "")
+    assert set(answers.result().splitlines()) == {f"Welcome from {port}" for port in (8001, 8002, 8003)}
+    m1.wait_for("etcd-pyctl doctor")
+
+
+def test_the_role_with_an_agent_that_has_no_files_and_changes_its_group(m1, make, network):
+    m1.shut_down()
+    network.hosts[0].plug_in()
+    host = make("role", network.hosts[0])
+    shutil.copytree(ROOT / "packaging/ansible", host.root / "srv/roles")
+    host.write("/srv/site.yml", PLAYBOOK)
+    host.write("/srv/inventory.ini", INVENTORY)
+    for group in ("web", "shop"):
+        said = play(host, f"-e etcd_py_agent_group={group}")
+        assert counts(said, "failed") == [0], said
+        assert f"group-{group}" in host.shell("etcd-pyctl user get agent-m1")
+    assert "group-web" not in host.shell("etcd-pyctl user get agent-m1")
+    host.shell("etcd-pyctl put /a/b moved")
+    host.shell("etcd-py-agent init --plugin files --prefix /a --target /run/a.json --start")
+    host.wait_for("grep moved /run/a.json && etcd-pyctl rollout status shop --wait && etcd-pyctl doctor")
