@@ -176,7 +176,7 @@ def run(config: Config) -> int:
             log.warning("not a member of the configured cluster", extra={"error": alone})
         disk_tasks = DiskTasks(transport.post)
         request_reset(directory.path, engine.root_password, disk_tasks)
-        links = build_links(engine, transport, remotes, directory, disk_tasks)
+        links = build_links(config, engine, transport, remotes, directory, disk_tasks)
         measured = Measurements()
         observer = observe(engine, measured, config)
         snapshot_worker = SnapshotWorker(directory, transport.post, measured.copied)
@@ -470,6 +470,7 @@ def build_front(
 
 
 def build_links(
+    config: Config,
     engine: Engine,
     transport: Transport,
     remotes: Iterable[rpc_pb2.Member],
@@ -478,7 +479,9 @@ def build_links(
 ) -> Links:
     """The links to the other members, and from them to here."""
     origins = Origins(engine.settings.member_name, engine.machine, directory.path, disk_tasks.submit)
-    links = Links(transport.peers, own_handshake(engine), engine.machine, remotes, origins)
+    links = Links(
+        transport.peers, own_handshake(engine), engine.machine, remotes, origins, config.listen_peer_urls
+    )
     transport.peers.links = links
     return links
 

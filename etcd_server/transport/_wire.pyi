@@ -217,6 +217,9 @@ class Wire:
     def send(self, replies: list[tuple[Any, ...]]) -> None:
         """Send a batch of replies. Never blocks. A malformed tuple raises TypeError or ValueError, and
         nothing of the batch is sent."""
+    def connect_from(self, urls: list[str]) -> None:
+        """Let links and files come from the hosts of these URLs. They are tried in turn, and then the address
+        that the kernel chooses. Hosts that are not local, or have no route to the peer, are left out."""
     def open_link(
         self, link: int, urls: list[str], headers: list[tuple[str, str]], queue_bytes: int = 67_108_864
     ) -> None:

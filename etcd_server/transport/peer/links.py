@@ -156,6 +156,8 @@ def check(handshake: Handshake, own: Handshake, *, is_known: bool, is_removed: b
 class Port(Protocol):
     """The part of the wire that concerns links (implemented in `port.py`)."""
 
+    def connect_from(self, urls: list[str]) -> None: ...
+
     def open_link(self, link: int, urls: list[str], headers: list[tuple[str, str]]) -> None: ...
 
     def close_link(self, link: int) -> None: ...
@@ -202,12 +204,15 @@ class Links:
         machine: Machine,
         remotes: Iterable[rpc_pb2.Member] = (),
         origins: Origins | None = None,
+        listen_urls: Iterable[str] = (),
     ) -> None:
         """own: describes this member; its target_id is not used.
 
         remotes: the members of the cluster that this one joins, used until it knows them from the log.
         origins: None: members are judged by their IDs alone.
+        listen_urls: links come from these hosts if the member's peer URLs are not local, as behind NAT.
         """
+        self._listen_urls = tuple(listen_urls)
         self._origins = origins
         self._port = port
         self._own = own
@@ -265,6 +270,10 @@ class Links:
 
     def _open(self, link: Link) -> None:
         link.handshake, link.has_failed = self._handshake(link), False
+        own_urls = [
+            url for each in self._members() if self._own.member_id == each.ID for url in each.peerURLs
+        ]
+        self._port.connect_from([*own_urls, *self._listen_urls])
         self._port.open_link(link.number, list(link.urls), link.handshake.to_headers())
 
     def _close(self, link: Link) -> None:

@@ -29,6 +29,9 @@ class PeerPort:
         self.links: Links | None = None
         self.files: SnapshotFiles | None = None
 
+    def connect_from(self, urls: list[str]) -> None:
+        self._port.wire.connect_from(urls)
+
     def open_link(self, link: int, urls: list[str], headers: list[tuple[str, str]]) -> None:
         try:
             self._port.wire.open_link(link, urls, headers)

@@ -95,7 +95,11 @@ def test_a_revoked_member_is_refused_and_both_sides_say_why(cluster: SecureClust
 
 
 def test_a_member_joins_and_receives_a_snapshot(cluster: SecureCluster) -> None:
-    first, second, _ = cluster.members
+    join_by_snapshot(cluster, *cluster.members[:2])
+
+
+def join_by_snapshot(cluster: SecureCluster, first: LiveMember, second: LiveMember) -> None:
+    """Start the first member alone, and add the second when the log has been cut."""
     cluster.name_members(first)
     cluster.start(first)
     with first.calls() as calls:
@@ -108,6 +112,29 @@ def test_a_member_joins_and_receives_a_snapshot(cluster: SecureCluster) -> None:
     with second.calls() as calls:
         assert calls.range(key=b"0", range_end=b"9").count == 300
     assert any("snapshot" in line["msg"] for line in second.log)
+
+
+@pytest.mark.parametrize(
+    "certified",
+    [
+        pytest.param("127.0.0.{}", id="its own address"),
+        # The kernel's choice was the only source in earlier releases.
+        pytest.param("127.0.0.1", id="the kernel's choice"),
+    ],
+)
+def test_a_member_with_a_further_address_joins(tmp_path: Path, issuer: Issuer, certified: str) -> None:
+    """On loopback the kernel chooses 127.0.0.1. The request for the members, both links and the snapshot must
+    come from the one address that the member's certificate names."""
+    with SecureCluster(tmp_path, 2, "--peer-trusted-ca-file", issuer.ca) as cluster:
+        first, second = cluster.members
+        for number, member in enumerate(cluster.members, start=2):
+            address = f"127.0.0.{number}"
+            member.peer_url = member.peer_url.replace("127.0.0.1", address)
+            certificate, key = issuer.issue(f"to{number}", hosts=(address,))
+            member.add_flags("--peer-cert-file", certificate, "--peer-key-file", key)
+            certificate, key = issuer.issue(f"from{number}", hosts=(certified.format(number),))
+            member.add_flags("--peer-client-cert-file", certificate, "--peer-client-key-file", key)
+        join_by_snapshot(cluster, first, second)
 
 
 def test_generated_certificates_between_members(tmp_path: Path) -> None:

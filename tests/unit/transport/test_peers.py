@@ -34,6 +34,9 @@ class Port:
         self.said: list[tuple[Any, ...]] = []
         self.statistics: dict[int, tuple[bool, int, int, int, int, float | None]] = {}
 
+    def connect_from(self, urls: list[str]) -> None:
+        self.own_urls = urls
+
     def open_link(self, link: int, urls: list[str], headers: list[tuple[str, str]]) -> None:
         self.said.append(("open", link, urls, dict(headers)["x-etcd-target-id"]))
 

@@ -12,6 +12,7 @@ use crate::hub::methods::Methods;
 use crate::hub::registry::Registry;
 use crate::hub::settings::Settings;
 use crate::net::quota::Quotas;
+use crate::net::source::Sources;
 use crate::peers::table::Peers;
 use crate::tls::config::Configs;
 use crate::tls::pending::Handshakes;
@@ -26,6 +27,7 @@ pub struct Shared {
     pub counters: Counters,
     pub quotas: Quotas,
     pub peers: Peers,
+    pub sources: Sources,
     pub tls: Configs,
     pub handshakes: Handshakes,
     /// Shared by the events of resets that wait for Python, so that they can be counted.

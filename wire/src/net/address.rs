@@ -1,6 +1,10 @@
 //! The address of a listener or of a peer, parsed from a URL.
 
+use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
+
+use tokio::net::lookup_host;
 
 /// A URL to listen on or to connect to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -10,10 +14,19 @@ pub struct Endpoint {
 }
 
 /// An address to listen on or to connect to.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Address {
     Tcp { host: String, port: u16 },
     Unix(PathBuf),
+}
+
+impl Address {
+    /// The IP addresses of the host, with the port; none for a Unix socket.
+    pub async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
+        let Address::Tcp { host, port } = self else { return Ok(Vec::new()) };
+        let bare = host.trim_start_matches('[').trim_end_matches(']');
+        Ok(lookup_host((bare, *port)).await?.collect())
+    }
 }
 
 impl Endpoint {

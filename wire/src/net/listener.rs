@@ -231,8 +231,11 @@ async fn secure_connection(
     }
     if let Some(mut socket) = refused.socket {
         if refused.is_secured {
-            let answering =
-                handshake::respond(&mut socket, 403, refused.reason.as_deref().unwrap_or_default());
+            let answering = handshake::respond(
+                &mut socket,
+                secure::WRONG_ADDRESS,
+                refused.reason.as_deref().unwrap_or_default(),
+            );
             let _ = tokio::time::timeout(LINGER, answering).await;
         }
         incoming::linger(socket).await;

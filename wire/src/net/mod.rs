@@ -7,3 +7,4 @@ pub mod pipe;
 pub mod quota;
 pub mod secure;
 pub mod socket;
+pub mod source;

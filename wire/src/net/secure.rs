@@ -14,12 +14,16 @@ use crate::hub::event::Event;
 use crate::hub::shared::SharedRef;
 use crate::net::address::{Address, Endpoint};
 use crate::net::socket::Socket;
+use crate::net::source::Source;
 use crate::tls::certificate::Names;
 use crate::tls::pending::Handshakes;
 use crate::tls::reason::reason_of;
 
 /// The alert `handshake_failure`, for a client that uses TLS on a port without it.
 const ALERT: [u8; 7] = [21, 3, 1, 0, 2, 2, 40];
+
+/// The HTTP status for a client whose certificate is not for its address.
+pub const WRONG_ADDRESS: u16 = 403;
 
 /// A connection that is refused.
 #[derive(Default)]
@@ -109,8 +113,8 @@ pub async fn refuse_tls(socket: &mut Socket) {
 }
 
 /// Connects to another member, with a handshake if the URL requires TLS; the error says what failed.
-pub async fn connect(shared: &SharedRef, endpoint: &Endpoint) -> Result<Socket, String> {
-    let socket = Socket::connect(&endpoint.address).await.map_err(|error| error.to_string())?;
+pub async fn connect(shared: &SharedRef, endpoint: &Endpoint, source: Source) -> Result<Socket, String> {
+    let socket = Socket::connect(&endpoint.address, source).await.map_err(|error| error.to_string())?;
     if !endpoint.is_tls {
         return Ok(socket);
     }

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::io::{self, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
@@ -10,10 +11,11 @@ use std::time::Duration;
 use bytes::BytesMut;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, Interest, ReadBuf};
-use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
 use crate::net::address::Address;
+use crate::net::source::Source;
 
 const KEEPALIVE: Duration = Duration::from_secs(30);
 /// A system call takes about as long as copying so many bytes.
@@ -46,6 +48,14 @@ fn counted_read(
     Pin::new(stream).poll_read(cx, buf).map_ok(|()| count(buf.filled().len() - before))
 }
 
+async fn connect_tcp(target: SocketAddr, source: Source) -> io::Result<TcpStream> {
+    let socket = if target.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if let Some(source) = source {
+        socket.bind(SocketAddr::new(source, 0))?;
+    }
+    socket.connect(target).await
+}
+
 /// A connected socket.
 #[derive(Debug)]
 pub enum Socket {
@@ -67,13 +77,14 @@ impl Socket {
     }
 
     /// Connects to the first address of the host that accepts the connection.
-    pub async fn connect(address: &Address) -> io::Result<Self> {
+    pub async fn connect(address: &Address, source: Source) -> io::Result<Self> {
         match address {
-            Address::Tcp { host, port } => {
-                let bare = host.trim_start_matches('[').trim_end_matches(']');
+            Address::Tcp { .. } => {
                 let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
-                for address in lookup_host((bare, *port)).await? {
-                    match TcpStream::connect(address).await {
+                let mut targets = address.resolve().await?;
+                targets.retain(|target| source.is_none_or(|source| source.is_ipv4() == target.is_ipv4()));
+                for target in targets {
+                    match connect_tcp(target, source).await {
                         Ok(stream) => return Ok(Socket::tcp(stream)),
                         Err(error) => last = error,
                     }

@@ -21,6 +21,7 @@ use crate::hub::shared::SharedRef;
 use crate::net::address::Endpoint;
 use crate::net::secure;
 use crate::net::socket::Socket;
+use crate::net::source::Source;
 use crate::tls::reason::reason_of;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -124,15 +125,43 @@ async fn serve(
     }
 }
 
-/// Connects and performs the handshake. Returns the socket and any bytes received after the handshake.
+/// Tries each source in turn, until the peer accepts the link or refuses it for another reason than its address.
 async fn connect(
     shared: &SharedRef,
     url: &str,
     endpoint: &Endpoint,
     headers: &Headers,
 ) -> Result<(Socket, BytesMut), PeerError> {
+    let (mut reasons, mut status) = (Vec::new(), None);
+    for source in shared.sources.toward(&endpoint.address).await {
+        match connect_from(shared, source, url, endpoint, headers).await {
+            Ok(connected) => {
+                shared.sources.accepted(&endpoint.address, source);
+                return Ok(connected);
+            }
+            Err(error) if error.status.is_some_and(|status| status != secure::WRONG_ADDRESS) => {
+                return Err(error);
+            }
+            Err(error) => {
+                status = status.or(error.status);
+                reasons.push(error.text);
+            }
+        }
+    }
+    reasons.dedup();
+    Err(PeerError { text: reasons.join("; "), status })
+}
+
+/// Connects and performs the handshake. Returns the socket and any bytes received after the handshake.
+async fn connect_from(
+    shared: &SharedRef,
+    source: Source,
+    url: &str,
+    endpoint: &Endpoint,
+    headers: &Headers,
+) -> Result<(Socket, BytesMut), PeerError> {
     let connecting = async {
-        let mut socket = secure::connect(shared, endpoint)
+        let mut socket = secure::connect(shared, endpoint, source)
             .await
             .map_err(|error| format!("cannot connect to {url}: {error}"))?;
         let fixed = format!("connection: upgrade\r\nupgrade: {LINK_PROTOCOL}\r\n");

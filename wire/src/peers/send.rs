@@ -59,10 +59,13 @@ async fn deliver(shared: &SharedRef, transfer: &Transfer) -> Result<(), PeerErro
     let timeout = shared.settings.link_timeout;
     let mut failure = String::new();
     for (url, endpoint) in &transfer.urls {
-        let connecting = tokio::time::timeout(timeout, secure::connect(shared, endpoint)).await;
-        match connecting.unwrap_or_else(|_| Err("timed out".to_owned())) {
-            Ok(socket) => return exchange(transfer, socket, url, endpoint, file, size, timeout).await,
-            Err(error) => failure = format!("cannot connect to {url}: {error}"),
+        // The first source is that of the link to this peer, so the peer accepts it.
+        for source in shared.sources.toward(&endpoint.address).await {
+            let connecting = tokio::time::timeout(timeout, secure::connect(shared, endpoint, source)).await;
+            match connecting.unwrap_or_else(|_| Err("timed out".to_owned())) {
+                Ok(socket) => return exchange(transfer, socket, url, endpoint, file, size, timeout).await,
+                Err(error) => failure = format!("cannot connect to {url}: {error}"),
+            }
         }
     }
     Err(failure.into())

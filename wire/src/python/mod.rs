@@ -33,6 +33,7 @@ use crate::hub::shared::{Shared, SharedRef};
 use crate::net::address::{Address, Endpoint};
 use crate::net::listener::{Listener, Schemes};
 use crate::net::quota::Quotas;
+use crate::net::source::Sources;
 use crate::peers::outgoing::Config;
 use crate::peers::send::Transfer;
 use crate::peers::table::Peers;
@@ -144,6 +145,7 @@ impl Wire {
                 counters: Counters::default(),
                 quotas: Quotas::default(),
                 peers: Peers::default(),
+                sources: Sources::default(),
                 tls: Configs::default(),
                 handshakes: Handshakes::default(),
                 waiting_resets: Arc::default(),
@@ -281,6 +283,11 @@ impl Wire {
         // Keep the interpreter lock: taking it again would cost more than this work.
         self.turns.send(&self.shared, commands, frames);
         Ok(())
+    }
+
+    fn connect_from(&self, urls: Vec<String>) {
+        let endpoints = urls.iter().filter_map(|url| Endpoint::parse(url).ok());
+        self.shared.sources.set_own(endpoints.map(|endpoint| endpoint.address).collect());
     }
 
     #[pyo3(signature = (link, urls, headers, queue_bytes = 67_108_864))]
