@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from functools import partial
 
@@ -15,7 +14,8 @@ from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.http import gateway
 from etcd_server.transport.http.access import AccessRules
 from etcd_server.transport.http.console import files, undos
-from etcd_server.transport.http.console.imports import Imports, StartThread
+from etcd_server.transport.http.console.imports import Imports
+from etcd_server.transport.http.console.processes import StartThread
 from etcd_server.transport.http.protojson import dump
 from etcd_server.transport.http.routes import Route
 
@@ -44,6 +44,7 @@ class Console:
         self._has_certified_user = has_certified_user
         self._audit_tail = audit_tail
         self._imports = Imports(start_thread)
+        self._undos = undos.Undos(start_thread)
 
     def routes(self, client: str) -> tuple[Route, ...]:
         """The routes of the console. client: the name of the listeners that serve clients over HTTP."""
@@ -76,14 +77,11 @@ class Console:
         )
 
     def _import(self, request: Request, exchange: Exchange, batch: Batch) -> None:
-        def respond(answer: HttpAnswer) -> None:
-            exchange.respond_beside(self._beside, lambda: answer)  # which passes it to the loop
-
         def checked(result: bytes | EtcdError) -> None:
             if isinstance(result, EtcdError):
                 exchange.respond(gateway.failure(result))
             else:
-                self._imports.start(request.body, respond)
+                self._imports.start(request.body, partial(self._pass_to_loop, exchange))
 
         exchange.ask(batch, FOR_ANY_USER, history_pb2.SecretsRequest(), checked, request.caller())
 
@@ -93,16 +91,17 @@ class Console:
             exchange.respond(error_text(400, undos.EXPECTED))
             return
 
-        def answer(response: bytes) -> HttpAnswer:
-            return HttpAnswer(200, [JSON, _NOT_STORED], json.dumps(undos.answer(question, response)).encode())
-
         def read(result: bytes | EtcdError) -> None:
             if isinstance(result, EtcdError):
                 exchange.respond(gateway.failure(result))
             else:
-                exchange.respond_beside(self._beside, partial(answer, result))
+                self._undos.start(question, result, partial(self._pass_to_loop, exchange))
 
         exchange.ask(batch, undos.TXN, undos.reads_for(question), read, request.caller())
+
+    def _pass_to_loop(self, exchange: Exchange, answer: HttpAnswer) -> None:
+        """Respond from any thread."""
+        exchange.respond_beside(self._beside, lambda: answer)
 
     def _audit(self, request: Request, exchange: Exchange, batch: Batch) -> None:
         tail = self._audit_tail

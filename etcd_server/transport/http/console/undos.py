@@ -1,25 +1,26 @@
-"""Tells the console which rollouts an undo takes back, by the rules that the command and the coordinator use.
+"""Tells the console which rollouts an undo takes back.
 
-It reads the group's records as the user of the page, and changes nothing.
+It reads the group's records as the user of the page, and changes nothing. A process runs `undo_scope.py` on
+them, so a member never loads the code of rollouts.
 """
 
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, replace
-from typing import TYPE_CHECKING, NamedTuple
-from urllib.parse import unquote
+import subprocess
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
 
 from etcd_server.api.keys import prefix_end
 from etcd_server.api.proto import rpc_pb2
-
-if TYPE_CHECKING:
-    from etcd_fleet.protocol.progress import Progress
-    from etcd_fleet.state.group import Group
+from etcd_server.transport.answers import JSON, HttpAnswer, error_text
+from etcd_server.transport.http.console.processes import StartThread, Threads, run_module
 
 TXN = "/etcdserverpb.KV/Txn"
 EXPECTED = 'expected {"group": "/_agents/rollout/GROUP", "resource": "NAME", "rollout": NUMBER}'
 _KINDS = ("state", "history", "keys", "good")
+_AT_ONCE = 8
 
 
 class Question(NamedTuple):
@@ -50,44 +51,28 @@ def reads_for(question: Question) -> rpc_pb2.TxnRequest:
     return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=each) for each in ranges])
 
 
-def answer(question: Question, response: bytes) -> dict[str, object]:
-    """Return the answer, given the response to ``reads_for``. console/README.md describes its fields."""
-    # A member whose console is not used never loads the code of rollouts.
-    from etcd_fleet.protocol.paths import key_part
-    from etcd_fleet.state.undo_scope import undo_targets, undoable_rollouts
+class Undos:
+    """The questions that a member is answering."""
 
-    group, resource = _group_of(question, response), unquote(question.resource)
-    undoable = undoable_rollouts(group)
-    choices = [each for each in undoable if each.resource == resource and _has_state_before(group, each)]
-    targets = undo_targets(group, [each for each in choices if each.number == question.rollout])
-    undone = [each for each in undoable if each.number > targets.get(each.resource, each.number)]
-    undone.sort(key=lambda each: (each.resource, each.number))
-    return {
-        "undoable": [each.number for each in choices],
-        "rollouts": [[key_part(each.resource), asdict(each)] for each in undone],
-        "latest": {key_part(name): group.resources[name].progress.number for name in targets},
-    }
+    def __init__(self, start_thread: StartThread) -> None:
+        busy = "this member is looking at other rollouts; try again"
+        self._threads = Threads(start_thread, "undo", _AT_ONCE, busy)
+
+    def start(self, question: Question, response: bytes, respond: Callable[[HttpAnswer], None]) -> None:
+        """Answer in the background, given the response to ``reads_for``. Any thread calls `respond`, once."""
+        self._threads.start(partial(_answer, question, response), respond)
 
 
-def _group_of(question: Question, response: bytes) -> Group:
-    """Parse the records in the response."""
-    from etcd_client import KeyValue
-    from etcd_fleet.protocol.paths import Paths
-    from etcd_fleet.state.group import Group
-
-    prefix, _, name = question.group.rpartition("/")
-    kvs = [
-        KeyValue(kv.key, kv.value, kv.create_revision, kv.mod_revision, kv.version)
-        for each in rpc_pb2.TxnResponse.FromString(response).responses
-        for kv in each.response_range.kvs
-    ]
-    return Group(Paths(prefix, unquote(name)), kvs)
-
-
-def _has_state_before(group: Group, rollout: Progress) -> bool:
-    """Whether the records still have the whole state before a rollout, however the one before it ended."""
-    from etcd_fleet.protocol.codes import RolloutResult
-    from etcd_fleet.state.undo_scope import can_return_to
-
-    before = replace(rollout, number=rollout.number - 1, result=RolloutResult.COMPLETED)
-    return rollout.is_open or can_return_to(group, before)
+def _answer(question: Question, response: bytes) -> HttpAnswer:
+    stdin = f"{json.dumps(question)}\n".encode() + response
+    try:
+        done = run_module("etcd_server.transport.http.console.undo_scope", stdin)
+    except (subprocess.TimeoutExpired, OSError, MemoryError) as error:
+        reason = type(error).__name__
+    else:
+        if done.returncode == 0:
+            return HttpAnswer(200, [JSON, ("Cache-Control", "no-store")], done.stdout)
+        reason = f"status {done.returncode}"
+    return error_text(
+        500, f"the process that reads the rollouts has failed ({reason}); use etcd-pyctl rollout undo"
+    )
