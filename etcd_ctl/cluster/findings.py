@@ -423,16 +423,20 @@ def _archives(cluster: Cluster) -> Iterator[Finding]:
 
 
 def _backup_jobs(cluster: Cluster) -> Iterator[Finding]:
-    """Find members whose daily job has failed, or does not run: it would have added a base copy."""
+    """Find members whose daily job has failed, or does not run: it would have added a base copy.
+
+    Only `etcd-py setup` says that there is a daily job; others may make their base copies less often.
+    """
     for each in cluster.members:
         base_s = each.metrics.get("etcdpy_archive_base_timestamp_seconds", 0)
+        is_daily = SETUP_CERTIFICATE in each.metrics
         if each.metrics.get("etcdpy_archive_job_failed"):
             fix = (
                 f"journalctl -u etcd-py-backup  # on {each.name}; see docs/how-to/backups.md; "
                 "then: systemctl start etcd-py-backup"
             )
             yield Finding(WARNING, "backup", f"the daily backup job of {each.name} has failed", fix)
-        elif base_s and (age_s := cluster.age_s(each, base_s)) > _BASE_COPY_S:
+        elif is_daily and base_s and (age_s := cluster.age_s(each, base_s)) > _BASE_COPY_S:
             text = f"the daily backup job of {each.name} has made no base copy for {age_s / _DAY_S:.0f} days"
             fix = (
                 "systemctl enable --now etcd-py-backup.timer && "

@@ -426,7 +426,7 @@ function* archives(facts: Facts): Findings {
   }
 }
 
-/** A job that runs adds a base copy each day. */
+/** A job that runs adds a base copy each day. Only `etcd-py setup` says that there is a daily one. */
 function* backupJobs(facts: Facts): Findings {
   for (const member of facts.members) {
     const { name } = member;
@@ -438,7 +438,7 @@ function* backupJobs(facts: Facts): Findings {
         t("the daily backup job of {name} has failed", { name }),
         `journalctl -u etcd-py-backup  # on ${name}; see docs/how-to/backups.md; then: systemctl start etcd-py-backup`,
       );
-    else if (oldS > BASE_COPY_S)
+    else if (SETUP_CERTIFICATE in member.metrics && oldS > BASE_COPY_S)
       yield warning(
         "backup",
         t("the daily backup job of {name} has made no base copy for {n} days", {
