@@ -5,6 +5,7 @@
 #   SIGN_AS  a secret key of the user's GnuPG
 #   RPMS     the folder of the RPMs, by default build/rpm/repository
 #   DEBS     the folder of the Debian packages, by default build/deb/repository if that exists
+#   ARCH     takes the folders of `make deb ARCH=...` as these defaults
 # With `none` for RPMS or DEBS nothing is added, and that repository is only indexed and signed again.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
@@ -20,8 +21,8 @@ url=${BASEURL%/}
 # Some shells do not expand the ~ in make's argument TO=~/www.
 expanded() { case $1 in \~/*) printf '%s\n' "$HOME/${1#??}" ;; *) printf '%s\n' "$1" ;; esac; }
 to=$(expanded "$TO")
-rpms=$(expanded "${RPMS:-$here/../build/rpm/repository}")
-debs=$(expanded "${DEBS:-$here/../build/deb/repository}")
+rpms=$(expanded "${RPMS:-$here/../build/rpm${ARCH:+-$ARCH}/repository}")
+debs=$(expanded "${DEBS:-$here/../build/deb${ARCH:+-$ARCH}/repository}")
 [ -n "${DEBS:-}" ] || [ -d "$debs" ] || debs=none
 
 # update rpm|deb FOLDER: adds the packages of the folder to that repository.

@@ -27,7 +27,7 @@ from etcd_client import Client, LiveConfig
 from etcd_client.registry import Registration
 
 BIN = Path(sys.executable).parent
-LIMIT_S = 20.0
+LIMIT_S = float(os.environ.get("DEMO_LIMIT_S", "20"))  # for each wait; an emulated processor needs more
 COLOURS = sys.stdout.isatty()
 
 SITE = """\

@@ -1,5 +1,5 @@
 #!/bin/sh
-# setup.sh [setup|demo|test|test-all|bench|packages|selinux]: installs and builds the requirements of that task in .venv; a
+# setup.sh [setup|demo|test|test-all|bench|packages|selinux|arm]: installs and builds the requirements of that task in .venv; a
 # second run does nothing. Python packages have the versions and hashes of packaging/rpm/*requirements.txt, those of the
 # RPMs. Root gets missing system packages from apt-get or dnf; another user gets the command that installs them.
 set -eu
@@ -63,13 +63,14 @@ rpmlint rpmlint rpmlint packages
 systemd-nspawn systemd-container systemd-container packages
 mmdebstrap mmdebstrap mmdebstrap packages
 qemu-system-x86_64 qemu-system-x86 qemu-kvm selinux
-mke2fs e2fsprogs e2fsprogs selinux'
+mke2fs e2fsprogs e2fsprogs selinux
+qemu-aarch64 qemu-user qemu-user arm'
 
 purpose=${1:-setup}
 case $purpose in
     setup | bench) profile=release ;;
-    demo | test | test-all | packages | selinux) profile=dev ;;
-    *) say "expected setup, demo, test, test-all, bench, packages or selinux, not $purpose"; exit 2 ;;
+    demo | test | test-all | packages | selinux | arm) profile=dev ;;
+    *) say "expected setup, demo, test, test-all, bench, packages, selinux or arm, not $purpose"; exit 2 ;;
 esac
 
 has() {
@@ -163,7 +164,7 @@ install_missing() {
     fi
     say "missing: $(column 1 | sed "s/cargo\( \|$\)/cargo (Rust $RUST_VERSION or newer)\1/")${command:+; run: sudo $command}"
     # The tour, the benchmarks and the other tests do what they can without the other tools.
-    case $purpose in demo | test | packages | selinux) exit 1 ;; esac
+    case $purpose in demo | test | packages | selinux | arm) exit 1 ;; esac
     if lacks 'cc|stdio.h|cargo|python3.11'; then exit 1; fi
 }
 
@@ -180,6 +181,8 @@ finish() { printf '%s\n' "$wanted" >"$mark"; }
 install() { .venv/bin/python -m pip install --quiet --disable-pip-version-check "$@"; }
 
 install_missing
+# Without rustup, `make rpm ARCH=aarch64` says what is missing.
+if [ "$purpose" = arm ] && command -v rustup >/dev/null 2>&1; then rustup --quiet target add aarch64-unknown-linux-gnu; fi
 if [ ! -x .venv/bin/pip ]; then
     say "creating .venv"
     "$(python_path)" -m venv .venv

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Builds the Debian packages from the RPMs, and a signed repository of them: `make deb`. Variables of the environment,
 # with their defaults:
+#   ARCH        as for `make rpm`; if it is set, the folders below are build/rpm-ARCH and build/deb-ARCH
 #   RPMS        the folder of the RPMs, build/rpm/repository
 #   REPOSITORY  a repository to which the packages are added; by default build/deb/repository, which has only this build
 #   BASEURL     the URL in the .sources file, file://REPOSITORY
@@ -8,7 +9,8 @@
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 build=$here/../../build
-RPMS=${RPMS:-$build/rpm/repository}
+suffix=${ARCH:+-$ARCH}
+RPMS=${RPMS:-$build/rpm$suffix/repository}
 
 fail() { printf 'deb: %s\n' "$*" >&2 && exit 1; }
 
@@ -20,7 +22,7 @@ done
 converted=$(mktemp -d)
 trap 'rm -rf "$converted"' EXIT
 python3 "$here/convert.py" "$converted" "$RPMS"/*.rpm
-repository=$(realpath -m "${REPOSITORY:-$build/deb/repository}")
+repository=$(realpath -m "${REPOSITORY:-$build/deb$suffix/repository}")
 [ -n "${REPOSITORY:-}" ] || rm -rf "$repository"
-TEST_KEY=$build/rpm/test-key "$here/repository.sh" "$repository" "$converted"/*.deb
+TEST_KEY=$build/rpm$suffix/test-key "$here/repository.sh" "$repository" "$converted"/*.deb
 ls -l "$repository"/*.deb >&2

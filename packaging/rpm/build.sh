@@ -1,6 +1,7 @@
 #!/bin/sh
 # build.sh [source]: builds the RPMs and a signed repository of them, `make rpm`; or the source RPM, `make srpm`.
 # Variables of the environment, with their defaults:
+#   ARCH        x86_64 or aarch64, by default that of this machine; if it is set, OUTPUT is build/rpm-ARCH
 #   OUTPUT      the folder for the build, build/rpm; the source RPM is in its folder srpm
 #   REPOSITORY  a repository to which the packages are added; by default OUTPUT/repository, which has only this build
 #   SOURCE      the source tree, this one
@@ -14,13 +15,14 @@ set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 tree=$(cd "$here/../.." && pwd)
 SOURCE=${SOURCE:-$tree}
-OUTPUT=$(realpath -m "${OUTPUT:-$tree/build/rpm${UNOPTIMISED:+-unoptimised}}")
+OUTPUT=$(realpath -m "${OUTPUT:-$tree/build/rpm${ARCH:+-$ARCH}${UNOPTIMISED:+-unoptimised}}")
 top=$OUTPUT/top
 PYTHONS="3.11 3.12 3.13 3.14"
 GLIBC=2.28
 # The project's own wheel needs less than the wheels of its dependencies.
 WHEEL_GLIBC=2.17
-machine=$(uname -m)
+machine=${ARCH:-$(uname -m)}
+target=$machine-unknown-linux-gnu
 
 say() { printf 'rpm: %s\n' "$*" >&2; }
 
@@ -28,6 +30,16 @@ require() {
     command -v "$1" >/dev/null 2>&1 && return
     say "$1 is missing: apt-get install $2, or dnf install $3"
     exit 1
+}
+
+is_cross_build() { [ "$machine" != "$(uname -m)" ]; }
+
+check_architecture() {
+    case $machine in x86_64 | aarch64) ;; *) say "ARCH: expected x86_64 or aarch64, not $machine" && exit 2 ;; esac
+    is_cross_build || return 0
+    [ -z "${UNOPTIMISED:-}" ] || { say "UNOPTIMISED takes this machine's libraries, which do not run on $machine" && exit 2; }
+    [ -d "$(rustc --print target-libdir --target "$target")" ] ||
+        { say "Rust's library for $machine is missing: rustup target add $target" && exit 1; }
 }
 
 first_python() {
@@ -60,19 +72,19 @@ make_tools() {
     made "$tools"
 }
 
-# All bundled packages, for each Python; and those that build the project's own wheel.
+# get_wheels FOLDER ARCH: all bundled packages, for each Python; and those that build the project's own wheel.
 get_wheels() {
-    wheels=$OUTPUT/wheels
+    wheels=$1
     ! is_current "$wheels" "$here/requirements.txt" "$here/encryption-requirements.txt" "$here/build-requirements.txt" ||
         return 0
-    say "getting wheels"
+    say "getting wheels for $2"
     rm -rf "$wheels"
     pip download --no-deps --require-hashes --only-binary=:all: --dest "$wheels/build" -r "$here/build-requirements.txt"
     for version in $PYTHONS; do
         # sdnotify has no wheel, so it is built from its source, which is also pinned by hash.
         pip download --no-deps --require-hashes --only-binary=:all: --no-binary sdnotify --no-build-isolation \
-            --dest "$wheels/bundled" --implementation cp --python-version "$version" --platform "manylinux2014_$machine" \
-            --platform "manylinux_2_17_$machine" --platform "manylinux_2_28_$machine" \
+            --dest "$wheels/bundled" --implementation cp --python-version "$version" --platform "manylinux2014_$2" \
+            --platform "manylinux_2_17_$2" --platform "manylinux_2_28_$2" \
             -r "$here/requirements.txt" -r "$here/encryption-requirements.txt"
     done
     pip wheel --no-deps --no-index --no-build-isolation --wheel-dir "$wheels/bundled" "$wheels"/bundled/*.tar.gz
@@ -129,7 +141,7 @@ make_sources() {
     pack -C "$OUTPUT" -cf "$top/SOURCES/etcd-py-$version-wheels.tar" wheels
     cp "$crates/crates.tar.gz" "$top/SOURCES/etcd-py-$version-crates.tar.gz"
     cp -r "$here/../retention" "$top/includes"
-    "$tools/bin/python" "$here/layout.py" --bundled "$top/includes" "$wheels/bundled"
+    "$tools/bin/python" "$here/layout.py" --bundled "$top/includes" "$OUTPUT/wheels/bundled"
     (cd "$OUTPUT/source" && "$tools/bin/python" "$here/notices.py" provides) >"$top/includes/bundled-crates.inc"
     {
         printf '%%global %s %s\n' ver "$version" rel "$RELEASE" machine "$machine" pythons "$PYTHONS" \
@@ -140,7 +152,7 @@ make_sources() {
 
 # --nodeps: the tools of this machine need not come from RPMs.
 run_rpmbuild() {
-    rpmbuild --nodeps --define "_topdir $top" "$@" "$top/etcd-py.spec" >"$OUTPUT/rpmbuild.log" 2>&1 && return
+    rpmbuild --nodeps --target "$machine" --define "_topdir $top" "$@" "$top/etcd-py.spec" >"$OUTPUT/rpmbuild.log" 2>&1 && return
     tail -n 40 "$OUTPUT/rpmbuild.log" >&2
     say "rpmbuild has failed; its whole output is in $OUTPUT/rpmbuild.log"
     exit 1
@@ -159,7 +171,15 @@ link_with_zig() {
         "$tools" "$machine" "$WHEEL_GLIBC" >"$OUTPUT/linker"
     chmod 755 "$OUTPUT/linker"
     export "CARGO_TARGET_$(printf '%s' "$machine" | tr '[:lower:]' '[:upper:]')_UNKNOWN_LINUX_GNU_LINKER=$OUTPUT/linker"
-    export CARGO_TARGET_DIR="$OUTPUT/target" CARGO_BUILD_TARGET="$machine-unknown-linux-gnu"
+    export CARGO_TARGET_DIR="$OUTPUT/target" CARGO_BUILD_TARGET="$target"
+}
+
+# zig also compiles the crates' C code. The programs that write the manual pages run here, so they need this machine's
+# extension modules.
+prepare_cross_build() {
+    export "CC_${machine}_unknown_linux_gnu=$OUTPUT/linker" _PYTHON_HOST_PLATFORM="linux-$machine"
+    get_wheels "$OUTPUT/host/wheels" "$(uname -m)"
+    "$tools/bin/python" "$here/layout.py" "$OUTPUT/host/private" "$OUTPUT/host/lists" "$OUTPUT/host/wheels/bundled"
 }
 
 build_packages() {
@@ -171,6 +191,10 @@ build_packages() {
         say "building packages $version-$RELEASE for glibc $GLIBC (some minutes the first time)"
         link_with_zig
         set -- --define "_binary_payload w6.zstdio" --define "max_glibc $GLIBC"
+    fi
+    if is_cross_build; then
+        prepare_cross_build
+        set -- "$@" --define "host_modules $OUTPUT/host/private/site-packages"
     fi
     rm -rf "$OUTPUT/own"
     mkdir "$OUTPUT/own"
@@ -193,17 +217,18 @@ if [ "${1:-}" != source ]; then
     require rpmsign rpm rpm-sign
     require createrepo_c createrepo-c createrepo_c
     require gpg gnupg gnupg2
-    require objdump binutils binutils
+    require readelf binutils binutils
 fi
 cd "$tree" && . scripts/toolchains.sh && cd "$OLDPWD"
 if ! has_rust || ! has_node; then
     say "expected Rust $RUST_VERSION and Node.js 20.19, or newer; run: scripts/setup.sh packages"
     exit 1
 fi
+check_architecture
 export LC_ALL=C.UTF-8
 mkdir -p "$OUTPUT"
 make_tools
-get_wheels
+get_wheels "$OUTPUT/wheels" "$machine"
 get_crates
 copy_source
 make_sources

@@ -1,11 +1,11 @@
 #!/bin/sh
-# check_glibc.sh VERSION DIRECTORY: all shared objects below DIRECTORY load with a glibc of VERSION. Needs objdump.
+# check_glibc.sh VERSION DIRECTORY: all shared objects below DIRECTORY load with a glibc of VERSION. Needs readelf.
 set -eu
 limit=$1
 find "$2" -name '*.so*' -type f | {
     highest=0
     while read -r object; do
-        needed=$(objdump -T "$object" | grep -o 'GLIBC_[0-9.]*' | sed 's/GLIBC_//' | sort -V | tail -n 1)
+        needed=$(readelf --wide --dyn-syms "$object" | grep -o 'GLIBC_[0-9.]*' | sed 's/GLIBC_//' | sort -V | tail -n 1)
         [ -n "$needed" ] || continue
         highest=$(printf '%s\n%s\n' "$highest" "$needed" | sort -V | tail -n 1)
         if [ "$(printf '%s\n%s\n' "$limit" "$needed" | sort -V | tail -n 1)" != "$limit" ]; then

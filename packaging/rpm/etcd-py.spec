@@ -2,6 +2,7 @@
 # build.sh completes this file. It defines `ver`, `rel`, `day`, `machine`, `pythons` and `rust_version`, and
 # fills in the includes.
 # Optional macros: `max_glibc` is checked against all libraries, and `wheel_folder` gets the project's wheel.
+# In a cross build, `host_modules` is a folder with the bundled packages for the build machine.
 %global private /usr/lib/etcd-py
 %global site %{private}/site-packages
 %global agent_site /usr/lib/etcd-py-agent/site-packages
@@ -169,8 +170,9 @@ for package in libs server agent encryption; do
     $python packaging/rpm/notices.py wheels '%{LICENSE}' $(cat lists/wheels-$package) >notices/$package/NOTICE-python.txt
 done
 gzip -dc private/site-packages/etcd_server/transport/http/console/static/licenses.txt.gz >NOTICE-console.txt
-PYTHONPATH=private/site-packages $python packaging/configuration.py generated
-PYTHONPATH=private/site-packages:packaging/firewall:packaging/manual $python packaging/manual/pages.py generated
+modules=%{?host_modules:%{host_modules}:}private/site-packages
+PYTHONPATH=$modules $python packaging/configuration.py generated
+PYTHONPATH=$modules:packaging/firewall:packaging/manual $python packaging/manual/pages.py generated
 gzip -9n generated/man*/*
 
 %install

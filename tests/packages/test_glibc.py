@@ -7,12 +7,12 @@ is changed to load that glibc instead of this machine's. ETCD_PY_REPOSITORY name
 import os
 import re
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.markdown import ROOT, read
+from tests.packages.unpacked import LOAD_ALL, run, unpack
 from tests.waiting import SCENARIO_S
 
 pytestmark = [
@@ -24,20 +24,6 @@ PYTHONS = re.search(r'^PYTHONS="(.*)"', read("packaging/rpm/build.sh"), re.MULTI
 REPOSITORY = Path(os.environ.get("ETCD_PY_REPOSITORY", ROOT / "build/rpm/repository"))
 NEWEST_GLIBCXX = (3, 4, 25)
 """Of EL 8's libstdc++, which the sysroot does not have."""
-LOAD_ALL = """
-import ctypes, os, pathlib, sys
-for path in pathlib.Path(sys.argv[1]).rglob("*.so"):
-    if ".cpython-" not in path.name or sys.implementation.cache_tag in path.name:
-        ctypes.CDLL(str(path), os.RTLD_NOW)
-print(os.confstr("CS_GNU_LIBC_VERSION"))
-print(open("/proc/self/maps").read())
-"""
-
-
-def run(*command, **options):
-    done = subprocess.run(command, capture_output=True, text=True, timeout=SCENARIO_S, **options)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
 
 
 def from_conda(name, *packages):
@@ -67,24 +53,13 @@ def python(request):
 
 @pytest.fixture(scope="module")
 def private(python, tmp_path_factory):
-    """/usr/lib/etcd-py of the unpacked RPMs. The demo expects their commands beside `python`."""
-    root = tmp_path_factory.mktemp("root")
-    for package in REPOSITORY.glob("*.x86_64.rpm"):
-        run("sh", "-c", 'rpm2archive -n - <"$0" | tar -x --no-same-owner', package, cwd=root)
-    private = root / "usr/lib/etcd-py"
-    for script in (private / "launch", private / "select-python"):
-        script.write_text(script.read_text().replace("/usr/bin", str(python.parent)))
-    for command in (root / "usr/bin").iterdir():
-        copy = Path(shutil.copy(command, python.parent))
-        copy.write_text(command.read_text().replace("/usr/lib/etcd-py", str(private)))
-    run(private / "select-python")
-    assert list(private.glob(f"site-packages/etcd_agent/__pycache__/*-3{python.suffix[1:]}.pyc"))
-    return private
+    """/usr/lib/etcd-py of the unpacked RPMs."""
+    return unpack(REPOSITORY.glob("*.x86_64.rpm"), tmp_path_factory.mktemp("root"), python)
 
 
 def test_each_library_loads(python, private):
-    version, *maps = run(python, "-I", "-S", "-c", LOAD_ALL, private).splitlines()
-    assert version == "glibc 2.28"
+    platform, *maps = run(python, "-I", "-S", "-c", LOAD_ALL, private).splitlines()
+    assert platform == "x86_64 glibc 2.28"
     libraries = {line.split()[-1] for line in maps if ".so" in line}
     assert any(name.endswith("_wire.abi3.so") for name in libraries)
     assert {name for name in libraries if name.startswith(("/lib", "/usr/lib"))} == set()
