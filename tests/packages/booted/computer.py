@@ -16,6 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.limits import CTL_VARIABLES, etcdctl_command
+from tests.packages.booted.kinds import KIND
 from tests.packages.booted.network import Host
 from tests.waiting import SCENARIO_S, wait_until
 
@@ -65,6 +66,10 @@ class Computer:
         layers = f"lowerdir={lower},upperdir={self._folder}/upper,workdir={self._folder}/work"
         subprocess.run(["mount", "-t", "overlay", "overlay", "-o", layers, self.root], check=True)
         (self.root / "etc/hostname").write_text(f"{name}\n")
+        for path, text in KIND.additions.items():
+            (self.root / path).parent.mkdir(parents=True, exist_ok=True)
+            with (self.root / path).open("a") as file:
+                file.write(text)
 
     # --- power --------------------------------------------------------------------------------------------
 
@@ -78,11 +83,11 @@ class Computer:
         joined = f'echo $$ >{self._cgroup}/cgroup.procs && exec "$@"'
         with open(self._folder / "console", "ab") as console:
             self._process = subprocess.Popen(
-                ["sh", "-c", joined, "sh", "systemd-nspawn", "--quiet", f"--directory={self.root}",
-                 f"--machine={self._cgroup.name}", f"--hostname={self.name}",
+                ["sh", "-c", joined, "sh", *KIND.prefix, "systemd-nspawn", "--quiet",
+                 f"--directory={self.root}", f"--machine={self._cgroup.name}", f"--hostname={self.name}",
                  "--register=no", "--keep-unit", network, "--boot",
                  "--console=pipe", "--resolv-conf=off", "--timezone=off", "--link-journal=no",
-                 *RIGHTS, *shared],
+                 *RIGHTS, *KIND.mounts, *shared],
                 stdin=subprocess.DEVNULL, stdout=console, stderr=console, start_new_session=True,
                 env={"PATH": os.environ["PATH"], "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1"},
             )  # fmt: skip
@@ -155,13 +160,14 @@ class Computer:
         """The words before a command that is to run on this machine, with the time limits of all tests."""
         namespaces = ("-m", "-u", "-i", "-n", "-p", "-C")
         limits = (f"{name}={value}" for name, value in CTL_VARIABLES.items())
-        return ["nsenter", "-t", str(self._leader()), *namespaces, "--", *ENVIRONMENT, *limits]
+        return [*KIND.prefix, "nsenter", "-t", str(self._leader()), *namespaces, "--", *ENVIRONMENT, *limits]
 
     def run(self, *command: str) -> subprocess.CompletedProcess[str]:
         """Run a command as root; any exit status is accepted."""
         return subprocess.run(
             [*self._entering(), *command],
             capture_output=True, text=True, timeout=SCENARIO_S, stdin=subprocess.DEVNULL, check=False,
+            umask=KIND.umask,
         )  # fmt: skip
 
     def shell(self, script: str) -> str:
@@ -177,6 +183,7 @@ class Computer:
         return subprocess.Popen(
             [*self._entering(), "sh", "-c", script],
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+            umask=KIND.umask,
         )  # fmt: skip
 
     def refuses(self, script: str) -> str:

@@ -2,7 +2,7 @@
 
 They need root, systemd-nspawn, and the packages of `make deb`. ETCD_PY_REPOSITORY and ETCD_PY_DEB_REPOSITORY
 name other repositories, ETCD_PY_MACHINES the directory for the machines' disks. With UNOPTIMISED=1 they take
-the packages of `make rpm-unoptimised`.
+the packages of `make rpm-unoptimised`. kinds.py has the kinds of machines.
 """
 
 from __future__ import annotations
@@ -17,7 +17,9 @@ from pathlib import Path
 import pytest
 
 from tests.packages.booted.computer import Computer, Make
+from tests.packages.booted.kinds import KIND
 from tests.packages.booted.network import Host, Network
+from tests.packages.booted.ssh import connect_by_ssh
 from tests.waiting import WAIT_S
 
 HERE = Path(__file__).resolve().parent
@@ -38,7 +40,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(scope="session")
 def disks() -> Path:
-    return Path(os.environ.get("ETCD_PY_MACHINES", "/var/tmp/etcd-py-machines"))
+    return Path(os.environ.get("ETCD_PY_MACHINES", "/var/tmp/etcd-py-machines"), KIND.folder)
 
 
 @pytest.fixture(scope="session")
@@ -46,7 +48,7 @@ def base(disks: Path) -> Path:
     """The root file system that all machines share."""
     for tool in ("systemd-nspawn", "mmdebstrap", "rpmbuild", "nsenter"):
         assert shutil.which(tool), f"{tool} is missing; scripts/setup.sh names its package"
-    subprocess.run([HERE / "make_base.sh", disks / "base"], check=True, timeout=LIMIT_S)
+    subprocess.run([HERE / "make_base.sh", disks / "base", KIND.suite], check=True, timeout=LIMIT_S)
     return disks / "base"
 
 
@@ -109,17 +111,8 @@ def site(make: Make) -> Iterator[dict[str, Computer]]:
     site = {
         name: make(name, host) for name, host in zip(("m1", "m2", "m3", "admin"), network.hosts, strict=True)
     }
-    key = site["admin"].shell("ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/key && cat /etc/ssh/key.pub")
-    client = "IdentityFile /etc/ssh/key\nStrictHostKeyChecking accept-new\nLogLevel error\n"
-    # The default method of key exchange takes a tenth of a second for each connection.
-    client += "KexAlgorithms curve25519-sha256\n"
+    site["admin"].shell("ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/key")
     for name, computer in site.items():
-        computer.write("/etc/ssh/ssh_config.d/test.conf", client)
-        computer.write("/etc/ssh/key", site["admin"].read("/etc/ssh/key"), mode=0o600)
-        computer.write("/etc/hosts", f"127.0.0.1 localhost {name}\n")
-        computer.write("/etc/apt/sources.list", "")
-        computer.write("/etc/ssh/keys", key)
-        computer.write("/etc/ssh/sshd_config.d/test.conf", "AuthorizedKeysFile /etc/ssh/keys\nUsePAM no\n")
-        computer.shell("systemctl start ssh")
+        connect_by_ssh(computer, name, site["admin"])
     yield site
     network.take_down()

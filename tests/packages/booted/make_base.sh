@@ -1,10 +1,11 @@
 #!/bin/sh
-# Makes the root file system that all test machines start from: make_base.sh DIRECTORY. Needs root and mmdebstrap.
+# Makes the root file system that all test machines start from: make_base.sh DIRECTORY [SUITE]. Needs root and mmdebstrap.
 # It is Debian's, because Debian's tools are here, and made to look like EL where packages can tell the difference:
 # `yum`, the place of rpm's database, and presets that enable nothing.
 set -eu
 base=$1
-recipe=$(sha256sum <"$0")
+suite=${2:-bookworm}
+recipe=$({ cat "$0" && echo "$suite"; } | sha256sum)
 [ "$(cat "$base/.complete" 2>/dev/null)" != "$recipe" ] || exit 0
 rm -rf --one-file-system "$base"
 mkdir -p "$(dirname "$base")"
@@ -24,5 +25,5 @@ mmdebstrap --quiet --variant=apt --include="$boot,$network,$packages,$fleet,$ser
     --customize-hook='echo "disable *" >"$1/usr/lib/systemd/system-preset/99-default.preset"' \
     --customize-hook='mkdir -p "$1/etc/rpm" "$1/etc/yum.repos.d" && echo "%_dbpath /var/lib/rpm" >"$1/etc/rpm/macros"' \
     --customize-hook='ln -sf dnf-3 "$1/usr/bin/yum" && : >"$1/etc/machine-id" && rm -f "$1/etc/resolv.conf"' \
-    bookworm "$base" "$mirror"
+    "$suite" "$base" "$mirror"
 printf '%s\n' "$recipe" >"$base/.complete"

@@ -4,6 +4,7 @@
 set -eu
 root=$1
 folder=$2
+version_of() { dpkg-query --admindir="$root/var/lib/dpkg" --show --showformat '${Version}' "$1" | grep -oE '^[0-9]+(\.[0-9]+)?'; }
 libraries() {
     find "$root/usr/lib/x86_64-linux-gnu" "$root/lib64/" -maxdepth 1 \( -name 'libc.so.6' -o -name 'libm.so.6' \
         -o -name 'libpthread.so.0' -o -name 'libdl.so.2' -o -name 'ld-linux-x86-64.so.2' -o -name 'libutil.so.1' -o -name 'libgcc_s.so.1' \
@@ -18,10 +19,10 @@ Summary: What Debian's packages of this machine offer
 License: Apache-2.0
 BuildArch: noarch
 Provides: /bin/sh
-Provides: python(abi) = 3.11
-Provides: systemd = 252
-Provides: shadow-utils = 4.13
-Provides: util-linux = 2.38
+Provides: python(abi) = $(version_of python3)
+Provides: systemd = $(version_of systemd)
+Provides: shadow-utils
+Provides: util-linux
 Provides: rtld(GNU_HASH)
 SPEC
     libraries | /usr/lib/rpm/find-provides | sort -u | sed 's/^/Provides: /'
