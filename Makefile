@@ -8,9 +8,12 @@ NO_HARM_TESTS := $(BOOTED)/test_no_harm.py $(BOOTED)/test_several_units.py $(BOO
 GROUP_TESTS := $(BOOTED)/test_group_mistakes.py
 PLUGIN_TESTS := $(BOOTED)/test_plugin_contract.py
 SETUP_TESTS := $(BOOTED)/test_lifetime.py $(BOOTED)/test_recover.py $(BOOTED)/test_ansible_setup.py $(BOOTED)/test_one_member.py
+LATER_TESTS := $(BOOTED)/test_later_days.py
+PLATFORM_TESTS := $(BOOTED)/test_kind_of_machine.py $(BOOTED)/test_first_hour.py $(BOOTED)/test_no_harm.py \
+	$(BOOTED)/test_wrong_values.py
 ON_MACHINES := TEST_PACKAGES=1 $(PYTHON) -m pytest
 PACKAGE_TESTS := $(ON_MACHINES) -n 3 --dist loadfile --durations 10 $(BOOTED) \
-	$(addprefix --ignore=,$(NO_HARM_TESTS) $(GROUP_TESTS) $(PLUGIN_TESTS) $(SETUP_TESTS))
+	$(addprefix --ignore=,$(NO_HARM_TESTS) $(GROUP_TESTS) $(PLUGIN_TESTS) $(SETUP_TESTS) $(LATER_TESTS))
 REBUILT := $(CURDIR)/build/rebuilt
 .DEFAULT_GOAL := help
 
@@ -94,7 +97,7 @@ screenshots: setup-test-all ## take a picture of each view of the console: docs/
 wheels: setup ## build the client library's own wheel, etcd-py-client: build/wheels
 	@packaging/client/build.sh build/wheels
 
-rpm: ## build the RPMs, and a signed repository of them: build/rpm/repository
+rpm: ## build the RPMs, and a signed repository of them: build/rpm/repository; ARCH=aarch64 builds for Arm
 	@packaging/rpm/build.sh
 
 rpm-unoptimised: setup-packages ## build RPMs for tests, with the libraries of `make test`: build/rpm-unoptimised
@@ -127,6 +130,19 @@ test-plugins: machines rpm ## each plugin with its real service, set up as init 
 
 test-setup: machines rpm ## setup and join under kills, a clock moved by years, a restore, and through Ansible (root)
 	@$(ON_MACHINES) $(SETUP_TESTS)
+
+test-later-days: machines rpm ## the first hour's cluster through encryption, a program's login, a lost member, a lost quorum and a restore (root)
+	@$(ON_MACHINES) $(LATER_TESTS)
+
+test-debian13: setup-packages deb ## the first hour, the judges and the Debian packages on Debian 13, with EL 10's systemd (root)
+	@tests/packages/booted/make_base.sh "$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}/debian13/base" trixie
+	@TEST_MACHINES=debian13 $(ON_MACHINES) -n 3 --dist loadfile $(PLATFORM_TESTS) $(BOOTED)/test_debian.py
+
+test-hardened: machines rpm ## the first hour and the judges with umask 077, noexec /tmp, FIPS's hashes and no user namespaces (root)
+	@TEST_MACHINES=hardened $(ON_MACHINES) -n 3 --dist loadfile $(PLATFORM_TESTS)
+
+test-arm: setup-packages setup-demo setup-arm ## build the packages for aarch64, and run the demo from their files under qemu-user (root)
+	@$(MAKE) --no-print-directory deb ARCH=aarch64 && $(PYTHON) -m pytest tests/packages/test_arm.py
 
 test-srpm: setup-packages machines ## rebuild the source RPM without a network, and run test-packages on its packages (root)
 	@packaging/rpm/build.sh source && tests/packages/rebuild.sh build/rpm/srpm/*.src.rpm $(REBUILT)/rpm

@@ -1,18 +1,14 @@
-"""One host of `etcd-py setup`: what it refuses before any change, and the pages after the first hour.
+"""One host of `etcd-py setup`: what it refuses before any change, and the role's change of a group.
 
 `make test-setup` runs it. The tests run in the order of this file.
 """
 
 import shutil
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests import markdown
 from tests.markdown import ROOT
-from tests.packages.booted import first_hour
-from tests.packages.booted.computer import ETCDCTL
-from tests.packages.booted.later_pages import GUNICORN, SECOND_DAY, follow_page, install_gunicorn
 from tests.packages.booted.network import Network
 from tests.packages.booted.test_ansible import counts, play
 
@@ -108,45 +104,6 @@ def test_data_of_root_with_the_key_as_a_credential(m1):
     m1.shell(SETUP)
     assert "etcd.example.com" in m1.shell("etcd-py setup --address 10.0.0.1,etcd.example.com --yes")
     assert "alone" in m1.shell("etcd-pyctl get /tried")
-
-
-def test_the_second_day(m1):
-    (site,) = markdown.blocks(markdown.section(first_hour.PAGE, "An example site"))
-    first_hour.follow(m1, site.text.replace(" && firewall-cmd --add-service=http", "") + "$ cd /srv\n")
-    m1.shell("etcd-pyctl invite agent m1 --group web --read /nginx/ | etcd-py-agent join")
-    first_hour.follow_blocks({"m1": m1}, adoption())
-    follow_page(m1, SECOND_DAY.replace("3 of 3 voters answer; the cluster survives 1 failure", "..."))
-    m1.wait_for("etcd-pyctl doctor")
-
-
-def adoption():
-    """The part of the first hour in which nginx is adopted, for one host."""
-    part = markdown.section(first_hour.PAGE, "4. Let the agents adopt nginx")
-    return part.replace("On each host:", "On `m1`:")
-
-
-def test_the_login_of_a_program(m1):
-    follow_page(m1, markdown.section(markdown.read("docs/how-to/setup.md"), "Programs"))
-    assert "denied" in m1.refuses("runuser -u nobody cat /etc/etcd-py-client/billing.json")
-    unit = "systemd-run --wait --pipe -p EnvironmentFile=/etc/etcd-py-client/billing.env -p User=nobody"
-    assert "localhost:5432" in m1.shell(f"{unit} {ETCDCTL} get --prefix /billing/")
-
-
-def test_no_request_fails_while_gunicorn_restarts(m1):
-    install_gunicorn(m1)
-    before, _, restart = GUNICORN.partition("## 5. ")
-    follow_page(m1, before)
-    for port in (8001, 8002, 8003):
-        m1.wait_for(f"curl -fs 127.0.0.1:8080 | grep 'Welcome from {port}'")
-    requests = "until [ -e /srv/done ]; do curl -sS -d x 127.0.0.1:8080 2>&1; sleep 0.1; done"
-    with ThreadPoolExecutor() as pool:
-        answers = pool.submit(m1.shell, requests)
-        try:
-            follow_page(m1, restart)
-        finally:
-            m1.write("/srv/done", "")
-    assert set(answers.result().splitlines()) == {f"Welcome from {port}" for port in (8001, 8002, 8003)}
-    m1.wait_for("etcd-pyctl doctor")
 
 
 def test_the_role_with_an_agent_that_has_no_files_and_changes_its_group(m1, make, network):

@@ -46,8 +46,8 @@ ROTATION = "Replacing a CA"
 """Its commands run in `tests/certificates/test_rotation.py`."""
 REHEARSAL = "A rehearsal on one machine"
 """Its commands run in `tests/convert/test_guides.py`."""
-RECOVER = "When the quorum is permanently lost"
-"""Its commands run in `test_recover.py`."""
+BAD_DAYS = ("When the quorum is permanently lost", "Preparing a new host", "Restoring an encrypted archive")
+"""Their commands run in `test_later_days.py`."""
 ETCD_UNIT = """
 [Service]
 Type=notify
@@ -136,7 +136,8 @@ def test_encrypting(packaged: Computer) -> None:
     packaged.shell("rm /etc/systemd/system/etcd-py.service.d/etcd-conf.conf && systemctl daemon-reload")
     packaged.shell(" && ".join(commands("Turning backups on")))
     packaged.wait_for("grep -r hello /var/backups/etcd-py/base-*.db")
-    follow(packaged, "Encrypting the data")
+    follow(packaged, "Installing the package")
+    follow(packaged, "Encrypting a member")
     packaged.shell("systemctl start etcd-py-backup")
     assert packaged.shell("etcdctl get --print-value-only /motd") == "hello\n"
     packaged.refuses("grep -r hello /var/lib/etcd-py /var/backups/etcd-py")
@@ -325,7 +326,7 @@ def test_moving_from_etcd(computers: list[Computer]) -> None:
 def test_every_command_was_run() -> None:
     elsewhere = {
         command
-        for heading in (*SECURED, ROTATION, BACKUPS, QUERIES, DISCOVERY, DNS, REHEARSAL, RECOVER)
+        for heading in (*SECURED, ROTATION, BACKUPS, QUERIES, DISCOVERY, DNS, REHEARSAL, *BAD_DAYS)
         for command in commands(heading)
     }
     assert set(commands("")) == ran | elsewhere
