@@ -132,6 +132,7 @@ class EditedWorld(World):
 
     def step(self) -> None:
         before, harms, was_withdrawn = self.outputs(), self.units.harms, self.is_withdrawn
+        was_by_hand = self.is_by_hand
         self.has_rolled_back = self.random.random() < 0.25
         if self.has_rolled_back:
             self.roll_back()
@@ -153,7 +154,9 @@ class EditedWorld(World):
             )
         self.check_files(before)
         self.is_withdrawn = self.status is State.ROLLED_BACK
-        self.is_by_hand = self.is_withdrawn and (self.is_by_hand or self.has_rolled_back)
+        # After the deletion of a key that no file shows, it is still the operator's hold, and must stay one.
+        is_same_hold = was_by_hand and self.withdrawn == self.request()
+        self.is_by_hand = self.is_withdrawn and (self.is_by_hand or self.has_rolled_back or is_same_hold)
         self.withdrawn = self.request() if self.is_withdrawn else None
 
     def request(self) -> object:
