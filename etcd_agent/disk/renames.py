@@ -100,20 +100,27 @@ class Renames:
 
     def _successors(self, folder: str, manifest: Manifest) -> list[tuple[float, int, str, str]]:
         """Return each possible successor: time of the last apply, shared files, name and folder."""
-        dests, keys = {*manifest.owned, *manifest.changed}, manifest.on_disk.keys
-        generations = Generations(self._files, f"{self._top}/{folder}/generations")
-        for number in reversed(generations.numbers()):  # it may have gone back to before its first apply
-            dests = dests or set(generations.read(number).states)
+        new = {name: each for name, each in self._resources.items() if not self._has_manifest(name)}
+        dests, keys = self._files_of(folder, manifest) if new else set(), manifest.on_disk.keys
         found = []
-        for name, resource in self._resources.items():
+        for name, resource in new.items():
             shared = sum(resource.template_of(dest) is not None for dest in dests)
             has_its_keys = _reads_any(resource, keys)
             is_successor = (shared and (has_its_keys or not keys)) or (
                 has_its_keys and _prunes_beside(resource, dests)
             )
-            if is_successor and not self._has_manifest(name):
+            if is_successor:
                 found.append((manifest.applied_at, shared, name, folder))
         return found
+
+    def _files_of(self, folder: str, manifest: Manifest) -> set[str]:
+        """Return the files of a folder's resource, with those that a rollback has deleted."""
+        generations = Generations(self._files, f"{self._top}/{folder}/generations")
+        dests = {*manifest.owned, *manifest.changed}
+        for number in generations.numbers():
+            with contextlib.suppress(FilesError):  # a damaged one must not cost the hold
+                dests.update(generations.read(number).states)
+        return dests
 
     def _has_manifest(self, folder: str) -> bool:
         return "manifest.json" in self._files.names(f"{self._top}/{folder}")

@@ -251,8 +251,15 @@ class EditedWorld(World):
             if dest == template.dest or state.content.startswith(template.src.encode()):
                 if self.random.random() < 0.5:
                     self.files.files[dest] = replace(state, content=b"by hand")
+                    self._reload_if_mended(dest)
                 self.theirs[dest] = (template.src, self.files.files[dest])
                 self.may_stay.discard(dest)
+
+    def _reload_if_mended(self, dest: str) -> None:
+        """A person who removes a bad value from a file of their own also has the service load that."""
+        for loaded in self.units.loaded.values():
+            if b"SICK" in loaded.get(dest, b""):
+                loaded[dest] = self.files.files[dest].content
 
     def _replace(self, old: Template, **changes: Any) -> None:
         self._set_templates([replace(old, **changes) if t is old else t for t in self.resource.templates])
@@ -262,6 +269,7 @@ class EditedWorld(World):
         self.is_withdrawn = self.is_by_hand
 
     def _set(self, **changes: Any) -> None:
+        self.files.edited_at[self.resource.source] = self.now
         self.config = replace(self.config, resources=(replace(self.resource, **changes),))
 
     # What the person sees.

@@ -78,6 +78,7 @@ class MemoryFiles(FileSystem):
 
     def __init__(self, on_step: Callable[[], None] = lambda: None) -> None:
         self.files: dict[str, FileState] = {}
+        self.edited_at: dict[str, float] = {}  # of the person's resource files
         self.fuse = -1
         self.on_step = on_step
         self._signed: dict[int, FileState | None] = {}  # so that no identity is used again
@@ -97,6 +98,9 @@ class MemoryFiles(FileSystem):
         states = {path: self.files.get(path) for path in files}
         self._signed.update((id(state), state) for state in states.values())
         return {path: state and (id(state),) for path, state in states.items()}
+
+    def modified_at(self, files: Iterable[str]) -> float:
+        return max((self.edited_at.get(path, 0.0) for path in files), default=0.0)
 
     def is_private_directory(self, path: str) -> bool:
         return True

@@ -145,6 +145,13 @@ def test_edits_of_a_resource_harm_neither_files_nor_service(
         simulate_edits(seed)
 
 
+@pytest.mark.parametrize("seed", [111, 1346, 1786])
+def test_rare_edits_of_a_held_resource(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An unused key is deleted; one edit breaks a template and changes the unit; a rename drops a file."""
+    monkeypatch.setattr("etcd_agent.hooks.loader._entry_points", list)
+    simulate_edits(seed)
+
+
 def waits_for_a_person(world: World, resource: Resource) -> bool:
     """Whether the bound on disturbance forbids another attempt with the keys.
 

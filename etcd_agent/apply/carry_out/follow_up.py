@@ -69,13 +69,15 @@ def do_missed_reload(work: Work, seen: Seen, permit: Now) -> PassOutcome | None:
     state = work.state
     seen.missed_reloads += 1
     work.service.record_baseline()
+    # It stays, because a hold tells by it whether a person has edited the resource since.
+    applied_at = state.manifest().applied_at
     if not reopen(work):
         manifest = state.manifest()
         unloaded = work.inspector.at_rest(manifest.current).files
         state.save(manifest.with_changed(unloaded), state.record().owing(Owed.RELOAD))
         do_pending_reload(work, seen, permit)
         return None
-    outcome = load_new_files(work, seen, RESUMED, permit)
+    outcome = load_new_files(work, seen, RESUMED, permit, applied_at)
     if outcome is None or outcome.kind is not RESUMED:
         return outcome
     _note_reloaded(seen, outcome)

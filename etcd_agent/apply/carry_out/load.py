@@ -22,10 +22,13 @@ def use_permit(record: ServiceRecord, permit: Now) -> ServiceRecord:
     return record.with_attempts_used_up() if permit.is_last else record
 
 
-def load_new_files(work: Work, seen: Seen, kind: OutcomeKind, permit: Now) -> PassOutcome | None:
+def load_new_files(
+    work: Work, seen: Seen, kind: OutcomeKind, permit: Now, applied_at: float | None = None
+) -> PassOutcome | None:
     """Reload with the files of the unfinished apply, check health, and end the apply.
 
-    If the service fails, it returns None and leaves the failure in ``seen``.
+    If the service fails, it returns None and leaves the failure in ``seen``. ``applied_at``: when the files
+    were applied, if that was before this reload.
     """
     state = work.state
     manifest = state.manifest().in_phase(Phase.RELOADING)
@@ -43,19 +46,19 @@ def load_new_files(work: Work, seen: Seen, kind: OutcomeKind, permit: Now) -> Pa
         state.save_record(state.record().owing(Owed.RELOAD))
         seen.failure = Failure(error)
         return None
-    hold = _accept(work, manifest).hold
+    hold = _accept(work, manifest, applied_at).hold
     return PassOutcome(
         kind, target.revision, manifest.changed, detail, reloaded=work.policy.has_service, hash=target.hash
     ).with_findings(held=hold.error if hold else "")
 
 
-def _accept(work: Work, manifest: Manifest) -> ServiceRecord:
+def _accept(work: Work, manifest: Manifest, applied_at: float | None) -> ServiceRecord:
     """End an apply whose files the service has loaded: they become the current ones. Returns the record."""
     loaded, now = work.service.loaded, work.clock()
     record = probation.after_new_files(
         _after_load(work), manifest, _end_of_probation(loaded, now), work.policy
     )
-    return _end_reload(work, manifest.accepted(now), record.after_acceptance(manifest.on_disk))
+    return _end_reload(work, manifest.accepted(applied_at or now), record.after_acceptance(manifest.on_disk))
 
 
 def keep_failed_files(work: Work, error: AgentError) -> None:

@@ -202,6 +202,16 @@ def test_a_renamed_resource_keeps_its_state_and_only_a_pass_moves_it(host: Host)
     assert host.applier.manifest(host.resource).resource == "shop"
 
 
+def test_a_renamed_resource_is_known_by_a_file_that_its_rollback_has_deleted(host: Host) -> None:
+    host.edit(host.fixed("main"))
+    host.apply()
+    host.edit(host.fixed("main"), host.fixed("second"))
+    host.apply({"/v": "2"})
+    host.roll_back()
+    host.edit(host.fixed("second"), name="shop")
+    assert (host.apply(), host.files()) == (HELD, {"main": "1"})
+
+
 @pytest.mark.parametrize("other", ["files", "keys", "still configured"])
 def test_another_resource_does_not_take_the_state(host: Host, other: str) -> None:
     template = withdrawn(host)
