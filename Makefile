@@ -18,7 +18,7 @@ REBUILT := $(CURDIR)/build/rebuilt
 .DEFAULT_GOAL := help
 
 help:  ## this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: ## install and build what runs, into .venv (runs again at no cost); the others install what they need
 	@scripts/setup.sh
@@ -164,4 +164,4 @@ proto: setup-test ## generate the message classes and the console's client from 
 clean: ## remove what was built
 	rm -rf .venv build wire/target rows/target benchmarks/loadgen/target $(LIBRARIES) $(CONSOLE)
 
-.PHONY: $(shell sed -n 's/^\([a-z-]*\):.*/\1/p' $(MAKEFILE_LIST))
+.PHONY: $(shell sed -n 's/^\([a-z0-9-]*\):.*/\1/p' $(MAKEFILE_LIST))

@@ -358,14 +358,14 @@ def test_a_wrong_command_line(program: str, status: int, arguments: list[str]) -
 
 
 def test_every_target_of_the_makefile() -> None:
-    targets = set(re.findall(r"^([a-z-]+):.*##", read("Makefile"), re.MULTILINE))
+    targets = set(re.findall(r"^([a-z0-9-]+):.*##", read("Makefile"), re.MULTILINE))
     table = {
         code(cells[0])[0].removeprefix("make ")
         for cells in rows(section(read("CONTRIBUTING.md"), "Commands"))
     }
     assert table == targets
     mentioned = {
-        (path, name) for path in DOCUMENTS for name in re.findall(r"[`\n]make ([a-z-]+)", read(path))
+        (path, name) for path in DOCUMENTS for name in re.findall(r"[`\n]make ([a-z0-9-]+)", read(path))
     }
     assert {name for _, name in mentioned} <= targets, mentioned
 
