@@ -6,15 +6,12 @@ import shutil
 import pytest
 
 from tests.markdown import ROOT
-from tests.packages.unpacked import LOAD_ALL, run, unpack
+from tests.packages.unpacked import LOAD_ALL, extract, run, unpack
 from tests.waiting import SCENARIO_S, WAIT_S
 
 pytestmark = pytest.mark.timeout(3 * SCENARIO_S)
 
-PACKAGES = {
-    "rpm": "build/rpm-aarch64/repository/*.aarch64.rpm",
-    "deb": "build/deb-aarch64/repository/*_arm64.deb",
-}
+RPMS, DEBS = (ROOT / f"build/{kind}-aarch64/repository" for kind in ("rpm", "deb"))
 MIRROR = "$(apt-get indextargets --format '$(SITE)' | grep -v security | head -n 1)"
 
 
@@ -31,12 +28,20 @@ def python(tmp_path_factory):
     return script
 
 
-@pytest.fixture(scope="module", params=PACKAGES)
-def private(request, python, tmp_path_factory):
-    """/usr/lib/etcd-py of the unpacked packages."""
-    packages = list(ROOT.glob(PACKAGES[request.param]))
-    assert packages, "no packages; `make deb ARCH=aarch64` builds them"
-    return unpack(packages, tmp_path_factory.mktemp(request.param), python)
+@pytest.fixture(scope="module")
+def private(python, tmp_path_factory):
+    """/usr/lib/etcd-py of the unpacked RPMs."""
+    assert RPMS.exists(), "no packages; `make deb ARCH=aarch64` builds them"
+    return unpack(RPMS.glob("*.aarch64.rpm"), tmp_path_factory.mktemp("rpm"), python)
+
+
+def test_the_debian_packages_have_the_same_files(tmp_path):
+    """So the demo, which takes minutes here, runs once for both."""
+    for kind, packages in (("rpm", RPMS.glob("*.aarch64.rpm")), ("deb", DEBS.glob("*_arm64.deb"))):
+        (tmp_path / kind).mkdir()
+        extract(packages, tmp_path / kind)
+    for folder in ("usr/bin", "usr/lib/etcd-py"):
+        run("diff", "-r", "-x", "python-version", tmp_path / "rpm" / folder, tmp_path / "deb" / folder)
 
 
 def test_each_library_loads(python, private):

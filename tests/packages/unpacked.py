@@ -25,10 +25,14 @@ def run(*command, **options):
     return done.stdout
 
 
-def unpack(packages, root, python):
-    """Unpack packages into `root`, and return their /usr/lib/etcd-py. Their commands go beside `python`."""
+def extract(packages, root):
     for package in packages:
         run("sh", "-c", f"{_TO_TAR[package.suffix]} | tar -x --no-same-owner", package, cwd=root)
+
+
+def unpack(packages, root, python):
+    """Unpack packages into `root`, and return their /usr/lib/etcd-py. Their commands go beside `python`."""
+    extract(packages, root)
     private = root / "usr/lib/etcd-py"
     for script in (private / "launch", private / "select-python"):
         script.write_text(script.read_text().replace("/usr/bin", str(python.parent)))
