@@ -78,7 +78,9 @@ def test_the_selection_names_only_what_exists():
 
 def test_each_target_of_tests_belongs_to_a_level():
     """A target that nothing runs decays."""
-    targets = set(re.findall(r"^(test[a-z0-9-]*|fuzz|soak|bench-growth):.*##", read("Makefile"), re.MULTILINE))
+    targets = set(
+        re.findall(r"^(test[a-z0-9-]*|fuzz|soak|bench-growth):.*##", read("Makefile"), re.MULTILINE)
+    )
     commands = [*release.PARTS.values(), *re.findall(r"^ *step .*", read(".ci/run"), re.MULTILINE)]
     called = set(" ".join(commands).split())
     # The release has test-all and test-long in several parts. test-install needs a container of EL.
