@@ -55,6 +55,8 @@ KINDS = {
         additions={
             "usr/lib/python3.11/hashlib.py": HASHLIB_IN_FIPS_MODE,
             "etc/systemd/system/ssh.service.d/umask.conf": "[Service]\nUMask=0077\n",
+            # Debian's unit needs a user namespace.
+            "etc/systemd/system/prometheus.service.d/users.conf": "[Service]\nPrivateUsers=no\n",
         },
     ),
 }
