@@ -116,11 +116,6 @@ class Readme:
     def sections(self) -> list[str]:
         return re.findall(r"^## (.*)$", self.text, re.MULTILINE)
 
-    @property
-    def settings(self) -> set[str]:
-        table = self.text.partition("## Settings")[2].partition("\n## ")[0]
-        return set(re.findall(r"^\| `([\w.]+)` \|", table, re.MULTILINE))
-
     def keys(self) -> dict[str, str]:
         """The keys that its console examples put."""
         found: dict[str, str] = {}

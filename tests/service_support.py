@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import os
 import subprocess
@@ -83,8 +82,3 @@ def running(*command: str | Path) -> Iterator[subprocess.Popen[bytes]]:
         yield process
     finally:
         ended([process])
-
-
-def settings_of(settings: type) -> set[str]:
-    """The names of a plugin's settings."""
-    return {field.name for field in dataclasses.fields(settings)}

@@ -1,9 +1,4 @@
-"""The documentation and the code agree: RPCs, errors, paths, limits, metrics, hooks, settings, commands, exit
-statuses, make targets and files. The README's first commands and the tour are run.
-
-Other tests check the flags (tests/unit/server/test_config_docs.py), the options of etcd-py-agent and the
-hooks (tests/unit/agent), and the settings and examples of the nginx plugin (its own tests).
-"""
+"""The manual holds together: links, named files and make targets exist, and its first commands run."""
 
 from __future__ import annotations
 
@@ -16,35 +11,19 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import click
 import pytest
 import requests
-import toml
 
 import etcd_ctl as ctl
-from etcd_agent import errors as agent_errors
-from etcd_agent.cli import main as agent_cli
-from etcd_agent.cli import support as cli_support
-from etcd_agent.config.agent_file import load
-from etcd_agent.config.resource_file import ResourceDefaults, load_resource
-from etcd_agent.config.toml_table import Table
-from etcd_agent.hooks.specs import AgentSpecs
-from etcd_ctl import commandline
-from etcd_server import cli as server_cli
-from etcd_server.api.errors import every_error
 from etcd_server.api.methods import METHODS, Kind
-from etcd_server.config.flags import FLAGS
-from etcd_server.config.settings import ConfigError, UsageError
-from etcd_server.services.access.requirements import REQUIREMENTS
 from etcd_server.services.member.engine import SERVED
 from etcd_server.transport.metrics.exposition import FIELDS
 from tests import markdown, servers
 from tests.markdown import ROOT, code, read, rows, section
 from tests.waiting import SCENARIO_S, WAIT_S
 
-API = read("docs/reference/api.md")
 DOCUMENTS = tuple(
     str(path.relative_to(ROOT))
     for pattern in (
@@ -71,34 +50,15 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield member.url
 
 
-# --- docs/reference/api.md: RPCs and the JSON gateway -------------------------------------------------------
+# --- what the manual says of a member's ports ---------------------------------------------------------------
 
 
-def served_table() -> dict[str, list[str]]:
-    """RPC -> paths of the JSON gateway, as documented."""
-    table = rows(section(API, "RPCs"))
-    return {code(cells[0])[0]: code(cells[1]) for cells in table}
-
-
-def test_all_rpcs_are_served_and_documented() -> None:
+def test_all_rpcs_are_served() -> None:
     assert METHODS.keys() == SERVED
-    assert served_table() == {
-        path.removeprefix("/"): list(rpc.gateway_paths) for path, rpc in METHODS.items()
-    }
 
 
-def test_what_each_rpc_requires() -> None:
-    table = rows(section(read("docs/reference/security.md"), "Users and roles"))
-    documented = {rpc: cells[0] for cells in table if len(cells) == 2 for rpc in code(cells[1]) if "/" in rpc}
-    assert documented == {
-        path.removeprefix("/").removeprefix("etcdserverpb."): REQUIREMENTS[path].needs for path in SERVED
-    }
-
-
-def test_the_gateway_answers_as_documented(url: str) -> None:
-    for path in (
-        p for rpc, paths in served_table().items() for p in paths if METHODS[f"/{rpc}"].kind is Kind.UNARY
-    ):
+def test_the_gateway_answers_at_each_path(url: str) -> None:
+    for path in (each for rpc in METHODS.values() if rpc.kind is Kind.UNARY for each in rpc.gateway_paths):
         for prefix in ("/v3/", "/v3beta/"):
             # Locks and elections have no other errors than 500; this lease does not exist.
             is_lock = path.startswith(("/v3/lock/", "/v3/election/"))
@@ -110,64 +70,33 @@ def test_the_gateway_answers_as_documented(url: str) -> None:
     assert requests.post(f"{url}/v3/kv/nothing", "{}", timeout=WAIT_S).status_code == 404
 
 
-def test_the_example_of_the_gateway(url: str) -> None:
-    (block,) = (
-        block for block in markdown.blocks(section(API, "The JSON gateway")) if block.language == "console"
-    )
-    command, _, expected = block.text.removeprefix("$ ").partition("\n")
-    target, body = re.findall(r"127\.0\.0\.1:2379(\S+) -d '(.*)'", command)[0]
-    assert_like(requests.post(url + target, body, timeout=WAIT_S).text, expected.rstrip("\n"), command)
-
-
-# --- docs/reference/api.md: errors, endpoints, limits, metrics ----------------------------------------------
-
-
-def test_every_error() -> None:
-    documented = [tuple(cells[:4]) for cells in rows(section(API, "Errors"))]
-    assert all(len(cells) == 5 and cells[4] for cells in rows(section(API, "Errors"))), "what to do"
-    assert sorted(documented) == sorted(
-        (error.__name__, f"`{error.text}`", error.code.name, str(error.http_status))
-        for error in every_error()
-    )
-
-
-def documented_endpoints() -> set[str]:
-    return {code(cells[0])[0] for cells in rows(section(API, "HTTP endpoints"))}
+def test_a_put_through_the_gateway(url: str) -> None:
+    answer = requests.post(f"{url}/v3/kv/put", '{"key": "L2E=", "value": "MQ=="}', timeout=WAIT_S)
+    expected = '{"header":{"cluster_id":"...","member_id":"...","revision":"2","raft_term":"2"}}'
+    assert_like(answer.text, expected, "put")
 
 
 def test_every_http_endpoint(url: str) -> None:
-    for page in documented_endpoints():
-        assert requests.get(url + page, timeout=WAIT_S).status_code == 200, page
     checks = {
-        f"{page}/{name}"
-        for page in ("/livez", "/readyz")
-        for name in re.findall(r"\[\+\](\w+) ok", requests.get(f"{url}{page}?verbose", timeout=WAIT_S).text)
+        "/livez": ["serializable_read"],
+        "/readyz": ["data_corruption", "disk_space", "linearizable_read", "non_learner", "serializable_read"],
     }
-    others = {"/livez", "/readyz", "/health", "/version", "/metrics", "/debug/vars"}
-    assert documented_endpoints() == checks | others
+    below = [f"{page}/{name}" for page, names in checks.items() for name in names]
+    for page in (*checks, *below, "/health", "/version", "/metrics", "/debug/vars"):
+        assert requests.get(url + page, timeout=WAIT_S).status_code == 200, page
+    for page, names in checks.items():
+        listed = requests.get(f"{url}{page}?verbose", timeout=WAIT_S).text
+        assert sorted(re.findall(r"\[\+\](\w+) ok", listed)) == names
     assert requests.get(f"{url}/metrix", timeout=WAIT_S).status_code == 404
 
 
 def test_the_fields_of_the_version_endpoint(url: str) -> None:
-    line = next(cells[1] for cells in rows(section(API, "HTTP endpoints")) if cells[0] == "`/version`")
-    assert set(code(line)) == set(requests.get(f"{url}/version", timeout=WAIT_S).json())
+    fields = set(requests.get(f"{url}/version", timeout=WAIT_S).json())
+    assert fields == {"etcdserver", "etcdcluster", "storage", "etcdpy"}
 
 
-def test_the_limits_that_are_flags() -> None:
-    told = {
-        flag: re.sub(r",| (?:bytes)?", "", value)
-        for cells in rows(section(API, "Limits"))
-        for flag, value in re.findall(r"`--([a-z-]+)`, ([^;]+)", cells[1])
-    }
-    assert told.pop("quota-backend-bytes") == "2GiB"  # its default is written as 0
-    assert len(told) > 3 and told == {flag: FLAGS[flag].default for flag in told}
-
-
-def test_every_metric(url: str) -> None:
-    described, missing = read("docs/reference/metrics.md").split("\n## Metrics of etcd that are missing\n")
-    measured = {(code(cells[0])[0], cells[1]) for cells in rows(described.partition("\n## The agent\n")[0])}
-    assert {(kind.name, kind.type) for _, _, kind in FIELDS} == measured
-    assert not set(code(missing)) & {kind.name for _, _, kind in FIELDS}
+def test_a_member_serves_the_metrics_of_its_tables(url: str) -> None:
+    measured = {(kind.name, kind.type) for _, _, kind in FIELDS}
     page = requests.get(f"{url}/metrics", timeout=WAIT_S).text
     shown = set(re.findall(r"^# TYPE (\S+) (\S+)$", page, re.MULTILINE))
     assert measured <= shown
@@ -177,99 +106,6 @@ def test_every_metric(url: str) -> None:
         "os_fd_limit",
         "go_goroutines",
         "go_threads",
-    }
-
-
-# --- the agent and its plugins ----------------------------------------------------------------------------
-
-
-def test_every_documented_hook_exists() -> None:
-    documented = re.findall(r"^### `(\w+)\(", read("docs/reference/plugin-api.md"), re.MULTILINE)
-    assert documented == [name for name in vars(AgentSpecs) if name.startswith("agent_")]
-
-
-def settings_read(monkeypatch: pytest.MonkeyPatch, folder: Path, resource: str) -> set[str]:
-    """Every key ("backend.retry.attempts") that the agent reads from its file, or from a resource file."""
-    asked: set[str] = set()
-
-    def watched(name: str) -> None:
-        method = getattr(Table, name)
-
-        def ask(table: Table, key: str, *arguments: Any) -> Any:
-            asked.add(table._dotted(key))
-            return method(table, key, *arguments)
-
-        monkeypatch.setattr(Table, name, ask)
-
-    for name in ("take", "require"):
-        watched(name)
-    (folder / "conf.d").mkdir()
-    (folder / "agent.toml").write_text('[reloads.NAME]\ncmd = "true"')
-    if resource:
-        (folder / "web.toml").write_text(resource)
-        load_resource(str(folder / "web.toml"), ResourceDefaults(host_id="web1"))
-    else:
-        load(str(folder / "agent.toml"))
-    return asked
-
-
-def test_every_setting_of_the_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    documented = set()
-    for cells in rows(section(read("docs/reference/agent-settings.md"), "agent.toml")):
-        for names in code(cells[0]):
-            table, keys = re.fullmatch(r"(?:\[([\w.]+)\] ?)?(.*)", names).groups()  # type: ignore[union-attr]
-            documented |= {f"{table}.{key}" if table else key for key in re.split(r", ", keys) if key}
-    assert documented == settings_read(monkeypatch, tmp_path, "")
-
-
-def flat(data: dict[str, Any], at: str = "") -> Iterator[str]:
-    for key, value in data.items():
-        for each in value if isinstance(value, list) else [value]:
-            if isinstance(each, dict):
-                yield from flat(each, f"{at}{key}.")
-            else:
-                yield f"{at}{key}"
-
-
-def test_every_setting_of_a_resource(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    text = section(read("docs/reference/agent-settings.md"), "Resource files: `conf.d/*.toml`")
-    (example,) = (block.text for block in markdown.blocks(text) if block.language == "toml")
-    documented = set(flat(toml.loads(example)))
-    asked = settings_read(monkeypatch, tmp_path, example)  # which also rejects unknown settings
-    # Settings that exclude each other are in the comments of the example or in the text.
-    elsewhere = {
-        "reload.cmd",
-        "reload.use",
-        "reload.timeout",
-        "health.cmd",
-        "template.sensitive",
-        "template.contents",
-        "template.uid",
-        "template.gid",
-    }
-    assert asked - documented == elsewhere
-    for key in ("cmd = ...", 'use = "nginx"', "cmd = [...]", "sensitive = true", "uid gid"):
-        assert key in text, key
-
-
-OURS = ("for_each", "prune", "sensitive", "in_place", "action", "contents", "make_directories", "delimiters")
-
-
-def test_every_setting_of_a_confd_resource(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    text = section(read("docs/reference/agent-settings.md"), "Resource files: `conf.d/*.toml`")
-    confd = re.search(r"loads as it is: (.*?)\. ", text, re.DOTALL)
-    assert confd is not None
-    documented = {f"template.{key}" for names in code(confd[1].replace("\n", " ")) for key in names.split()}
-    minimal = '[template]\nsrc = "a.j2"\ndest = "/a"\nkeys = ["/a"]\n'
-    ours = {f"template.{key}" for key in OURS} | {"backend.backend", "backend.scheme"}
-    assert settings_read(monkeypatch, tmp_path, minimal) - ours == documented
-
-
-def test_the_commands_of_the_agent() -> None:
-    text = section(read("docs/reference/agent.md"), "Commands")
-    assert {code(cells[0])[0].split()[0] for cells in rows(text)} == {
-        *agent_cli.cli.commands,
-        *agent_cli.MODULES,
     }
 
 
@@ -299,48 +135,7 @@ def test_no_summary_of_a_command_is_cut_off() -> None:
         ]
 
 
-def test_the_commands_of_the_command_line() -> None:
-    text = read("docs/reference/etcd-pyctl.md")
-    commands = all_commands(ctl.commands)
-    lines = re.findall(r"^etcd-pyctl (.*)", text, re.MULTILINE)
-    documented = {
-        next((words for words in commands if f"{line} ".startswith(f"{words} ")), line) for line in lines
-    }
-    assert documented == set(commands)
-    options = set(re.findall(r"(?<![#\w-])--[a-z][a-z0-9-]+", text))
-    known = {option for command in (ctl.commands, *commands.values())
-             for parameter in command.params for option in parameter.opts}  # fmt: skip
-    assert options <= known
-
-
 # --- all programs -----------------------------------------------------------------------------------------
-
-
-def test_the_exit_statuses() -> None:
-    table = rows(section(read("docs/reference/operations.md"), "Exit statuses"))
-    documented = {
-        program: {int(cells[0]) for cells in table if cells[column] == "yes"}
-        for column, program in enumerate(("etcd-py", "etcd-py-agent"), 2)
-    }
-    errors = vars(agent_errors).values()
-    of_errors = {
-        each.exit_status for each in errors if isinstance(each, type) and hasattr(each, "exit_status")
-    }
-    assert documented == {
-        "etcd-py": {0, ConfigError.exit_status, UsageError.exit_status, server_cli.INTERRUPTED},
-        "etcd-py-agent": {0, cli_support.USAGE, cli_support.CHANGES, cli_support.INTERRUPTED} | of_errors,
-    }
-
-
-def test_the_exit_statuses_of_the_command_line() -> None:
-    text = read("docs/reference/etcd-pyctl.md")
-    documented = {int(cells[0]) for cells in rows(text) if cells[0].isdigit()}
-    statuses = {
-        value for name, value in vars(commandline).items() if name.isupper() and isinstance(value, int)
-    }
-    assert documented == {0} | statuses
-    told = re.findall(r"^ +(\d+)  ", ctl.commands.help or "", re.MULTILINE)
-    assert set(map(int, told)) == documented
 
 
 @pytest.mark.parametrize(

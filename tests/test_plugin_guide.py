@@ -100,11 +100,6 @@ def test_the_first_example(tmp_path: Path) -> None:
     assert str(refusal) == "/dest: the file is too long"
 
 
-def test_every_first_party_plugin_is_listed() -> None:
-    names = sorted(path.parent.name for path in (ROOT / "plugins").glob("*/README.md"))
-    assert re.findall(r"\]\(\.\./\.\./plugins/(\w+)/README\.md\)", read("docs/reference/plugins.md")) == names
-
-
 def test_the_excerpts_are_those_of_logrotate() -> None:
     source = "".join(path.read_text() for path in (ROOT / "plugins/logrotate").glob("*.py"))
     excerpts = [

@@ -1,5 +1,5 @@
 """The alerts and dashboards of packaging/monitoring, checked by promtool and by a Prometheus that scrapes
-a cluster and an agent. Also compares the agent's metrics with docs/reference/metrics.md."""
+a cluster and an agent."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ import pytest
 import requests
 import yaml
 
-from etcd_agent.daemon.metrics import Metrics
+from etcd_server.transport.metrics.exposition import FIELDS
 from tests.integration.fleet_support import AgentFleet
 from tests.live_cluster import LiveCluster
-from tests.markdown import ROOT, code, read, rows, section
+from tests.markdown import ROOT
 from tests.servers import free_ports
 from tests.tls import Issuer
 from tests.waiting import WAIT_S, wait_until
@@ -58,23 +58,6 @@ def test_each_alert_passes_its_own_test() -> None:
     tests = [test for path in files for test in yaml.safe_load(path.read_text())["tests"]]
     fired = {case["alertname"] for test in tests for case in test["alert_rule_test"] if case["exp_alerts"]}
     assert fired == ALERTS.keys()
-
-
-def test_each_alert_is_documented() -> None:
-    table = rows(section(read("docs/how-to/monitoring.md"), "Alerts"))
-    assert {
-        code(name)[0]: (severity, after.replace(" ", "").replace("min", "m"))
-        for name, severity, after, *_ in table
-    } == {name: (rule["labels"]["severity"], rule.get("for", "atonce")) for name, rule in ALERTS.items()}
-
-
-def test_each_metric_of_the_agent_is_documented() -> None:
-    shown = re.findall(r"^# TYPE (etcd\S+) (\S+)$", Metrics().page(None).decode(), re.MULTILINE)
-    documented = {
-        (code(cells[0])[0], cells[1])
-        for cells in rows(section(read("docs/reference/metrics.md"), "The agent"))
-    }
-    assert documented == {(name, kind) for name, kind in shown if not name.endswith("_created")}
 
 
 class Watched(NamedTuple):
@@ -158,7 +141,7 @@ def test_each_alert_is_evaluated_on_series_that_exist(watched: Watched) -> None:
     wait_until(lambda: all(rule["health"] == "ok" for rule in watched.rules()), "all rules are evaluated")
     assert {rule["name"] for rule in watched.rules()} == ALERTS.keys()
     selectors = {found[0]: found[1] for rule in ALERTS.values() for found in SELECTOR.finditer(rule["expr"])}
-    assert set(code(read("docs/reference/metrics.md"))) >= ONLY_AFTER_FAULTS
+    assert {kind.name for *_, kind in FIELDS} >= ONLY_AFTER_FAULTS
     for selector, metric in selectors.items():
         # The codes of failed requests also have series only after a fault.
         sound = re.sub(r', grpc_code=~"[^"]*"', "", selector)

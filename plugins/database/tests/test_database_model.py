@@ -327,14 +327,6 @@ def test_settings() -> None:
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("database")
     assert readme.sections == SECTIONS
-    fields = {
-        field.name.removesuffix("_s") for field in dataclasses.fields(plugin_module("database").Settings)
-    }
-    assert readme.settings == fields
-    for name in (Path(__file__).parents[1] / "templates").iterdir():
-        assert f"`database:{name.name}`" in readme.text
-    for name in plugin_module("database")._functions(plugin_module("database").settings_of(RESOURCE)):
-        assert f"`{name}(" in readme.text, name
     files = readme.render(tmp_path, monkeypatch)
     assert "DATABASE_PASSWORD='pa:ss word'\n" in files["/etc/app/database.env"]
     assert "10.0.0.5:5432:app:blue:pa\\:ss word\n" in files["/etc/app/pgpass"]

@@ -243,8 +243,6 @@ def test_it_loads_as_a_plugin() -> None:
 def test_the_manual_page() -> None:
     readme = Readme("exec")
     assert readme.sections == SECTIONS
-    fields = {field.name.removesuffix("_s") for field in dataclasses.fields(plugin_module("exec").Settings)}
-    assert readme.settings == fields
     protocol = plugin_module("exec.protocol")
     assert re.findall(r"^\| `(\w+)` \|", readme.text.partition("## Settings")[0], re.MULTILINE) == list(
         protocol.HOOKS

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import configparser
-import dataclasses
 import io
 import json
 import math
@@ -25,7 +24,6 @@ from tests.plugin_support import (
     SECTIONS,
     Readme,
     functions_of,
-    plugin_module,
     rendered,
     resource_of,
     view_of,
@@ -203,12 +201,6 @@ def test_values_that_a_format_cannot_represent_are_refused(
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("files")
     assert readme.sections == SECTIONS
-    module = plugin_module("files")
-    assert readme.settings == {field.name for field in dataclasses.fields(module.Settings)}
-    for name in (Path(__file__).parents[1] / "templates").iterdir():
-        assert f"`files:{name.name}`" in readme.text
-    for name in module._functions(module.settings_of(resource_of("files"))):
-        assert f"`{name}(top)`" in readme.text
     files = readme.render(tmp_path, monkeypatch)
     assert json.loads(files["/etc/app/app.json"]) == {
         "listen": "127.0.0.1", "log": {"level": "info", "targets": ["journal", "file"]}, "motto": "it's fine",

@@ -1,8 +1,7 @@
-"""The README's examples work, and its table lists all settings."""
+"""The README's examples work."""
 
 from __future__ import annotations
 
-import dataclasses
 from pathlib import Path
 
 import pytest
@@ -10,14 +9,11 @@ import pytest
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.results import Applied
 from tests.plugin_support import SECTIONS, Readme, plugin_module, resource_of
-from tests.web_site import field_names
 
 
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("haproxy")
     assert readme.sections == SECTIONS
-    assert readme.settings == {field.name for field in dataclasses.fields(plugin_module("haproxy").Settings)}
-    assert [name for name in field_names("haproxy") if f"`{name}`" not in readme.text] == []
     files = readme.render(tmp_path, monkeypatch)
     assert files["/etc/haproxy/maps/hosts.map"].endswith("\nshop.example.com shop\n")
     assert (

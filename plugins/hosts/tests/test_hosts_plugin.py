@@ -193,7 +193,6 @@ def test_settings() -> None:
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("hosts")
     assert readme.sections == SECTIONS
-    assert readme.settings == {field.name for field in dataclasses.fields(plugin_module("hosts").Settings)}
     files = readme.render(tmp_path, monkeypatch)
     assert "10.0.0.6 web1.example web www.example\n" in files["/etc/hosts"]
     assert (

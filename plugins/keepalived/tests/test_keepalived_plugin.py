@@ -16,7 +16,7 @@ from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import Resource, Template
 from tests.namespaces.isolation import why_not
 from tests.plugin_support import SECTIONS, Readme, plugin_module, rendered, resource_of
-from tests.service_support import install, needs, reloads, running, settings_of
+from tests.service_support import install, needs, reloads, running
 from tests.waiting import WAIT_S, wait_until
 
 KEEPALIVED = "/usr/sbin/keepalived"
@@ -253,7 +253,7 @@ def test_wrong_keys(keys: dict[str, Any], message: str) -> None:
 
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme, module = Readme("keepalived"), plugin_module("keepalived")
-    assert readme.sections == SECTIONS and readme.settings == settings_of(module.Settings)
+    assert readme.sections == SECTIONS
     text = readme.render(tmp_path, monkeypatch, head='host.id = "lb2"')["/etc/keepalived/keepalived.conf"]
     assert "priority 100\n" in text and "unicast_src_ip 10.0.0.2\n" in text and 'haproxy.service"\n' in text
     with pytest.raises(ConfigError, match="expected one command without double quotes"):

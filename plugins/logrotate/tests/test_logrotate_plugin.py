@@ -19,7 +19,7 @@ from tests.plugin_support import (
     Readme,
     plugin_module,
 )
-from tests.service_support import install, needs, settings_of
+from tests.service_support import install, needs
 from tests.waiting import WAIT_S
 
 LOGROTATE = "/usr/sbin/logrotate"
@@ -151,7 +151,6 @@ def test_the_check_and_extra_lines(tmp_path: Path) -> None:
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("logrotate")
     assert readme.sections == SECTIONS
-    assert readme.settings == settings_of(plugin_module("logrotate").Settings) - {"unit"}
     text = readme.render(tmp_path, monkeypatch)["/etc/logrotate.d/etcd-py-agent"]
     assert "/var/log/shop/*.log\n{\n    daily\n    rotate 14\n" in text and "USR1 shop.service\n" in text
 

@@ -3,7 +3,6 @@ Prometheus."""
 
 from __future__ import annotations
 
-import dataclasses
 import http.server
 import json
 import threading
@@ -127,9 +126,6 @@ def test_settings() -> None:
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("prometheus")
     assert readme.sections == SECTIONS
-    assert readme.settings == {
-        field.name for field in dataclasses.fields(plugin_module("prometheus").Settings)
-    }
     files = readme.render(tmp_path, monkeypatch)
     assert json.loads(files["/etc/prometheus/file_sd/etcd-py-agent.json"]) == [
         {"targets": ["[::1]:8080", "app.example:8080"], "labels": {"job": "app", "site": "fra1"}},

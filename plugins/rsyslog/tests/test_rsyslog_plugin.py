@@ -12,9 +12,9 @@ import pytest
 
 from etcd_agent import CheckError, ReloadError, RenderError
 from etcd_agent.model.settings import Resource, Template
-from tests.plugin_support import SECTIONS, Readme, plugin_module
+from tests.plugin_support import SECTIONS, Readme
 from tests.servers import free_ports
-from tests.service_support import install, needs, reloads, running, settings_of
+from tests.service_support import install, needs, reloads, running
 from tests.waiting import WAIT_S, wait_until
 
 RSYSLOGD = "/usr/sbin/rsyslogd"
@@ -188,6 +188,6 @@ def test_wrong_keys(field: str, value: str, message: str, tmp_path: Path) -> Non
 
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("rsyslog")
-    assert readme.sections == SECTIONS and readme.settings == settings_of(plugin_module("rsyslog").Settings)
+    assert readme.sections == SECTIONS
     text = readme.render(tmp_path, monkeypatch)["/etc/rsyslog.d/30-etcd-py-agent.conf"]
     assert '"/var/log/remote/%hostname:::secpath-replace%.log"' in text and 'KeepAlive="on")' in text

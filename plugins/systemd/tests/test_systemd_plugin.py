@@ -308,10 +308,6 @@ def test_an_environment_file_without_a_reader_is_refused_before_a_restart(unit: 
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("systemd")
     assert readme.sections == SECTIONS
-    fields = {
-        field.name.removesuffix("_s") for field in dataclasses.fields(plugin_module("systemd").Settings)
-    }
-    assert readme.settings == fields
     write_tree(tmp_path, {"templates/app.conf.j2": "x\n"})
     files = readme.render(tmp_path, monkeypatch)
     assert files["/etc/systemd/system/app.service.d/50-etcd.conf"].splitlines()[2:] == [

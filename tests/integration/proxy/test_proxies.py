@@ -20,6 +20,7 @@ from etcd_client.certificates.issue import Use
 from etcd_client.errors import PermissionDenied
 from etcd_server.api.methods import METHODS, Kind
 from etcd_server.api.proto import rpc_pb2
+from etcd_server.proxy.http_routes import METRICS
 from tests import markdown, proxies, servers
 from tests.integration.agent.test_agent_v2 import configuration
 from tests.integration.secure_support import SecureEtcd, protect
@@ -143,14 +144,12 @@ def test_pages(pair: Pair) -> None:
     assert json.loads(page("/health"))["health"] == json.loads(page("/proxy/health"))["health"] == "true"
     assert "etcd_server_has_leader 1" in page("/metrics")
     assert "etcdserver" in page("/version")
-    table = markdown.rows(
-        markdown.section(markdown.read("docs/how-to/proxies.md"), "HTTP endpoints and metrics")
-    )
-    documented = [cells for cells in table if cells[0].startswith("`etcd")]
     metrics = page("/proxy/metrics")
     helps = dict(re.findall(r"^# HELP (etcd\S+) (.*)", metrics, re.MULTILINE))
     types = re.findall(r"^# TYPE (etcd\S+) (.*)", metrics, re.MULTILINE)
-    assert documented == [[f"`{name}`", kind, helps[name]] for name, kind in types]
+    assert [(name, kind, helps[name]) for name, kind in types] == [
+        (name, each.type, each.help) for name, each in METRICS.items()
+    ]
 
 
 @needs_dnsmasq

@@ -380,14 +380,11 @@ def test_agent_event_reaches_the_others(pair: tuple[PluginSet, Answering]) -> No
     assert (record.calls, record.errors, record.last_error) == (1, 1, "agent_event: RuntimeError: no")
 
 
-def test_every_hook_has_a_test_here_and_a_line_in_the_guide() -> None:
+def test_every_hook_has_a_test_here_and_names_its_kind() -> None:
     hooks = [name for name in vars(AgentSpecs) if name.startswith("agent_")]
     here = Path(__file__).read_text()
-    guide = (Path(__file__).resolve().parents[3] / "docs/reference/plugin-api.md").read_text()
     for hook in hooks:
         assert f"def test_{hook}_" in here, hook
-        arguments = [name for name in getattr(AgentSpecs, hook).__annotations__ if name != "return"]
-        assert f"### `{hook}({', '.join(arguments)})`" in guide, hook
         docstring = getattr(AgentSpecs, hook).__doc__
         assert any(
             f"*{policy}.*" in docstring

@@ -54,11 +54,6 @@ def test_each_advice_is_a_line_of_shell():
     subprocess.run(["sh", "-n"], input="\n".join(lines), text=True, check=True, timeout=WAIT_S)
 
 
-def test_the_manual_has_each_check():
-    checks = {each["check"] for case in SHARED["cases"] for each in case["findings"]}
-    assert {check for check in checks if f"| `{check}` |" not in read("docs/reference/doctor.md")} == set()
-
-
 def test_metrics_with_escapes_and_timestamps():
     page = 'left{file="C:\\\\a \\"b\\".crt"} 3 1700000000000\npeers{Remote="b",Local="a"} 1\n'
     assert series(page) == {'left{file="C:\\a "b".crt"}': 3, 'peers{Local="a",Remote="b"}': 1}

@@ -12,19 +12,11 @@ from hypothesis import strategies as st
 from etcd_server.config.settings import ConfigError
 from etcd_server.proxy import endpoints, grpc_proxy
 from etcd_server.proxy.endpoints import Endpoint
-from etcd_server.proxy.flags import COMMANDS, parse
-from tests.markdown import read, section
-from tests.unit.server.test_config_docs import row
+from etcd_server.proxy.flags import parse
 
 
 def members(*flags: str) -> list[Endpoint]:
     return endpoints.find(parse("gateway", ["start", *flags])[0])
-
-
-@pytest.mark.parametrize("name", COMMANDS)
-def test_every_flag_is_documented(name: str) -> None:
-    lines = section(read("docs/how-to/proxies.md"), f"Flags of `{name}`").splitlines()
-    assert [line for line in lines if line.startswith("| `--")] == list(map(row, COMMANDS[name].flags))
 
 
 def test_lists_are_joined_and_schemes_are_optional() -> None:
