@@ -1,6 +1,6 @@
 """The command ``etcd-py-agent``.
 
-Exit statuses: those of docs/reference/operations.md, by the error that ended the command.
+Exit statuses: those of docs/reference/exit-statuses.md, by the error that ended the command.
 A user never sees a traceback: every AgentError is one line on standard error.
 The applier, the templates and the plugins are slow to import, so only the commands that use them do that.
 """

@@ -142,7 +142,7 @@ def _how_to_ask(seen: Seen) -> str:
     if seen.fault in CERTIFICATE_FAULTS:
         return "check its certificate and --cacert"
     if seen.fault == Fault.DROPPED:
-        return "it may be out of file descriptors; see docs/reference/sick-members.md"
+        return "it may be out of file descriptors; see docs/troubleshooting.md"
     return "add its address to --endpoints"
 
 

@@ -96,7 +96,7 @@ def findings(cluster: Cluster) -> list[Finding]:
 
 
 def no_quorum(text: str) -> Finding:
-    fix = "systemctl start etcd-py  # on the stopped members; if they are lost, see docs/how-to/recovery.md"
+    fix = "systemctl start etcd-py  # on the stopped members; if they are lost, see docs/how-to/backups.md"
     return Finding(CRITICAL, "quorum", text, fix)
 
 
@@ -139,15 +139,13 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
             inspect += f", or stop it and: {replace}"
         if each.fault in CERTIFICATE_FAULTS:  # It has got as far as the handshake, so it runs.
             start = f"journalctl -u etcd-py  # on {name}; it runs, but no member has a link to it: "
-            start += (
-                renew or "copy the current CA files and certificates to it; see docs/how-to/certificates.md"
-            )
+            start += renew or "copy the current CA files and certificates to it; see docs/appendix/by-hand.md"
         if status is None and each.fault == Fault.LOST_WRITES:
             # It has refused the login, and so it would that of `snapshot save`.
             fix = (
                 f"etcd-pyutl backup copy /var/lib/etcd-py --data-dir kept  # on {name}, before you replace "
                 f"anything: only {name} has these writes; "
-                "see docs/how-to/recovery.md"
+                "see docs/how-to/backups.md"
             )
             yield Finding(CRITICAL, "member", f"{name} reports: {each.error}", fix)
         elif status is None and cluster.reading and each.fault == Fault.NO_LEADER:
@@ -170,7 +168,7 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
                 inspect = (
                     f"etcd-pyctl snapshot save kept.db --endpoints {shlex.quote(each.url)}"
                     f"  # before you replace anything: only {name} has these writes; "
-                    "see docs/how-to/recovery.md"
+                    "see docs/how-to/backups.md"
                 )
                 level = CRITICAL
             elif any(RUNS_ALONE in error for error in errors):
@@ -469,7 +467,7 @@ def _encryption(cluster: Cluster) -> Iterator[Finding]:
     """Find readable copies of what some member encrypts. Earlier versions do not tell, and are left out."""
     encrypted = [each for each in cluster.members if each.metrics.get(_DATA_ENCRYPTED)]
     plain = [each.name for each in cluster.members if each.metrics.get(_DATA_ENCRYPTED) == 0]
-    guide = "see docs/how-to/encryption.md"
+    guide = "see docs/how-to/security.md"
     if encrypted and plain:
         text = f"the data of {_listed(plain)} are not encrypted, unlike those of other members"
         yield Finding(WARNING, "encryption", text, f"etcd-py rekey --help  # on {plain[0]}; {guide}")

@@ -127,7 +127,7 @@ def _running_voters(members: Sequence[Seen]) -> list[Seen]:
         raise Failure(
             f"{len(running)} of {len(voters)} voters have a leader, and a change of the members needs "
             f"{quorum_of(len(voters))}; nothing was changed; start another one, "
-            "or see docs/how-to/recovery.md"
+            "or see docs/how-to/backups.md"
         )
     return running
 

@@ -327,7 +327,7 @@ def revoke(settings: Settings, *, kind: str, name: str, yes: bool) -> None:
     if was_member:
         echo(
             "Its disk has all data and the CAs' keys: erase it, "
-            "or replace the CAs as in docs/how-to/setup.md."
+            "or replace the CAs as in docs/how-to/security.md."
         )
     if still_open:
         echo(f"These invitations stay valid. End those that {name} has issued or seen:")

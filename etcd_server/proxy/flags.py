@@ -1,7 +1,7 @@
 """The flags of the proxies, and the parser of their command lines.
 
 The names and defaults are those of etcd 3.7 (server/etcdmain/gateway.go, grpc_proxy.go). As there, a proxy
-reads no flag from the environment or from a file. A test compares docs/how-to/proxies.md with these tables.
+reads no flag from the environment or from a file.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ def parse(name: str, arguments: Sequence[str]) -> tuple[Values, list[Flag]]:
         f"etcd-py {name}",
         "%(prog)s start [flags]",
         command.summary,
-        "A switch takes its value as --switch=false. More: docs/how-to/proxies.md",
+        "A switch takes its value as --switch=false. More: docs/appendix/proxies.md",
         allow_abbrev=False,
     )
     parser.add_argument("action", choices=["start"], metavar="start", help="Run until SIGTERM or SIGINT.")

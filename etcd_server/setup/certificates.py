@@ -217,7 +217,8 @@ def _check_same_trust(name: str, ca: issue.Authority) -> None:
         if (trusted.subject, trusted.public_key()) not in offered:
             raise SetupError(
                 f"{CA_FOLDER}/{name}.crt: expected it to include {issue.name_of(trusted.subject)!r}, which "
-                'clients trust, with the same key; otherwise see "Replacing the CAs" in docs/how-to/setup.md'
+                "clients trust, with the same key; otherwise see "
+                '"Replacing the CAs" in docs/how-to/security.md'
             )
 
 

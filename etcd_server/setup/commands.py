@@ -132,7 +132,7 @@ def renew() -> None:
         for path in certificates.renew(datetime.now(UTC)):
             echo(f"renewed {path}")
             if path.name == "ca.crt":
-                echo('All clients need a copy of it: see "Your company\'s CA" in docs/how-to/setup.md.')
+                echo('All clients need a copy of it: see "Your company\'s CA" in docs/how-to/security.md.')
     finally:
         _end_invitations()
 
@@ -207,7 +207,7 @@ def _secure(own: unit.Unit) -> None:
     if had_cas:
         echo(
             f"The CAs in {CA_FOLDER} were kept.",
-            'For new ones, see "Replacing the CAs" in docs/how-to/setup.md.',
+            'For new ones, see "Replacing the CAs" in docs/how-to/security.md.',
         )
     if may_be_restored:
         echo("If these data are from a backup, agents fail until you run `etcd-py-agent accept-cluster`.")

@@ -160,7 +160,7 @@ def _secure(session: requests.Session, tls: TlsFiles) -> None:
         session.mount("https://", TlsAdapter(peer_verifier(tls), tls.server_name or None))
     except ValueError as error:
         raise FetchFailed(str(error)) from None
-    # --peer-auto-tls does not identify members; docs/reference/security.md says so.
+    # --peer-auto-tls does not identify members, and the member warns of that at its start.
     urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
 
 

@@ -78,7 +78,7 @@ VIEWS: Final = {
                (SELECT enabled FROM main.auth) AS authentication
         FROM main.meta""",
 }
-"""Name -> statement. `docs/how-to/queries.md` has their columns."""
+"""Name -> statement. `etcd-pyutl sql --help` has their columns."""
 
 Value = str | int | float | bytes | None
 _FILE_ERRORS = (

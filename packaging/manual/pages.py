@@ -73,7 +73,7 @@ FILES = {
     },
     "etcd-pyutl": {
         "/var/lib/etcd-py": "The data directory of etcd-py.service.",
-        "/usr/share/doc/etcd-py/docs/how-to/recovery.md": "The guide to snapshots and restores.",
+        "/usr/share/doc/etcd-py/docs/how-to/backups.md": "The guide to backups and restores.",
     },
     "etcd-py-agent": {
         **_AGENT_SETTINGS,

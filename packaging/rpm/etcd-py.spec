@@ -357,7 +357,7 @@ fi
 
 %files encryption -f lists/files-encryption
 %license LICENSE notices/encryption/NOTICE-python.txt
-%doc docs/how-to/encryption.md
+%doc docs/how-to/security.md
 %dir %{private}/sqlite3mc
 
 %files etcdctl

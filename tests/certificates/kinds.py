@@ -43,7 +43,7 @@ class Kind:
     words: str = ""
     """Part of the reason for a refusal."""
     stricter: tuple[str, ...] = ()
-    """The verifiers that refuse it although Go does not; docs/reference/security.md lists these kinds."""
+    """The verifiers that refuse it although Go does not; decision 26 lists these kinds."""
     laxer: tuple[str, ...] = ()
     """Those whose library accepts it although Go does not."""
 

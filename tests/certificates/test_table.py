@@ -157,7 +157,7 @@ def test_as_own_files_on_both_sides(kind: Kind, files: Path, served: Owner, port
     tls = Tls(f"{files}/ca", (f"{files}/crt", f"{files}/key"), kind.host)
     request = Request(f"https://{LOOPBACK}:{port}/echo", b"", WAIT_S, WAIT_S, method="GET")
     with closing(RequestsTransport(tls)) as transport:
-        if kind.title == "*.etcd for a.etcd":  # docs/reference/security.md lists it.
+        if kind.title == "*.etcd for a.etcd":  # decision 26 lists it.
             with pytest.raises(ConnectFailed, match=r"issue it again with the name a\.etcd"):
                 transport.send(request)
             return

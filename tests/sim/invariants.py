@@ -3,7 +3,7 @@
 The ledger is the common history of all members: the entry at each index, its outcome, and the time when it
 was committed. The first member that applies an entry writes its record; all other members, and the same
 member after a restart, are compared with it. Sources: figure 3 of the Raft paper;
-`docs/reference/reliability.md`.
+`docs/how-to/backups.md`.
 """
 
 from __future__ import annotations

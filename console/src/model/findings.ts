@@ -80,7 +80,7 @@ function* quorum({ hasLostQuorum, members }: Facts): Findings {
   if (!hasLostQuorum) return;
   const fix = members.every(({ isVoter, status, isStuck }) => !isVoter || status || isStuck)
     ? "journalctl -u etcd-py  # on each member; all run, so check disks and network"
-    : "systemctl start etcd-py  # on the stopped members; if they are lost, see docs/how-to/recovery.md";
+    : "systemctl start etcd-py  # on the stopped members; if they are lost, see docs/how-to/backups.md";
   yield critical("quorum", t("the cluster has no quorum: it refuses reads and writes"), fix);
 }
 
@@ -119,12 +119,12 @@ function* eachMember({
     if (member.fault === "certificate" || member.fault === "expired")
       start =
         `journalctl -u etcd-py  # on ${name}; it runs, but no member has a link to it: ` +
-        (renew || "copy the current CA files and certificates to it; see docs/how-to/certificates.md");
+        (renew || "copy the current CA files and certificates to it; see docs/appendix/by-hand.md");
     if (!status && member.fault === "lost_writes") {
       // It has refused the login, and so it would that of `snapshot save`.
       const fix =
         `etcd-pyutl backup copy /var/lib/etcd-py --data-dir kept  # on ${name}, before you replace ` +
-        `anything: only ${name} has these writes; see docs/how-to/recovery.md`;
+        `anything: only ${name} has these writes; see docs/how-to/backups.md`;
       yield critical("member", t("{name} reports: {error}", { name, error: member.error }), fix);
     } else if (!status && reading.length && member.fault === "no_leader") {
       // Its own message is about a lost quorum, and the advice in that would harm this cluster.
@@ -144,7 +144,7 @@ function* eachMember({
       const text = t("{name} reports: {error}", { name, error: errorsOf(status).join("; ") });
       const keep =
         `etcd-pyctl snapshot save kept.db --endpoints ${quoted(member.url)}` +
-        `  # before you replace anything: only ${name} has these writes; see docs/how-to/recovery.md`;
+        `  # before you replace anything: only ${name} has these writes; see docs/how-to/backups.md`;
       const empty =
         `etcd-pyctl export '' --endpoints ${quoted(member.url)} >kept.yaml` +
         "  # then empty its data directory; see docs/how-to/install.md";
@@ -470,7 +470,7 @@ function* snapshots(facts: Facts): Findings {
 function* encryption({ members }: Facts): Findings {
   const encrypted = members.filter((each) => metric(each, DATA_ENCRYPTED));
   const plain = namesOf(members.filter(({ metrics }) => metrics[DATA_ENCRYPTED] === 0));
-  const guide = "see docs/how-to/encryption.md";
+  const guide = "see docs/how-to/security.md";
   if (encrypted.length && plain.length)
     yield warning(
       "encryption",

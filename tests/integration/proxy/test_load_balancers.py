@@ -28,7 +28,40 @@ from tests.web_site import LOAD_STREAM
 from tests.websockets import WebSocketClient
 
 NGINX, HAPROXY = "/usr/sbin/nginx", "/usr/sbin/haproxy"
-PAGE = read("docs/how-to/load-balancers.md")
+PAGE = read("docs/appendix/proxies.md")
+CONFIGURATIONS = {
+    # The member of these tests has no TLS.
+    "HAProxy": blocks(section(PAGE, "HAProxy"))[0].text.replace(
+        " check-ssl ca-file /etc/haproxy/etcd-ca.pem", ""
+    ),
+    "nginx": blocks(section(PAGE, "nginx"))[0].text,
+    "nginx as an HTTP proxy": """
+upstream etcd {
+    server 10.0.0.1:2379;
+    server 10.0.0.2:2379;
+    server 10.0.0.3:2379;
+    keepalive 16;
+}
+map $http_upgrade $etcd_connection {
+    default upgrade;
+    ""      "";
+}
+server {
+    listen 10.0.0.100:2379;
+    client_max_body_size 4m;
+    location / {
+        proxy_pass http://etcd;
+        proxy_http_version 1.1;
+        proxy_set_header Host $http_host;
+        proxy_set_header Upgrade $http_upgrade;
+        proxy_set_header Connection $etcd_connection;
+        proxy_buffering off;
+        proxy_connect_timeout 2s;
+        proxy_read_timeout 1h;
+    }
+}
+""",
+}
 pytestmark = needs(NGINX, HAPROXY)
 
 
@@ -77,10 +110,10 @@ def watch_works(url):
             assert next(watch).revision == revision
 
 
-@pytest.mark.parametrize("heading", ["HAProxy", "nginx, for all protocols", "nginx, as an HTTP proxy"])
+@pytest.mark.parametrize("heading", CONFIGURATIONS)
 def test_the_configurations_of_the_manual(tmp_path, member, heading):
     """Two of the three members are down."""
-    text, address = blocks(section(PAGE, heading))[0].text, free_address()
+    text, address = CONFIGURATIONS[heading], free_address()
     for name, real in {100: address, 1: free_address(), 2: free_address(), 3: member.address}.items():
         text = text.replace(f"10.0.0.{name}:2379", real)
     if heading == "HAProxy":

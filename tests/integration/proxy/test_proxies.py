@@ -6,6 +6,7 @@ import json
 import os
 import re
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -236,20 +237,56 @@ def test_tls_on_both_sides(tmp_path: Path) -> None:
             assert (page.status_code, page.text) == (503, "no member is connected\n")
 
 
-def test_the_documented_fleet_survives_the_loss_of_each_member(tmp_path: Path) -> None:
-    """The commands of docs/how-to/proxies.md, with free ports for their addresses."""
-    section = markdown.section(markdown.read("docs/how-to/proxies.md"), "Proxies in a large fleet")
+def documented(heading: str) -> list[str]:
+    """The commands in a section of the manual's page on proxies."""
+    section = markdown.section(markdown.read("docs/appendix/proxies.md"), heading)
+    return re.findall(r"^\$ (.*)", section.replace("\\\n", " "), re.MULTILINE)
+
+
+def test_the_documented_proxy_before_a_member_with_tls_and_users(tmp_path: Path) -> None:
+    def run(command: str, folder: Path) -> None:
+        folder.mkdir(exist_ok=True)
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        subprocess.run(command, shell=True, cwd=folder, env=os.environ | {"PATH": path}, check=True)
+
+    cas, host = tmp_path / "ca", tmp_path / "host"
+    run("etcd-pyctl cert cluster --member m1=127.0.0.1", cas)
+    *issuing, start = (line.replace("10.0.1.1", "127.0.0.1") for line in documented("The gRPC proxy"))
+    run(" && ".join(issuing).replace("/etc/etcd-py/ca", str(cas)), host)
+    flags = (f"--cert-file={cas}/m1/server.crt", f"--key-file={cas}/m1/server.key")
+    trust = {"ca_file": str(cas / "ca.crt")}
+    with SecureEtcd("etcd-py", tmp_path, flags=flags, https=True) as member:
+        protect(member, **trust)
+        address = proxies.free_address()
+        start = re.sub(r"10\.0\.0\.1:2379\S+", member.address, start).replace("127.0.0.1:23790", address)
+        with (
+            Proxy("grpc-proxy", host, *start.split()[3:], address=address),
+            Client(f"https://{address}", user="app", password="app's password", **trust) as client,
+        ):
+            client.put("/app/db", "db1")
+            with pytest.raises(PermissionDenied):
+                client.get("/other")
+
+
+def test_a_fleet_survives_the_loss_of_each_member(tmp_path: Path) -> None:
+    """A gRPC proxy that registers itself, and the manual's gateway, with free ports for their addresses."""
     lines = [
-        line for block in markdown.blocks(section) for line in block.text.replace("\\\n", " ").splitlines()
+        "etcd-py grpc-proxy start --listen-addr 10.0.1.1:23790 --advertise-client-url 10.0.1.1:23790 "
+        "--endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 "
+        "--resolver-prefix /proxies --resolver-ttl 60 --dial-keepalive-time 10s",
+        "etcdctl --endpoints 10.0.1.1:23790 member list",
+        "curl -s http://10.0.1.1:23790/proxy/metrics | grep coalescing",
+        *documented("The gateway"),
+        "etcdctl --endpoints 127.0.0.1:23790 member list",
     ]
     with LiveCluster(tmp_path) as cluster, ExitStack() as stack:
         cluster.start()
         addresses = {f"10.0.0.{number}:2379": each.address for number, each in enumerate(cluster.members, 1)}
         addresses |= {each: proxies.free_address() for each in ("10.0.1.1:23790", "127.0.0.1:23790")}
         started, outputs = [], []
-        for line in (line[2:] for line in lines if line.startswith("$ ")):
-            for documented, free in addresses.items():
-                line = line.replace(documented, free)
+        for line in lines:
+            for printed, free in addresses.items():
+                line = line.replace(printed, free)
             words = line.split()
             if words[0] == "etcd-py":
                 address = words[words.index("--listen-addr") + 1]

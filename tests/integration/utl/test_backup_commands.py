@@ -1,4 +1,4 @@
-"""The commands of docs/how-to/backups.md, with a running server."""
+"""The commands of docs/how-to/backups.md and docs/appendix/by-hand.md, with a running server."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ from tests.markdown import blocks, code, read, rows, section
 from tests.waiting import wait_until
 
 REFUSED = "of another cluster, or of this one before it was restored"
-CHAPTER = section(read("docs/how-to/backups.md"), "Backups")
+PAGE = read("docs/how-to/backups.md")
+CHAPTER = section(PAGE, "Retention and verification")
+CHAPTER += section(read("docs/appendix/by-hand.md"), "Restoring all members")
 DOCUMENTED = "/var/backups/etcd-py"
 MOMENT = "2026-07-01T12:00:00Z"
 
@@ -39,7 +41,7 @@ def with_each_option() -> Iterator[list[str]]:
         if words[1] != "restore":
             yield words
             continue
-        for option, _ in rows(section(CHAPTER, "Restoring a cluster")):
+        for option, _ in rows(section(PAGE, "Restoring the cluster")):
             yield [*words[:3], "--data-dir", "", *shlex.split(" ".join(code(option)))]
 
 

@@ -65,7 +65,7 @@ def test_the_request_outlasts_a_start_without_a_quorum(site: Site) -> None:
     fill(first.gateway, site.features)
     site.kill()
     (block,) = markdown.blocks(
-        markdown.section(markdown.read("docs/reference/security.md"), "A lost password of root")
+        markdown.section(markdown.read("docs/how-to/security.md"), "A lost password of root")
     )
     (command,) = [line for line in block.text.splitlines() if "etcd-pyutl" in line]
     site.run(*command.replace("/var/lib/etcd-py", str(first.data_dir)).split()[1:], text="new")

@@ -1,5 +1,5 @@
 """A machine with backups is destroyed. A new one is restored to one second before a deletion, by the commands
-of docs/how-to/backups.md and docs/how-to/queries.md.
+of docs/how-to/backups.md, docs/appendix/by-hand.md and docs/appendix/queries.md.
 
 The tests depend on each other and run in the order of this file.
 """
@@ -18,7 +18,7 @@ from tests.packages.booted.test_operations import BACKUPS, QUERIES, commands
 
 ARCHIVE = "/var/backups/etcd-py"
 EXAMPLE = "2026-07-01T12:00:00Z"
-ENABLE, MAINTAIN, RESTORE = commands(BACKUPS)[:4], commands(BACKUPS)[4:7], commands(BACKUPS)[7:]
+ENABLE, MAINTAIN, RESTORE = map(commands, BACKUPS)
 COMPLETE_MS = (
     "curl -fs http://127.0.0.1:2379/metrics"
     " | awk '/^etcdpy_archive_complete_until_seconds / {printf \"%.0f\", $2 * 1000}'"

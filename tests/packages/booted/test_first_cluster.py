@@ -1,6 +1,6 @@
 """The ways to a first cluster, on four machines: member by member, by a discovery service, and by DNS.
 
-The commands for discovery are from docs/how-to/discovery.md. Each test begins with empty data directories.
+The commands for discovery are from docs/appendix/by-hand.md. Each test begins with empty data directories.
 """
 
 from __future__ import annotations
@@ -130,9 +130,9 @@ def test_v2_discovery(computers: list[Computer], service: Computer) -> None:
     """The first member waits for longer than systemd's time limit."""
     first, *others = three = computers[:3]
     on_all(three, reset)
-    create, *start = commands(DISCOVERY)[:3]
-    url = first.shell(create)
-    script = " && ".join(start).replace("URL", url)
+    url = first.shell("curl -fsS http://10.0.0.4:2379/new?size=3")
+    setting = f'ETCD_DISCOVERY="{url}"'
+    script = f"echo '{setting}' >>/etc/etcd-py/etcd-py.conf && systemctl --no-block start etcd-py"
     first.write("/etc/systemd/system/etcd-py.service.d/quick.conf", "[Service]\nTimeoutStartSec=8s\n")
     first.shell(f"systemctl daemon-reload && {script}")
     first.wait_for("systemctl status etcd-py | grep 'waiting for discovery 1/3: m1'")
@@ -147,7 +147,7 @@ def test_v2_discovery(computers: list[Computer], service: Computer) -> None:
 def test_v3_discovery(computers: list[Computer], service: Computer) -> None:
     three = computers[:3]
     on_all(three, reset)
-    create, *start = commands(DISCOVERY)[3:]
+    create, *start = commands(DISCOVERY)
     token = three[0].shell(f"{create} --command-timeout {SCENARIO_S}s").strip()
     on_all(three, lambda computer: computer.shell(" && ".join(start).replace("NAME", token)))
     assert_cluster(three)
@@ -156,7 +156,7 @@ def test_v3_discovery(computers: list[Computer], service: Computer) -> None:
 
 @pytest.fixture
 def name_server(network: Network) -> Iterator[None]:
-    """dnsmasq at 10.0.0.4, with the records of the document."""
+    """dnsmasq at 10.0.0.4, with records for members and clients."""
     command = ["ip", "netns", "exec", network.hosts[3].namespace, DNSMASQ, "-k", "-R", "-h", "--user=root"]
     command += ["--conf-file=/dev/null", "--pid-file=", "--local=/example.com/"]
     for number in (1, 2, 3):

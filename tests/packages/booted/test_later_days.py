@@ -88,8 +88,8 @@ class Cluster:
         connect_by_ssh(computer, computer.name, self.site["admin"])
         computer.write("/srv/shell", "FOLDER=/srv\n")
         computer.shell("yum -y install etcd-py etcd-py-agent")
-        follow(computer, commands("encryption", "Encrypting a member")[0])
-        follow_page(computer, section("encryption", "Preparing a new host"))
+        follow(computer, commands("security", "Encrypting a member")[0])
+        follow_page(computer, section("security", "Preparing a new host"))
 
 
 @pytest.fixture(scope="module")
@@ -109,10 +109,14 @@ def test_the_second_day(cluster, site):
     site["m2"].wait_for(f"grep -r {SECRET} /var/backups")
 
 
+def test_the_checks_by_hand(site):
+    follow_page(site["m1"], section("monitoring", "Checking the cluster"))
+
+
 def test_encryption(cluster, site):
     for heading in ("Installing the package", "Encrypting a member"):
         for name in MEMBERS:
-            follow_page(site[name], section("encryption", heading))
+            follow_page(site[name], section("security", heading))
     site["m2"].shell("systemctl start etcd-py-backup")
     cluster.assert_well()
     cluster.assert_encrypted()
@@ -152,7 +156,7 @@ def test_the_replacement_of_a_member(cluster, site):
 
 def test_a_lost_quorum(cluster, site):
     cluster.lose("m2", "m3")
-    follow_page(site["m1"], section("recovery", "When the quorum is permanently lost").replace(HEALTHY, ""))
+    follow_page(site["m1"], section("backups", "When the quorum is permanently lost").replace(HEALTHY, ""))
     cluster.replace_agents("m2", "m3")
     site["m1"].shell("systemctl restart etcd-py")
     cluster.assert_well()
@@ -167,8 +171,8 @@ def test_a_restore_on_new_machines(cluster, site):
     shutil.copy(site["m1"].root / "etc/etcd-py/archive.key", backup)
     cluster.lose(*MEMBERS)
     shutil.copytree(backup, site["m1"].root / "srv/backup")
-    (usual,) = commands("setup", "Restoring on new machines")
-    (encrypted,) = commands("encryption", "Restoring an encrypted archive")
+    (usual,) = commands("backups", "Restoring the cluster")
+    (encrypted,) = commands("backups", "Restoring an encrypted archive")
     (plain,) = (line for line in usual.splitlines(keepends=True) if "backup restore" in line)
     follow(site["m1"], usual.replace(plain, encrypted))
     cluster.replace_agents(*MEMBERS)

@@ -128,7 +128,7 @@ def test_a_restore_on_new_machines(site, make):
         site[name].shell("yum -y install etcd-py")
     shutil.copytree(agent.root / "srv/backup", site["m1"].root / "srv/backup")
     (block,) = markdown.blocks(
-        markdown.section(markdown.read("docs/how-to/setup.md"), "Restoring on new machines")
+        markdown.section(markdown.read("docs/how-to/backups.md"), "Restoring the cluster")
     )
     for line in block.text.splitlines():
         if " invite " not in line:  # The new machines have no keys for ssh.

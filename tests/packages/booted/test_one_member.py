@@ -53,7 +53,7 @@ def m1(make, network):
 
 def credential():
     """The drop-in that gives the member its key."""
-    blocks = markdown.blocks(markdown.read("docs/how-to/encryption.md"))
+    blocks = markdown.blocks(markdown.read("docs/how-to/security.md"))
     return next(block.text for block in blocks if "LoadCredential" in block.text)
 
 

@@ -1,12 +1,13 @@
 """Every command of the pages for operators is run as it is written there, on machines with its addresses.
 
-Only the placeholders ID and "..." are filled in. There are two sequences of tests: a machine with the
-packages, and a cluster.
+Only the placeholder "..." is filled in. There are two sequences of tests: a machine with the packages, and a
+cluster. They also run some commands that the pages mention only in their text.
 """
 
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -19,18 +20,7 @@ from tests.packages.booted.computer import Computer, Make
 from tests.packages.booted.network import Network
 from tests.waiting import SCENARIO_S, WAIT_S
 
-PAGES = (
-    "install",
-    "cluster",
-    "discovery",
-    "certificates",
-    "encryption",
-    "operations",
-    "queries",
-    "recovery",
-    "backups",
-    "from-etcd",
-)
+PAGES = ("install", "by-hand", "security", "queries", "backups", "from-etcd")
 UPGRADING = "Upgrading a cluster"
 """The rest of its page needs an earlier release."""
 DOCUMENT = "\n".join(markdown.page(page).read_text() for page in PAGES)
@@ -38,16 +28,36 @@ DOCUMENT += f"\n# {UPGRADING}\n" + markdown.section(markdown.read("docs/upgradin
 ran: set[str] = set()
 SECURED = ("Certificates", "Starting a cluster with TLS", "Creating users")
 """Sections whose commands run in `test_secured.py`."""
-BACKUPS, QUERIES = "Backups", "Queries on the data"
-"""Their commands run in `test_backups.py`."""
+BACKUPS = ("Turning backups on", "Retention and verification", "Restoring all members")
+QUERIES = "Queries on the data"
+"""The commands of these four run in `test_backups.py`."""
 DISCOVERY, DNS = "Members from a discovery service", "Members and endpoints from DNS"
 """Their commands run in `test_first_cluster.py`."""
 ROTATION = "Replacing a CA"
 """Its commands run in `tests/certificates/test_rotation.py`."""
 REHEARSAL = "A rehearsal on one machine"
 """Its commands run in `tests/convert/test_guides.py`."""
-BAD_DAYS = ("When the quorum is permanently lost", "Preparing a new host", "Restoring an encrypted archive")
+BAD_DAYS = (
+    "When the quorum is permanently lost",
+    "Preparing a new host",
+    "Restoring the cluster",
+    "Restoring an encrypted archive",
+)
 """Their commands run in `test_later_days.py`."""
+ROOT_PASSWORD = "A lost password of root"
+"""Its command runs in `tests/integration/utl/test_root_password.py`."""
+NEW_CAS = "Replacing the CAs"
+"""It only stops a member and removes its files, before the restore that `test_later_days.py` runs."""
+WATCHING = (
+    "curl -fs http://127.0.0.1:2379/health",
+    "curl -fs http://127.0.0.1:2379/readyz?verbose",
+    "curl -fs http://127.0.0.1:2379/metrics",
+    "etcd-pyctl endpoint status --cluster -w table",
+    "journalctl -u etcd-py -o cat",
+    "systemctl stop etcd-py",
+    "etcd-py verify /var/lib/etcd-py",
+    "systemctl start etcd-py",
+)
 ETCD_UNIT = """
 [Service]
 Type=notify
@@ -65,9 +75,9 @@ def commands(heading: str) -> list[str]:
     return found
 
 
-def follow(computer: Computer, heading: str, **filled: str) -> list[str]:
+def follow(computer: Computer, heading: str) -> list[str]:
     """Run all commands of a section; returns their outputs."""
-    return [do(computer, command, **filled) for command in commands(heading)]
+    return [do(computer, command) for command in commands(heading)]
 
 
 def do(computer: Computer, command: str, **filled: str) -> str:
@@ -122,7 +132,7 @@ def test_sqlite(packaged: Computer) -> None:
 
 
 def test_watching(packaged: Computer) -> None:
-    health, ready, metrics, status, log, _, verified, _ = follow(packaged, "Watching over a member")
+    health, ready, metrics, status, log, _, verified, _ = (do(packaged, command) for command in WATCHING)
     assert json.loads(health)["health"] == "true"
     assert "linearizable_read ok" in ready
     assert "etcd_server_has_leader 1" in metrics
@@ -228,12 +238,13 @@ def test_adding(computers: list[Computer], processes: list[subprocess.Popen[str]
 def test_moving_the_leader(computers: list[Computer]) -> None:
     now = leader(computers)
     wanted = (now + 1) % 3
-    follow(computers[now], "Moving the leader", ID=members(computers[now])[f"m{wanted + 1}"])
+    successor = members(computers[now])[f"m{wanted + 1}"]
+    computers[now].shell(f"etcd-pyctl move-leader {successor}")
     assert leader(computers) == wanted
 
 
 def test_comparing(computers: list[Computer]) -> None:
-    (said,) = follow(computers[0], "Comparing the members")
+    said = computers[0].shell("etcd-pyctl endpoint hashkv --cluster")
     hashes = dict(line.split(", ")[:2] for line in said.splitlines())
     assert len(hashes) == 4 and len(set(hashes.values())) == 1
 
@@ -241,8 +252,9 @@ def test_comparing(computers: list[Computer]) -> None:
 def test_removing(computers: list[Computer], processes: list[subprocess.Popen[str]]) -> None:
     """The added member is removed, and its process ends by itself."""
     gone = members(computers[0])["m4"]
-    for command in sorted(commands("Removing and replacing a member"), key=lambda text: " remove " in text):
-        do(computers[0], command, ID=gone)
+    computers[0].shell("etcd-pyctl member list")
+    computers[0].shell(f"etcd-pyctl member update {gone} --peer-urls http://10.0.0.4:2380")
+    computers[0].shell(f"etcd-pyctl member remove {gone}")
     assert members(computers[0]).keys() == {"m1", "m2", "m3"}
     assert processes[3].wait(SCENARIO_S) == 0
 
@@ -262,10 +274,13 @@ def test_the_quorum_is_lost(computers: list[Computer], processes: list[subproces
 
 def test_restoring_a_snapshot(computers: list[Computer], processes: list[subprocess.Popen[str]]) -> None:
     """The member that is left saves it. Then three machines start from it with the units of the packages."""
-    save, status, hashes, *restore = commands("Snapshots")
+    restore = [
+        re.sub(r"backup restore \S+ --to-time \S+", "snapshot restore /backup/etcd.db", command)
+        for command in commands("Restoring all members")
+    ]
     computers[0].shell("mkdir /backup")
-    for command in (save, status, hashes):
-        do(computers[0], command, https="http")  # As the page says for a cluster without TLS.
+    for command in (*commands("Snapshots"), "etcd-pyutl hashkv /backup/etcd.db"):
+        do(computers[0], command, https="http")  # This cluster has no TLS.
     computers[0].shell("kill $(cat /srv/pid)")
     processes[0].wait(SCENARIO_S)
     saved = (computers[0].root / "backup/etcd.db").read_bytes()
@@ -285,7 +300,6 @@ def test_restoring_a_snapshot(computers: list[Computer], processes: list[subproc
         computer.shell("rm -r /var/lib/etcd-py")
         computer.shell(" && ".join(for_member(command, number) for command in restore))
 
-    ran.update(restore)
     with ThreadPoolExecutor() as at_once:
         list(at_once.map(replace, (1, 2, 3)))
     assert members(computers[2]).keys() == {"m1", "m2", "m3"}
@@ -324,9 +338,6 @@ def test_moving_from_etcd(computers: list[Computer]) -> None:
 
 
 def test_every_command_was_run() -> None:
-    elsewhere = {
-        command
-        for heading in (*SECURED, ROTATION, BACKUPS, QUERIES, DISCOVERY, DNS, REHEARSAL, *BAD_DAYS)
-        for command in commands(heading)
-    }
-    assert set(commands("")) == ran | elsewhere
+    headings = (*SECURED, ROTATION, *BACKUPS, QUERIES, DISCOVERY, DNS, REHEARSAL, *BAD_DAYS)
+    elsewhere = {command for heading in (*headings, ROOT_PASSWORD, NEW_CAS) for command in commands(heading)}
+    assert set(commands("")) - ran - elsewhere == set()

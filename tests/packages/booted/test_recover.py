@@ -103,7 +103,7 @@ def test_the_former_members_join_again_and_stay(hosts: list[Computer]) -> None:
         assert first.shell(SETTINGS) == settings
     for computer in hosts[1:]:
         switch_on(computer)
-    follow(hosts, "recovery", "When the quorum is permanently lost")
+    follow(hosts, "backups", "When the quorum is permanently lost")
     first.shell("systemctl restart etcd-py")
     first.wait_for(HEALTHY)
     for computer in hosts:

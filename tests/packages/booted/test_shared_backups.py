@@ -36,7 +36,7 @@ def members(make: Make, device: Path) -> Iterator[list[Computer]]:
 
 
 def add_credentials(computer: Computer) -> None:
-    section = markdown.section(markdown.read("docs/how-to/encryption.md"), "Keys as credentials")
+    section = markdown.section(markdown.read("docs/how-to/security.md"), "Keys as credentials")
     data, archive = (block.text for block in markdown.blocks(section))
     computer.write("/etc/systemd/system/etcd-py.service.d/override.conf", f"{data}\n{archive}")
     computer.write("/etc/systemd/system/etcd-py-backup.service.d/override.conf", archive)
