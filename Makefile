@@ -91,7 +91,7 @@ bench-fleet: setup-bench ## a rollout with 30, 300 and 3,000 hosts: time, calls 
 bench-growth: setup-bench ## the cost of template functions and commands at ten times the usual input
 	@$(PYTHON) -m benchmarks.growth $(ARGS)
 
-screenshots: setup-test-all ## take a picture of each view of the console: docs/images
+screenshots: setup-test-all ## take the pictures of the console for the manual: docs/images
 	@$(PYTHON) -m tests.console.screenshots docs/images
 
 wheels: setup ## build the client library's own wheel, etcd-py-client: build/wheels

@@ -10,7 +10,7 @@
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 if [ -z "${TO:-}" ] || [ -z "${BASEURL:-}" ] || [ -z "${SIGN_AS:-}" ]; then
-    echo "publish: expected make publish TO=FOLDER BASEURL=URL SIGN_AS=KEY; see docs/how-to/publishing.md" >&2
+    echo "publish: expected make publish TO=FOLDER BASEURL=URL SIGN_AS=KEY; see docs/how-to/install.md" >&2
     exit 2
 fi
 if ! printf '%s\n' "$BASEURL" | grep -Eqx '(https?|ftp|file)://[^[:space:]]+'; then

@@ -1,6 +1,6 @@
 """Keys and services in the shapes that consul-template gives them, with its field names. Pure.
 
-A service is what the agents register (docs/reference/services.md): the keys ``/services/NAME/HOST``.
+A service is what the agents register (docs/how-to/services.md): the keys ``/services/NAME/HOST``.
 """
 
 from __future__ import annotations

@@ -592,7 +592,7 @@ def notices(cluster: Cluster) -> Iterator[str]:
     if warned := [(f"{name} on {host}", text) for host, agent in running for name, text in agent.warnings]:
         yield f"{_listed([place for place, _ in warned])}: {warned[0][1]}; see etcd-pyctl fleet"
     if untested := sorted({name for _, agent in running for name in agent.untested}):
-        yield f"neither a probe nor a health check protects {_listed(untested)}; see docs/reference/probes.md"
+        yield f"neither a probe nor a health check protects {_listed(untested)}; see docs/how-it-works.md"
 
 
 def _listed(names: Sequence[str]) -> str:

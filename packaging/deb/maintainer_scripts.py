@@ -1,7 +1,7 @@
 """The maintainer scripts of a Debian package, derived from its files: units, users, owners, runtime folders.
 
 They do what debhelper's do with `dh_installsystemd --no-enable --no-start`, and so respect policy-rc.d and
-run without a booted systemd. docs/how-to/install.md describes their effects.
+run without a booted systemd. packaging/README.md describes their effects.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-/** The documents that agents write (docs/reference/fleet.md). Any host may write anything, so each field is converted. */
+/** The documents that agents write (etcd_agent/rollout/DESIGN.md). Any host may write anything, so each field is converted. */
 
 import { type Bytes, escaped, toText } from "./bytes";
 import type { Pair } from "./files";

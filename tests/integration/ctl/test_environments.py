@@ -13,6 +13,7 @@ import pytest
 from etcd_client import Client, LiveConfig
 from etcd_client._tools.secrets import Secrets
 from etcd_ctl.data.environments import SharedSecrets
+from tests import markdown
 from tests.ctl import run_ctl
 from tests.live import LiveServer
 
@@ -266,7 +267,7 @@ def test_nested_files_that_are_refused(store, line, status, reason):
 
 
 def test_the_examples_of_the_manual(store):
-    text = (ROOT / "docs/how-to/environments.md").read_text()
+    text = markdown.section(markdown.read("docs/how-to/environments.md"), "From a file to production")
     for name, content in re.findall(r"```yaml\n# (\S+)\n(.*?)```", text, re.DOTALL):
         Path(name).write_text(content)
     examples = re.findall(r"^\$ etcd-pyctl (.*)\n((?:[^$`\n].*\n)*)", text, re.MULTILINE)

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/how-to/pipelines.md, with one host in staging and two in production."""
+"""Runs the pipeline of docs/how-to/environments.md, with one host in staging and two in production."""
 
 from __future__ import annotations
 
@@ -15,20 +15,36 @@ from etcd_ctl.setup import permissions
 from etcd_fleet.setup import files
 from etcd_fleet.setup.accounts import Accounts
 from tests.ctl import run_ctl
-from tests.integration.ctl.test_proposals_page import assert_printed
+from tests.integration.ctl.test_proposal_review import assert_printed
 from tests.integration.fleet_support import AgentFleet
 from tests.limits import CTL_VARIABLES, with_agent_limits
-from tests.markdown import blocks, read
+from tests.markdown import blocks, read, section
 from tests.servers import start_server
 from tests.waiting import WAIT_S, wait_until
 
-PAGE = blocks(read("docs/how-to/pipelines.md"))
+PAGE = blocks(section(read("docs/how-to/environments.md"), "A pipeline"))
+USERS = {"As an administrator:": "root", "As `ci`:": "ci", "As `ann`:": "ann"}
+PROMOTION = "$ etcd-pyctl rollout promote shop-production --resource shop --rollout 2\n"
+WITH_A_SECOND_AUTHOR = """\
+$ etcd-pyctl --user root user grant-role bob shop-production-approver
+$ etcd-pyctl --user bob put /shop/production/ttl 5 -m "shorter cache" --wait
+paused: shop-production: rollout shop #3
+$ etcd-pyctl rollout promote shop-production --resource shop --rollout 2
+Error: the latest rollout of shop is #3
+$ etcd-pyctl rollout status
+rollout  shop #3: PAUSED: wave 1 of 2 is done
+change   revision 1210 by ann: /shop/production/pool (approved proposal 1204 of ci: for the sale)
+change   revision 1230 by bob: /shop/production/ttl (shorter cache)
+$ etcd-pyctl rollout promote shop-production --resource shop --rollout 3
+"""
+"""In the place of Ann's promotion: Bob writes during the pause, and her command must not release that."""
 STATUSES = {"Error: the change": 7, "Error": 1, "paused": 6}
 
 
 def configure(fleet, name, url):
     folder = fleet.folder / name
-    agent, resource = (block.text for block in PAGE if block.language == "toml")
+    (resource,) = (block.text for block in PAGE if block.language == "toml")
+    agent = '[host]\nlabels = { env = "production" }\n'
     agent += '[rollout]\ngroup = "shop-%{env}"\nanswer_plans = true\n[report]\nenabled = true\n'
     if name == "h00":
         agent = agent.replace("production", "staging")
@@ -104,7 +120,9 @@ def test_each_command_of_the_page(tmp_path, monkeypatch):
         ctl(refusal.split("`")[1])
 
         numbers = {}
-        text = "".join(block.text for block in PAGE if block.language == "console")
+        terminals = (block for block in PAGE if block.language == "console")
+        text = "".join(f"$ export ETCDCTL_USER={USERS[block.before]}\n{block.text}" for block in terminals)
+        text = text.replace(PROMOTION, WITH_A_SECOND_AUTHOR)
         # A host that starts late has a first rollout of its own.
         text = re.sub(r"(#|--rollout )(\d)", lambda found: f"{found[1]}{int(found[2]) + first - 1}", text)
         for line, *expected in (step.splitlines() for step in re.split(r"(?m)^\$ ", text)[1:]):

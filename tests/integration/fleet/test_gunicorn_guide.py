@@ -1,4 +1,4 @@
-"""Runs docs/how-to/gunicorn.md with a store, agent, nginx and gunicorn. A shell function is systemctl.
+"""Runs the example of docs/how-to/services.md with nginx and gunicorn. A shell function is systemctl.
 
 The store has no users; tests/packages/booted/test_one_member.py runs the guide with an invited program.
 """
@@ -24,6 +24,7 @@ from tests.limits import expiring, with_agent_limits
 from tests.servers import free_ports, start_server
 from tests.waiting import SCENARIO_S, WAIT_S, wait_until
 
+GUIDE = markdown.section(markdown.read("docs/how-to/services.md"), "Restarting gunicorn without downtime")
 BIN = Path(sys.executable).parent
 NGINX = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
 # Without retries, each request that nginx sends to a stopped instance fails.
@@ -111,9 +112,7 @@ def test_no_request_fails_while_the_instances_restart(tmp_path, spawn):
         local = {"/srv/shop/venv/bin": BIN, "8080": site}
         local |= {"/srv/": f"{tmp_path}/srv/", "/etc/": f"{tmp_path}/etc/", "/var/cache/shop": tmp_path}
         local |= dict(zip(("8001", "8002", "8003"), ports, strict=True))
-        page = re.sub(
-            "|".join(local), lambda found: str(local[found[0]]), markdown.read("docs/how-to/gunicorn.md")
-        )
+        page = re.sub("|".join(local), lambda found: str(local[found[0]]), GUIDE)
         blocks = markdown.blocks(page)
         save_files(blocks, tmp_path, store.url)
         (start,) = (block.text.replace("$ ", "") for block in blocks if "systemctl start" in block.text)

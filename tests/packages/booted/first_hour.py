@@ -14,6 +14,8 @@ PAGE = markdown.read("docs/tutorials/first-hour.md").replace(
     "https://packages.example.com/etcd-py/rpm", "file:///srv/etcd-py"
 )
 PLACES = {"On `m1`:": ("m1",), "On each host:": ("m1", "m2", "m3")}
+_VARYING = re.compile(r"(?<=nginx #)\d+|m\d(?=: the change waits| rolled it back)")
+"""In an output: the number of a rollout, and the host that was chosen as the canary."""
 
 
 def prepare(computer: Computer) -> None:
@@ -36,13 +38,13 @@ def follow_blocks(site: dict[str, Computer], text: str) -> None:
 def follow(computer: Computer, text: str) -> None:
     """Run the commands of a block, as in one shell: its folder and variables are kept in a file.
 
-    A command that is shown with its output changes nothing, and is repeated until it prints this output.
+    A command that is shown with its output can be repeated, and is until it prints this output.
     """
     for entry in re.split(r"^\$ ", text.replace("\\\n", " "), flags=re.MULTILINE)[1:]:
         command, _, expected = entry.partition("\n")
         script = f'set -e; . /srv/shell; cd "$FOLDER"; {command}'
         if expected:
-            wait_for_output(computer, f"exec 2>&1; {script}", expected)
+            wait_for_output(computer, f"exec 2>&1; {script}", _VARYING.sub("...", expected))
         else:
             print(computer.shell(f'{script} || exit; export FOLDER="$PWD"; export -p >/srv/shell'))
 

@@ -13,7 +13,7 @@ from tests.packages.booted.computer import Computer
 from tests.packages.booted.first_hour import follow
 
 SECOND_DAY = markdown.read("docs/tutorials/second-day.md")
-GUNICORN = markdown.read("docs/how-to/gunicorn.md")
+GUNICORN = markdown.section(markdown.read("docs/how-to/services.md"), "Restarting gunicorn without downtime")
 _TIMES_AND_REVISIONS = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|(?<=revision )\d+")
 
 

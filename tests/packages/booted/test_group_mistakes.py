@@ -164,7 +164,7 @@ def judge(site):
     judge, first, admin = Judge(site), site["m1"], site["admin"]
     with ThreadPoolExecutor() as at_once:
         list(at_once.map(prepare, [site[name] for name in HOSTS]))
-        follow_blocks(site, PAGE[: PAGE.index("## One more host")])
+        follow_blocks(site, PAGE[: PAGE.index("## Make two mistakes")])
         first.shell("systemctl stop prometheus")  # It only takes the processor from the others.
         list(at_once.map(add_services, [site[name] for name in HOSTS]))
     for name, value in SETTINGS.items():

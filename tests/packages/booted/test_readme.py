@@ -1,27 +1,18 @@
-"""The terminal on the README's first screen is run line by line, on a host with nginx."""
+"""The terminal on the README's first screen is run line by line, on the three hosts of the first hour."""
 
-import re
+from concurrent.futures import ThreadPoolExecutor
 
 from tests import markdown
-
-SITE = """
-upstream app { server 127.0.0.1:8008; }
-server { listen 80; location / { proxy_pass http://app; } }
-server { listen 8008; return 200 "blue\\n"; }
-server { listen 8009; return 200 "green\\n"; }
-"""
+from tests.packages.booted.first_hour import PAGE, follow, follow_blocks, prepare
 
 
-def test_nginx_follows_a_put(make):
-    host = make("web")
-    host.write("/etc/nginx/sites-available/default", SITE)
-    host.shell("systemctl start nginx")
-    (block,) = [block for block in markdown.blocks(markdown.read("README.md")) if "# yum " in block.text]
-    for entry in re.split(r"^# ", block.text, flags=re.MULTILINE)[1:]:
-        command, _, expected = entry.partition("\n")
-        if expected:
-            host.wait_for(f'test "$({command}\n)" = {expected}')
-        else:
-            host.shell(command)
-    # After a reload, nginx's old workers accept connections beside the new ones for a moment.
-    host.wait_for('test "$(curl localhost)" = green')
+def test_a_good_value_is_followed_and_two_bad_ones_are_stopped(site):
+    hosts = [site[name] for name in ("m1", "m2", "m3")]
+    with ThreadPoolExecutor() as at_once:
+        list(at_once.map(prepare, hosts))
+    follow_blocks(site, PAGE[: PAGE.index("## 5. ")])
+    site["m1"].wait_for("test $(etcd-pyctl fleet | grep -c 'nginx  *APPLIED') = 3")
+    (block,) = [block for block in markdown.blocks(markdown.read("README.md")) if "--wait" in block.text]
+    follow(site["m1"], block.text)
+    for host in hosts:
+        host.wait_for("test $(curl -s -H 'Host: example.com' 127.0.0.1) = green")

@@ -1,6 +1,6 @@
-"""docs/how-to/rotate-password.md as printed, with PostgreSQL and an application that needs 20 s to start.
+"""The rotation in docs/how-to/application.md, with PostgreSQL and an application that needs 20 s to start.
 
-The tests run in the order of this file.
+The resource has no probe, so a wrong password reaches the canary. The tests run in the order of this file.
 """
 
 import pytest
@@ -8,9 +8,53 @@ import pytest
 from tests import markdown
 from tests.packages.booted.network import Network
 
-STORE, RESOURCE, UNIT, GROUP, SET_UP, ROTATE, UNDO = (
-    block.text for block in markdown.blocks(markdown.read("docs/how-to/rotate-password.md"))
-)
+PAGE = markdown.read("docs/how-to/application.md")
+STORE = markdown.blocks(markdown.section(PAGE, "A database connection"))[0].text
+ROTATE, UNDO = (block.text for block in markdown.blocks(markdown.section(PAGE, "Rotating the password")))
+RESOURCE = """
+[resource]
+prefix = "/app"
+keys   = ["/databases"]
+
+[[template]]
+src       = "database:env.j2"
+dest      = "/etc/app/database.env"
+mode      = "0640"
+group     = "app"
+sensitive = true
+
+[plugins.database]
+
+[reload]
+unit   = "app.service"
+action = "restart"
+
+[health]
+http = "http://127.0.0.1:8080/healthz"
+
+[rollout]
+bake = "60s"
+"""
+UNIT = """
+[Unit]
+After=etcd-py-agent.service
+
+[Service]
+EnvironmentFile=/etc/app/database.env
+"""
+GROUP = """
+[rollout]
+group  = "web"
+canary = 1
+
+[report]
+enabled = true
+"""
+SET_UP = r"""mkdir -p /etc/app /etc/systemd/system/etcd-py-agent.service.d
+printf '[Service]\nReadWritePaths=-/etc/app\n' >/etc/systemd/system/etcd-py-agent.service.d/app.conf
+etcd-py-agent check-config
+systemctl daemon-reload && systemctl restart etcd-py-agent
+"""
 APPLICATION = """
 import http.server, os, subprocess, time
 class Handler(http.server.BaseHTTPRequestHandler):

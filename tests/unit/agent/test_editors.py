@@ -36,7 +36,8 @@ def examples() -> Iterator[tuple[str, str, str]]:
         yield "resource", name, sample.text
     for path in (
         *ROOT.glob("plugins/*/README.md"),
-        *(ROOT / f"docs/reference/{name}.md" for name in ("agent-settings", "services")),
+        ROOT / "docs/reference/agent-settings.md",
+        *(ROOT / f"docs/how-to/{name}.md" for name in ("application", "environments", "services")),
     ):
         for block in markdown.blocks(path.read_text()):
             if block.language == "toml":

@@ -131,11 +131,11 @@ def test_a_group() -> None:
     assert document["halted"] and document["halt"]["host"] == "web1"
 
 
-# --- docs/reference/fleet.md --------------------------------------------------------------------------------
+# --- docs/how-it-works.md -----------------------------------------------------------------------------------
 
 
 def test_the_table_in_the_guide() -> None:
-    text = markdown.section(markdown.read("docs/reference/fleet.md"), "What hosts report")
+    text = markdown.section(markdown.read("docs/how-it-works.md"), "The states of a resource")
     (example,) = (block.text for block in markdown.blocks(text) if block.language == "text")
 
     def host(
@@ -143,7 +143,7 @@ def test_the_table_in_the_guide() -> None:
     ) -> HostReports:
         about: dict[str, Any] | None = None if error else {}
         told = report(state, since=NOW - seconds, revision=revision, hash=files, error=error)
-        return HostReports(f"web-eu-{number}", about, {"nginx": told})
+        return HostReports(f"m{number}", about, {"nginx": told})
 
     hosts = [
         host(1, "APPLIED", 192, 4711, "9f3c01ab"),
@@ -155,5 +155,5 @@ def test_the_table_in_the_guide() -> None:
 
 
 def test_every_state_is_explained() -> None:
-    text = markdown.section(markdown.read("docs/reference/fleet.md"), "What hosts report")
+    text = markdown.section(markdown.read("docs/how-it-works.md"), "The states of a resource")
     assert {cells[0] for cells in markdown.rows(text)} >= set(State.__members__)

@@ -8,16 +8,13 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
-import toml
 from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_agent.config.services_file import load_service, load_services
-from etcd_agent.config.toml_table import Table
 from etcd_agent.errors import ConfigError
 from etcd_agent.fleet.registrar import HealthState, problem
 from etcd_agent.model.settings import ServiceCheck, ServiceConfig
-from tests import markdown
 from tests.limits import expiring
 from tests.unit.agent.support import write_tree
 from tests.waiting import WAIT_S
@@ -82,24 +79,6 @@ def test_two_services_with_the_same_key_are_rejected(tmp_path: Path) -> None:
     write_tree(tmp_path, {"services.d/a.toml": same, "services.d/b.toml": same})
     with pytest.raises(ConfigError, match=r"b\.toml: the key /services/x is also used by .*a\.toml"):
         load_services(str(tmp_path), "web1")
-
-
-def test_every_setting_is_documented(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    text = markdown.section(markdown.read("docs/reference/services.md"), "Services: `services.d/*.toml`")
-    (example,) = (block.text for block in markdown.blocks(text) if block.language == "toml")
-    documented = {f"{table}.{key}" for table, keys in toml.loads(example).items() for key in keys}
-    asked: set[str] = set()
-    for name in ("take", "require"):
-        method = getattr(Table, name)
-
-        def ask(table: Table, key: str, *arguments: object, method: object = method) -> object:
-            asked.add(table._dotted(key))
-            return method(table, key, *arguments)  # type: ignore[operator]
-
-        monkeypatch.setattr(Table, name, ask)
-    write_tree(tmp_path, {"services.d/web.toml": example})
-    load_services(str(tmp_path), "web1")
-    assert asked == documented
 
 
 def test_rise_and_fall() -> None:

@@ -19,7 +19,7 @@ from tests.waiting import WAIT_S
 
 
 def test_the_formats_of_the_manual():
-    section = markdown.section(markdown.read("docs/reference/services.md"), "Services of other frameworks")
+    section = markdown.section(markdown.read("docs/how-to/services.md"), "Services of other frameworks")
     values = re.findall(r"`([^`]+)` \|$", section, re.MULTILINE)
     assert [parse("a", value).address for value in values] == ["10.0.0.7:80"] * 6
     assert not any(map(is_override, values))

@@ -1,7 +1,7 @@
 """The program that reads a file for the console's Import, with the code of `etcd-pyctl apply`.
 
 It runs in a process of its own (`imports.py`), from one JSON object on standard input to one on standard
-output; docs/reference/console.md describes both. It has no access to the store.
+output. It has no access to the store.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Runs docs/how-to/proposals.md: three members with TLS and users, and three agents in a rollout."""
+"""Proposals from the roles to the rollout: three members with TLS and users, and three agents."""
 
 from __future__ import annotations
 
@@ -15,13 +15,74 @@ from tests.ctl import Done, run_ctl
 from tests.integration.ctl.tls_members import PASSWORD, member, running
 from tests.integration.fleet_support import AgentFleet
 from tests.limits import CTL_VARIABLES
-from tests.markdown import blocks, read
 from tests.tls import Issuer
 from tests.waiting import WAIT_S, wait_until
 
-PAGE = blocks(read("docs/how-to/proposals.md"))
+RESOURCE = """
+[resource]
+name = "shop"
+keys = ["/shop"]
+
+[[template]]
+src = "shop.j2"
+dest = "/etc/shop/shop.conf"
+
+[check]
+cmd = ["grep", "-qx", "pool = [0-9]*", "{{src}}"]
+"""
+TRANSCRIPT = """
+$ export ETCDCTL_USER=root
+$ etcd-pyctl proposal roles /shop/ | sh -e
+$ etcd-pyctl user grant-role dev shop-proposer
+$ etcd-pyctl user grant-role ops shop-approver
+$ etcd-pyctl user grant-role web shop-reader
+$ etcd-pyctl put /shop/pool 20
+$ export ETCDCTL_USER=dev
+$ etcd-pyctl put /shop/pool 50
+Error: etcdserver: permission denied
+$ etcd-pyctl put /shop/pool 50 --propose -m "more connections for the sale"
+proposal 1204 waits for approval
+$ export ETCDCTL_USER=ops
+$ etcd-pyctl proposal list
+┌────────┬───────┬──────────┬────────┬──────┬───────────────────────────────┐
+│ NUMBER │ STATE │ PROPOSER │ FOLDER │ KEYS │             NOTE              │
+├────────┼───────┼──────────┼────────┼──────┼───────────────────────────────┤
+│ 1204   │ open  │ dev      │ /shop/ │ 1    │ more connections for the sale │
+└────────┴───────┴──────────┴────────┴──────┴───────────────────────────────┘
+$ etcd-pyctl proposal show 1204
+proposal 1204
+proposer: dev
+note:     more connections for the sale
+~ /shop/pool
+--- /shop/pool (now)
++++ /shop/pool (proposed)
+@@ -1 +1 @@
+-20
++50
+$ etcd-py-agent plan --proposal 1204 || test $? = 6
+-pool = 20
++pool = 50
+Plan: 1 of 1 resource would change: 0 files to create, 1 to change, 0 to remove. No check failed.
+$ etcd-pyctl proposal approve 1204 --yes
+proposal 1204 was approved at revision 1210
+$ etcd-pyctl log /shop/ -n 1
+revision 1210  2026-12-22 10:00:05 by ops: approved proposal 1204 of dev: more connections for the sale
+  ~ /shop/pool
+$ etcd-pyctl rollout status web --wait
+$ etcd-pyctl --user dev put /shop/pool 500 --propose
+proposal 1230 waits for approval
+$ etcd-pyctl proposal reject 1230 -m "the database takes only 100"
+$ etcd-pyctl log /_proposals/shop/ -n 1
+revision 1231  2026-12-22 10:05:00 by ops: rejected proposal 1230 of dev (the database takes only 100)
+$ etcd-pyctl --user dev revert /shop/ --change 1210 --propose
+proposal 1232 waits for approval
+$ etcd-pyctl proposal approve 1232 --yes
+-50
++20
+$ etcd-pyctl rollout status web --wait
+"""
 _NUMBER = re.compile(r"\b12\d\d\b")
-"""The page's revisions. Each stands for the one that the first command with it in its output prints."""
+"""The revisions in a transcript. Each stands for the one that the first command with it prints."""
 
 
 def configure(fleet: AgentFleet, name: str, ca: str) -> None:
@@ -30,9 +91,8 @@ def configure(fleet: AgentFleet, name: str, ca: str) -> None:
     (folder / "password").chmod(0o600)
     access = f'client_cakeys = "{ca}"\nusername = "web"\npassword_file = "{folder}/password"\n'
     fleet.config(name).write_text(access + fleet.config(name).read_text())
-    (resource,) = (block.text for block in PAGE if block.language == "toml")
-    (folder / "conf.d/app.toml").write_text(resource.replace("/etc/shop/shop.conf", f"{folder}/app.conf"))
-    (folder / "templates/shop.j2").write_text(re.findall(r"# (pool = .*)", resource)[0] + "\n")
+    (folder / "conf.d/app.toml").write_text(RESOURCE.replace("/etc/shop/shop.conf", f"{folder}/app.conf"))
+    (folder / "templates/shop.j2").write_text("pool = {{ getv('/shop/pool') }}\n")
 
 
 def assert_printed(expected: list[str], output: str, numbers: dict[str, str]) -> None:
@@ -47,7 +107,7 @@ def assert_printed(expected: list[str], output: str, numbers: dict[str, str]) ->
             assert numbers.setdefault(name, number) == number, line
 
 
-def test_each_command_of_the_page(tmp_path: Path) -> None:
+def test_each_command_of_a_review(tmp_path: Path) -> None:
     issuer = Issuer(tmp_path)
     members = [member(tmp_path / f"host{n}", f"m{n}", issuer) for n in (1, 2, 3, 4)]
     urls = [each.url for each in members[:3]]
@@ -97,8 +157,7 @@ def test_each_command_of_the_page(tmp_path: Path) -> None:
 
         numbers: dict[str, str] = {}
         rolled_out = []
-        text = "".join(block.text for block in PAGE if block.language == "console")
-        for command, *expected in (step.splitlines() for step in re.split(r"(?m)^\$ ", text)[1:]):
+        for command, *expected in (step.splitlines() for step in re.split(r"(?m)^\$ ", TRANSCRIPT)[1:]):
             if command.startswith("export "):
                 environment["ETCDCTL_USER"] = command.partition("=")[2]
                 continue
