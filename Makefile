@@ -94,6 +94,9 @@ bench-growth: setup-bench ## the cost of template functions and commands at ten 
 screenshots: setup-test-all ## take the pictures of the console for the manual: docs/images
 	@$(PYTHON) -m tests.console.screenshots docs/images
 
+reference: setup-test ## write the generated parts of docs/reference from the code
+	@$(PYTHON) -m tools.reference
+
 wheels: setup ## build the client library's own wheel, etcd-py-client: build/wheels
 	@packaging/client/build.sh build/wheels
 

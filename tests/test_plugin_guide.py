@@ -87,7 +87,7 @@ def test_the_tutorial(tmp_path: Path) -> None:
 
 
 def test_the_first_example(tmp_path: Path) -> None:
-    (block,) = (block for block in blocks(read("docs/reference/plugin-api.md")) if block.language == "python")
+    block = blocks(read("docs/reference/plugin-api.md"))[0]
     (tmp_path / "limits.py").write_text(block.text)
     (tmp_path / "limits.py").chmod(0o644)
     plugins = PluginSet(PluginsConfig(str(tmp_path)))

@@ -54,6 +54,10 @@ def apply(load_config: LoadConfig, name: str, force: bool) -> None:
     """Apply a resource now.
 
     The running agent does it if there is one.
+
+    It also tries a change whose attempts are used up. In a rollout group it keeps the rules of the group,
+    also with --force. If the change must wait there, the exit status is 6, and the running agent keeps
+    --force until a key changes. Without a running agent, the command first waits 20 s for its turn.
     """
     config = load_config()
     (resource,) = selected(config, [name])
@@ -96,6 +100,9 @@ def rollback(load_config: LoadConfig, name: str, number: int | None) -> None:
 
     Restores a saved generation of all its files, with check, reload and health check. The present keys are
     then held: they are applied again when one of them changes, or by apply --force.
+
+    A changed template ends the hold too. The command waits neither for a rollout slot nor for required
+    resources.
 
     \b
     Examples:

@@ -94,6 +94,29 @@ def exec(context: click.Context, /, nodes: tuple[str, ...], **options: Any) -> N
     /app/db/host below --prefix /app is DB_HOST. Signals are forwarded to the command, and its exit status is
     the agent's. agent.toml names the store; it may be missing.
 
+    In a name, every character other than a letter or a digit becomes an underscore, and a key overrides an
+    inherited variable. All prefixes are read at one revision. Variables that can load code, such as `PATH`,
+    `LD_*` and `PYTHON*`, are left out with a warning unless --allow names them. That list cannot know every
+    program, so protect the prefix. Schemas are not checked.
+
+    TERM, INT, QUIT, HUP, USR1, USR2, WINCH and ALRM are forwarded. If one ends the command, the rest of its
+    process group is ended too. A shell can hold a signal back until --kill-timeout; avoid that with the
+    shell's `exec`. As process 1, the agent also reaps orphans.
+
+    The command is not started if the store is unreachable for start_grace, or if the keys cannot be
+    variables: a value has a NUL or reaches 128 KiB, a name has more than 1024 characters, the total exceeds 1
+    MiB, or two keys give one name. A running command then keeps its environment. It also keeps it if the keys
+    come from another cluster or an older revision, or exceed max_removed_ratio; to accept those, start `exec`
+    again.
+
+    \b
+    Exit status:
+      3    the keys cannot be variables
+      4    the store is unreachable
+      126  the command is not executable
+      127  the command is missing
+      128  plus N: the command was ended by signal N
+
     \b
     Examples:
       etcd-py-agent exec --prefix /defaults --prefix /app -- gunicorn app:main

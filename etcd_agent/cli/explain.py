@@ -241,6 +241,9 @@ def explain(load_config: LoadConfig, key: str, as_json: bool) -> None:
     KEY is absolute, and includes the keys below it. Resources and templates are those of this host; the
     hosts are those that report to the store. The value is not shown; with layers, where it comes from is.
 
+    Each template is rendered with the key as it is, changed, and deleted. If the results are the same, it
+    "ignores" the key, at least while the other keys keep their values.
+
     Exit status 0: a resource of this or another host follows the key; 6: none does; 4: no store.
 
     \b

@@ -116,6 +116,14 @@ def init(context: click.Context, /, **options: Any) -> None:
     add another resource. It writes no key, and does not touch the target. Of an existing target it keeps a
     copy, and names what the agent would remove from it.
 
+    The copy is in originals/ beside conf.d/. The target keeps its owner and group, but one with passwords is
+    no longer readable by all. With --plugin database, an environment or properties file also keeps its other
+    lines. With files, database and prometheus, the name of the target chooses the format, as in app.yaml.
+
+    If the store has no keys below the prefix yet, the plan uses example keys. The checks are repeated inside
+    the sandbox of the agent's unit. If the new configuration does not load, the old one is restored. To try
+    the agent without root, point --config into an empty folder.
+
     Exit status 0: done; 3 or 4: the files are written, but a check failed or the store is unreachable.
 
     \b

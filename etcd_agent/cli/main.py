@@ -221,6 +221,8 @@ def once(load_config: LoadConfig, names: Sequence[str], sync_only: bool) -> None
     """Apply every resource, or the named ones, and exit.
 
     There is no settling time. The exit status is that of the first resource that could not be applied.
+
+    Required resources come first. In a rollout group it waits for its turn, even through a pause.
     """
     from etcd_agent.cli.without_agent import group_applier
     from etcd_agent.daemon import logs

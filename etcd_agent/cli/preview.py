@@ -282,6 +282,8 @@ def plan(
     Prints a unified diff of the files of this host, runs the checks, and ends with a summary line. KEY is
     absolute, as in the store.
 
+    Declared secrets are masked. If one has changed since the files were written, all removed lines are too.
+
     Exit status 0: no changes; 6: changes; 3: they would be refused; 4: the store is unreachable.
 
     \b
@@ -339,6 +341,10 @@ def put(
     these resources. Then it writes all keys in one transaction; with --plan only if none of them, and no key
     of these resources, has changed since the diff was made. On a machine without an agent nothing can be
     checked.
+
+    An invited agent may only read, so give your own --user. Only this host's configuration and programs can
+    check; `etcd-pyctl put --check` asks all hosts. A key that no resource here reads is written with a
+    warning. Write keys that are valid only together in one `put`, even if the resource has a trigger.
 
     Exit status 3: refused, and nothing was written; 4: the store is unreachable.
 

@@ -30,6 +30,11 @@ def roles(
 
     The role has exactly the permissions that the configuration needs. Sends nothing to the store.
 
+    It is for an agent without an invitation, or with etcd as the store. Read the output, and run it as root
+    of the store with `sh -e`. After a change of the configuration, run it again without -e: that the names
+    exist is then harmless. The range of a key such as /web/a also includes /web/a-old and /web/a.old, but not
+    /web/a2.
+
     \b
     Examples:
       etcd-py-agent roles --ask-password >roles.sh

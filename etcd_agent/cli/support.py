@@ -24,8 +24,8 @@ from etcd_agent.store.layers import read_keys
 
 LoadConfig = Callable[[], AgentConfig]
 USAGE, CHANGES, INTERRUPTED = 2, 6, 130
-"""Exit statuses without an AgentError; docs/reference/exit-statuses.md lists all. CHANGES: a plan has
-changes, or a host, a fleet or a rollout has a problem.
+"""Exit statuses without an AgentError; the help of the program lists all. CHANGES: a plan has changes,
+or a host, a fleet or a rollout has a problem.
 """
 COMPLETE = "_ETCD_PY_AGENT_COMPLETE"
 """The variable by which a shell asks for completions, as click names it."""

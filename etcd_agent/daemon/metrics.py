@@ -35,9 +35,15 @@ class _Rollouts(Collector):
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         labels = ("group", "resource", "state")
-        states = GaugeMetricFamily("etcd_agent_rollout_state", "1: the latest rollout has it.", labels=labels)
+        states = GaugeMetricFamily(
+            "etcd_agent_rollout_state",
+            "1 for the state of the latest rollout, on its coordinator. By group, resource and state.",
+            labels=labels,
+        )
         hosts = GaugeMetricFamily(
-            "etcd_agent_rollout_hosts", "That it affects, and that are done.", labels=labels
+            "etcd_agent_rollout_hosts",
+            "Hosts of the latest rollout. By group, resource and state: affected or done.",
+            labels=labels,
         )
         for group, each in self._rollouts():
             for state in RolloutPhase:
@@ -52,7 +58,11 @@ class _Certificates(Collector):
         self._expiries = expiries
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
-        days = GaugeMetricFamily("etcd_agent_certificate_days_left", "Until it expires.", labels=["file"])
+        days = GaugeMetricFamily(
+            "etcd_agent_certificate_days_left",
+            "Days until client_cert, and the last CA of client_cakeys, expire. By file.",
+            labels=["file"],
+        )
         for path, expires_s in self._expiries().items():
             days.add_metric([path], (expires_s - time.time()) / 86_400)
         yield days
@@ -64,7 +74,11 @@ class _ProbeFailures(Collector):
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         labels = ("resource", "target", "address", "cause")
-        failing = GaugeMetricFamily("etcd_agent_probe_failing", "1: a change waits for it.", labels=labels)
+        failing = GaugeMetricFamily(
+            "etcd_agent_probe_failing",
+            "1 for each failure that a change waits for. By resource, target, address and cause.",
+            labels=labels,
+        )
         for name, failures in self.by_resource.copy().items():
             for failure in failures:
                 failing.add_metric((name, *failure), 1)
@@ -87,37 +101,66 @@ class Metrics:
         self._registry = CollectorRegistry()
         registry = self._registry
         self._passes = Counter(
-            "etcd_agent_passes", "Passes over a resource, by how they ended.", ["result"], registry=registry
+            "etcd_agent_passes",
+            "Attempts to bring a resource up to date. By result, such as applied, unchanged or failed.",
+            ["result"],
+            registry=registry,
         )
         self._failures = Counter(
-            "etcd_agent_failures", "Passes that failed.", ["resource"], registry=registry
+            "etcd_agent_failures", "Passes that failed. By resource.", ["resource"], registry=registry
         )
         self._reloads = Counter(
-            "etcd_agent_reloads", "Reloads, those of rollbacks included.", ["resource"], registry=registry
+            "etcd_agent_reloads",
+            "Reloads, those of rollbacks included. By resource.",
+            ["resource"],
+            registry=registry,
         )
-        self._rollbacks = Counter("etcd_agent_rollbacks", "Rollbacks.", ["resource"], registry=registry)
+        self._rollbacks = Counter(
+            "etcd_agent_rollbacks", "Rollbacks. By resource.", ["resource"], registry=registry
+        )
         self._duration = Histogram(
             "etcd_agent_apply_duration_seconds",
             "Passes that changed something, from their start to healthy.",
             buckets=_BUCKETS_S,
             registry=registry,
         )
-        self._state = Gauge("etcd_agent_resources", "Resources in each state.", ["state"], registry=registry)
+        self._state = Gauge(
+            "etcd_agent_resources",
+            "Resources in each state. By state, in lower case.",
+            ["state"],
+            registry=registry,
+        )
         self._revision = Gauge(
-            "etcd_agent_applied_revision", "Last applied.", ["resource"], registry=registry
+            "etcd_agent_applied_revision",
+            "Revision that was applied last. By resource.",
+            ["resource"],
+            registry=registry,
         )
         self._pending = Gauge(
-            "etcd_agent_reload_pending", "1: a reload is pending.", ["resource"], registry=registry
+            "etcd_agent_reload_pending",
+            "1 while files are replaced and the service is not reloaded. By resource.",
+            ["resource"],
+            registry=registry,
         )
         self._drift = Gauge(
-            "etcd_agent_drifted_files", "Files changed externally.", ["resource"], registry=registry
+            "etcd_agent_drifted_files",
+            "Files that another program has changed. By resource.",
+            ["resource"],
+            registry=registry,
         )
         self._waiting = Gauge(
-            "etcd_agent_waiting_for_probe", "1: a change waits for it.", ["resource"], registry=registry
+            "etcd_agent_waiting_for_probe",
+            "1 while a change waits for its probe. By resource.",
+            ["resource"],
+            registry=registry,
         )
-        self._store_up = Gauge("etcd_agent_store_up", "1: the store answers.", registry=registry)
-        self._store_revision = Gauge("etcd_agent_store_revision", "Newest seen.", registry=registry)
-        self._ready = Gauge("etcd_agent_ready", "1: the agent has reported READY.", registry=registry)
+        self._store_up = Gauge("etcd_agent_store_up", "1 while the store answers.", registry=registry)
+        self._store_revision = Gauge(
+            "etcd_agent_store_revision",
+            "Newest revision of the store that the agent has seen.",
+            registry=registry,
+        )
+        self._ready = Gauge("etcd_agent_ready", "1 when the agent has finished its start.", registry=registry)
         ProcessCollector(registry=registry)
         self._probes = _ProbeFailures()
         registry.register(self._probes)

@@ -58,6 +58,11 @@ class AgentSpecs:
         ``register(name, directory)`` makes the files of ``directory`` usable as ``src = "NAME:FILE"``.
         ``register(name, directory, {FILE: syntax})`` also checks every value that the template ``FILE``
         writes against a syntax of ``etcd_agent.syntax``, so that no value can become structure of the file.
+
+        That module has ``NGINX``, ``HAPROXY``, ``HOSTS``, ``DNSMASQ`` and ``SYSTEMD``; for another format,
+        create a ``Syntax``. A value of the type ``syntax.Quoted`` may contain any printable character, and
+        ``syntax.Verbatim`` is for extra lines. For a folder ``templates`` beside the plugin, the whole hook
+        is ``agent_register_templates = templates_beside(__file__, "NAME")``.
         """
 
     @hookspec
@@ -70,6 +75,8 @@ class AgentSpecs:
         an ``etcd_agent.View``, and then with what the template passes. It raises RenderError (or
         ValueError) for a value that must not be used; the resource is then FAILED and its old files stay.
         It must depend only on its arguments and on the installed service: no clock, no network.
+
+        If it leaves a key out instead, it calls ``etcd_agent.warn(line)``. It may run in another process.
         """
 
     @hookspec
@@ -94,6 +101,9 @@ class AgentSpecs:
         ``files`` are the contents by destination, after the plugins before this one; ``previous`` are those
         on disk. Called in every pass and by ``plan``. Warnings do not stop the apply: the status shows them,
         and the pass is repeated until they are gone. ``snapshot`` has the keys that were rendered.
+
+        ``render`` does not call it. If the hook puts the rendered text into a file that others edit too, it
+        also sets ``own_parts``; their edits then do not end the hold after a rollback.
         """
 
     @hookspec(firstresult=True)
@@ -110,6 +120,9 @@ class AgentSpecs:
 
         ``staged`` names all files of the resource as they would be, changed or not, and the destinations that
         would be removed. None means no objection.
+
+        When old files are checked again after a rollback, the ``path`` of each is its destination, and
+        ``snapshot`` has no entries.
         """
 
     @hookspec
@@ -128,6 +141,9 @@ class AgentSpecs:
 
         Called before files are replaced, by ``plan``, and for the targets of earlier files. It must change
         nothing. A target without an answer cannot be tried. The agent decides whether the change waits.
+
+        Each try must end within ``resource.probe.timeout_s``. If ``login`` is None, only test whether the
+        address answers.
         """
 
     @hookspec
@@ -137,6 +153,10 @@ class AgentSpecs:
         None: the plugin has no service for this resource. Called before and after each reload, also one by
         ``[reload]``, at the end of each pass, and from another thread while the service is not running. It
         must be quick and change nothing. The agent concludes whether a reload had an effect or is needed.
+
+        Report STOPPED or FAILED only if the service has no process. Raise CheckError if the service's own
+        configuration does not use the files; the agent reloads it once that error has gone. For a service
+        with a unit, return ``etcd_agent.units.Unit("NAME.service", resource).observe()``.
         """
 
     @hookspec(firstresult=True)
@@ -146,6 +166,9 @@ class AgentSpecs:
         Returns one line that says what was done, or None to leave the reload to the next plugin. Raises
         ReloadError when it failed or had no effect. Must return within ``resource.reload.timeout_s``.
         Called at least once after the last change of the files, perhaps more often.
+
+        A resource's own ``[reload]`` comes first. Start only the services in ``applied.was_running``. For a
+        unit, call ``reload(applied, units.RELOAD)`` or ``reload(applied, units.RESTART)`` of its ``Unit``.
         """
 
     @hookspec
@@ -156,6 +179,10 @@ class AgentSpecs:
         If the plugin sets ``HEALTH_BEFORE_APPLY = True``, it is also called before files are replaced, to
         learn whether the service works with the old ones; ``applied.changed`` is then empty.
         A plugin with several checks returns a list, and names each in ``Problem.check``.
+
+        The time is ``1 + health.retries`` calls, and after a restart what the service may need to start; then
+        the resource is rolled back. A check that has the name of a target does not roll back a change that
+        was forced past its probe.
         """
 
     @hookspec
@@ -177,6 +204,8 @@ class AgentSpecs:
         below its prefix. ``generated`` are the real paths that the agent writes, which cannot be edited.
         ``addresses``: the option ``--addresses`` was given. ``checked`` are the upstreams that need no new
         health check; None: none does.
+
+        For each other upstream, the plugin adds an ``UpstreamCheck`` that it has tried.
         """
 
     @hookspec
@@ -188,6 +217,9 @@ class AgentSpecs:
         ``files`` are future contents by destination, and ``removed`` are destinations that would be gone; all
         other files of the service count as they are on disk. Only the commands that preview a change call
         it. The agent concludes what SELinux would deny, and which drop-in its own unit needs.
+
+        If the service's check creates missing logs or folders, run it inside ``with
+        etcd_agent.labelling_new_files(function):``, so that they get labels that the service can use.
         """
 
 

@@ -151,6 +151,9 @@ class Applied:
     (absolute) keys that differ from the previous apply. ``resources`` names the resources that a reload
     covers: one command or unit may be reloaded once for several. ``was_running`` and ``was_stopped`` name
     the observed services by their state before the change.
+
+    ``files`` are all destinations of the resource, and ``changed`` the new, changed and deleted ones.
+    ``rollback``: these are the old files again, and ``keys`` is empty.
     """
 
     revision: int

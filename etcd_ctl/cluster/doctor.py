@@ -61,8 +61,13 @@ def doctor(
     descriptors, clocks, certificates, backups, open access, agents and rollouts. What this user or this
     server cannot show is listed as not checked.
 
-    Exit status 0: no finding; 1: a warning; 2: a critical finding, also if no endpoint answers; 3: the
-    cluster, or one of its members, could not be asked from here, as without the CA or a login.
+    \b
+    Exit status:
+      0  OK: no finding
+      1  WARNING: only warnings
+      2  CRITICAL: a critical finding, also if no endpoint answers
+      3  UNKNOWN: the cluster, or one of its members, could not be asked from here,
+         as without the CA or a login
 
     \b
     Example:

@@ -75,6 +75,9 @@ def export(
     `--as env` prints lines NAME=value, without the prefix. The records of agents are left out unless PREFIX
     names them.
 
+    `apply` restores exactly the same bytes, but no lease. YAML and JSON can hold any key and value; `--as
+    env` refuses a key that is no valid name of a variable, and a value that is not text.
+
     \b
     Examples:
       etcd-pyctl export /app/ > app.yaml
@@ -158,6 +161,18 @@ def apply(
 
     Shows the changes first. A key that changes meanwhile is not overwritten: the command then ends, and can
     be repeated. Up to 1,500 changes are made in one transaction, so that nobody sees a part of them.
+
+    In a folder, subfolders and a file that is named just .env are skipped. Values are text, and stay as they
+    are written; bytes are `!!binary` in YAML, and `{"base64": "..."}` in JSON. A *.env file has lines
+    NAME=value with quotes as in a shell, and no variable is expanded. Files must be UTF-8. YAML that would
+    lose text, such as `#ff0000` without quotes, is an error.
+
+    With --prefix, the keys of a file are taken as they are if all begin with it, and get it if none does. If
+    that is not clear, the command asks for --keys. Keys that are in no file stay, except with --prune, which
+    also deletes keys with a lease.
+
+    Before its first write, it has the server check sizes and permissions, and compares the values with the
+    free quota; if that fails, nothing is changed. After a later failure it says how many changes were made.
 
     \b
     Examples:

@@ -143,6 +143,15 @@ def apply(settings: Settings, *, file: Path, yes: bool, dry_run: bool) -> None:
     stay. The password of a new one comes from its `password_file`, or is asked for.
 
     \b
+    The file is TOML, as `auth export` prints it:
+      [roles.app]
+      readwrite = [{ prefix = "/app/" }, { key = "/motd" }]
+      read = [{ from = "/a", to = "/c" }]  # /c is excluded
+      [users.app]
+      roles = ["app"]
+      password_file = "app-password"  # or no_password = true
+
+    \b
     Example:
       etcd-pyctl --user root auth apply access.toml
     """

@@ -32,7 +32,8 @@ of the protocol. The classes are grouped by how a client should react:
     └── ServerFault       a bug of the server, or damaged data
         └── Internal, Corrupt
 
-An instance can have another text than its class, for errors whose text etcd composes.
+An instance can have another text than its class, for errors whose text etcd or grpc-go composes. The
+docstring of a single error says what to do, and is shown in docs/reference/errors.md.
 """
 
 from enum import IntEnum
@@ -133,246 +134,250 @@ class InvalidRequest(ClientError, code=Code.INVALID_ARGUMENT, text="etcdserver: 
 
 
 class KeyNotProvided(InvalidRequest, text="etcdserver: key is not provided"):
-    pass
+    """Give a key; in a txn, in each compare and operation."""
 
 
 class KeyNotFound(InvalidRequest, text="etcdserver: key not found"):
-    """Also for an operation of a txn that has no request, as in etcd."""
+    """`ignore_value` and `ignore_lease` need a key that exists. As in etcd, it is also the error for an
+    operation of a txn that has no request.
+    """
 
 
 class ValueProvided(InvalidRequest, text="etcdserver: value is provided"):
-    """A put with ignore_value has a value."""
+    """A put with ignore_value has a value. Leave out the value, or `ignore_value`."""
 
 
 class LeaseProvided(InvalidRequest, text="etcdserver: lease is provided"):
-    """A put with ignore_lease has a lease."""
+    """A put with ignore_lease has a lease. Leave out the lease, or `ignore_lease`."""
 
 
 class TooManyOperations(InvalidRequest, text="etcdserver: too many operations in txn request"):
-    pass
+    """Split the txn, or raise `--max-txn-ops`."""
 
 
 class DuplicateKey(InvalidRequest, text="etcdserver: duplicate key given in txn request"):
-    pass
+    """Change each key once on each path through the txn."""
 
 
 class InvalidClientAPIVersion(InvalidRequest, text="etcdserver: invalid client api version"):
-    pass
+    """Send a version such as `3.6.0`, or none."""
 
 
 class InvalidSortOption(InvalidRequest, text="etcdserver: invalid sort option"):
-    pass
+    """Use the values of `SortOrder` and `SortTarget`."""
 
 
 class RequestTooLarge(InvalidRequest, text="etcdserver: request is too large"):
-    pass
+    """Make it smaller, or raise `--max-request-bytes`."""
 
 
 MAX_NOTE_BYTES = 1000
 
 
 class NoteTooLong(InvalidRequest, text=f"etcdserver: the note is longer than {MAX_NOTE_BYTES} bytes"):
-    """Only etcd-py has notes."""
+    """Only etcd-py has notes. Shorten the note."""
 
 
 class MemberBadURLs(InvalidRequest, text="etcdserver: given member URLs are invalid"):
-    pass
+    """Give URLs such as `http://10.0.0.1:2380`."""
 
 
 class UserNameEmpty(InvalidRequest, text="etcdserver: user name is empty"):
-    """Also for a call without a token while authentication is enabled, as in etcd."""
+    """Log in, or give a name. As in etcd, a call without a token gets it while authentication is enabled."""
 
 
 class RoleNameEmpty(InvalidRequest, text="etcdserver: role name is empty"):
-    pass
+    """Give a name."""
 
 
 class AuthenticationFailed(
     InvalidRequest, text="etcdserver: authentication failed, invalid user ID or password"
 ):
-    pass
+    """Check both."""
 
 
 class PermissionNotGiven(InvalidRequest, text="etcdserver: permission not given"):
-    pass
+    """Give a permission."""
 
 
 class InvalidAuthManagement(InvalidRequest, text="etcdserver: invalid auth management"):
-    pass
+    """The user root must keep the role root while authentication is on."""
 
 
 class AuthRevisionOld(InvalidRequest, text="etcdserver: revision of auth store is old"):
-    """Users or roles have changed since the token was issued. Clients authenticate again automatically."""
+    """Users or roles have changed since the token was issued. Clients log in again by themselves."""
 
 
 class WrongDowngradeVersionFormat(InvalidRequest, text="etcdserver: wrong downgrade target version format"):
-    pass
+    """Write `3.5` or `3.5.0`."""
 
 
 class InvalidDowngradeTargetVersion(InvalidRequest, text="etcdserver: invalid downgrade target version"):
-    pass
+    """Go down one minor version."""
 
 
 class UnknownDowngradeAction(ClientError, code=Code.UNKNOWN, text="etcdserver: unknown method"):
-    """etcd assigns no code to this error, so its clients receive UNKNOWN."""
+    """Use VALIDATE, ENABLE or CANCEL. As in etcd, it has no gRPC code of its own."""
 
 
 class Compacted(
     ClientError, code=Code.OUT_OF_RANGE, text="etcdserver: mvcc: required revision has been compacted"
 ):
-    pass
+    """Read again without a revision; watch from `compact_revision` of the answer."""
 
 
 class FutureRevision(
     ClientError, code=Code.OUT_OF_RANGE, text="etcdserver: mvcc: required revision is a future revision"
 ):
-    pass
+    """Ask for at most the revision in a header."""
 
 
 class LeaseTTLTooLarge(ClientError, code=Code.OUT_OF_RANGE, text="etcdserver: too large lease TTL"):
-    pass
+    """At most 9,000,000,000 s."""
 
 
 class LeaseNotFound(ClientError, code=Code.NOT_FOUND, text="etcdserver: requested lease not found"):
-    pass
+    """The lease has expired or was revoked: grant another."""
 
 
 class MemberNotFound(ClientError, code=Code.NOT_FOUND, text="etcdserver: member not found"):
-    pass
+    """Look up the ID with `etcd-pyctl member list`."""
 
 
 class UnknownService(ClientError, code=Code.NOT_FOUND, text="unknown service"):
-    """A health check of an unknown service, with the text of grpc-go."""
+    """A health check has named a service that this server does not have."""
 
 
 class LeaseExists(ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: lease already exists"):
-    pass
+    """Leave out the ID, or use another."""
 
 
 class MemberExists(ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: member ID already exist"):
-    pass
+    """The member has been added already."""
 
 
 class PeerURLExists(ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: Peer URLs already exists"):
-    pass
+    """Another member has one of these URLs."""
 
 
 class MemberNotLearner(
     ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: can only promote a learner member"
 ):
-    pass
+    """It votes already."""
 
 
 class TooManyLearners(
     ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: too many learner members in cluster"
 ):
-    pass
+    """Promote or remove one first."""
 
 
 class ClusterIDMismatch(ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: cluster ID mismatch"):
-    pass
+    """A member of another cluster: check the peer URLs. To join this one, empty its data directory."""
 
 
 class RootUserNotFound(
     ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: root user does not exist"
 ):
-    pass
+    """Add the user root first."""
 
 
 class RootRoleNotGranted(
     ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: root user does not have root role"
 ):
-    pass
+    """Grant it first."""
 
 
 class UserExists(ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: user name already exists"):
-    pass
+    """Use another name."""
 
 
 class UserNotFound(ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: user name not found"):
-    pass
+    """Check the name."""
 
 
 class RoleExists(ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: role name already exists"):
-    pass
+    """Use another name."""
 
 
 class RoleNotFound(ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: role name not found"):
-    pass
+    """Check the name."""
 
 
 class RoleNotGranted(
     ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: role is not granted to the user"
 ):
-    pass
+    """There is nothing to revoke."""
 
 
 class PermissionNotGranted(
     ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: permission is not granted to the role"
 ):
-    pass
+    """There is nothing to revoke."""
 
 
 class AuthNotEnabled(
     ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: authentication is not enabled"
 ):
-    pass
+    """Enable it first."""
 
 
 class BadLeaderTransferee(
     ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: bad leader transferee"
 ):
-    pass
+    """Name a voting member."""
 
 
 class NoInflightDowngrade(
     ClientError, code=Code.FAILED_PRECONDITION, text="etcdserver: no inflight downgrade job"
 ):
-    pass
+    """There is none to cancel."""
 
 
 class PermissionDenied(ClientError, code=Code.PERMISSION_DENIED, text="etcdserver: permission denied"):
-    pass
+    """Have the permission granted to a role of the user."""
 
 
 class InvalidAuthToken(ClientError, code=Code.UNAUTHENTICATED, text="etcdserver: invalid auth token"):
-    """The token is unknown or has expired. Clients authenticate again automatically."""
+    """The token is unknown or has expired. Clients log in again by themselves."""
 
 
 class WatchCanceled(ClientError, code=Code.CANCELLED, text="etcdserver: watch canceled"):
-    pass
+    """Watch again from the last revision seen."""
 
 
+# The errors of locks and elections are plain Go errors in etcd (client/v3/concurrency), for which grpc-go
+# answers UNKNOWN.
 class SessionExpired(ClientError, code=Code.UNKNOWN, text="mutex: session is expired"):
-    """The lease of a client has ended while it waited for a lock. The errors of locks and elections are plain
-    Go errors in etcd (client/v3/concurrency), for which grpc-go answers UNKNOWN."""
+    """The lease has expired while the client waited for the lock: grant another and try again."""
 
 
 class NotElected(ClientError, code=Code.UNKNOWN, text="election: not leader"):
-    pass
+    """The key of the leader is gone: campaign again."""
 
 
 class NoneElected(ClientError, code=Code.UNKNOWN, text="election: no leader"):
-    pass
+    """There is no candidate under this name."""
 
 
 class LeaderKeyMissing(ClientError, code=Code.UNKNOWN, text='"leader" field must be provided'):
-    pass
+    """Send the `leader` of the response to Campaign."""
 
 
 class Unimplemented(ClientError, code=Code.UNIMPLEMENTED, text="unknown method"):
-    """Raised with a text that names method and service, as by grpc-go."""
+    """The text names the method and the service; docs/reference/server.md lists those that exist."""
 
 
 class MalformedMessage(ClientError, code=Code.INTERNAL, text="grpc: error unmarshalling request"):
-    """The bytes of a request are not a message of its type. Code and text are those of grpc-go."""
+    """The bytes are not a message of this RPC: check the client."""
 
 
 class MessageTooLarge(
     ClientError, code=Code.RESOURCE_EXHAUSTED, text="grpc: received message larger than max"
 ):
-    """A request or a response exceeds the limit for messages. Raised with a text that has both sizes, as by
-    grpc-go."""
+    """The text names both sizes. As for RequestTooLarge. With `trying to send message`, the response is too
+    large: read with a limit, or use RangeStream.
+    """
 
 
 # Errors that allow a retry --------------------------------------------------------------------------------
@@ -383,37 +388,43 @@ class NotNow(EtcdError, code=Code.UNAVAILABLE):
 
 
 class NoSpace(NotNow, code=Code.RESOURCE_EXHAUSTED, text="etcdserver: mvcc: database space exceeded"):
-    pass
+    """The quota is used up. Reads and deletes still work. Make room as `etcd-pyctl doctor` says; then run
+    `etcd-pyctl alarm disarm`.
+    """
 
 
 class DeviceFull(NotNow, code=Code.RESOURCE_EXHAUSTED, text=f"etcdserver: {DISK_FULL}"):
-    """The device of the data directory is full. NoSpace is about the quota."""
+    """The disk of the data directory is full, independent of the quota. Free some space; there is no alarm to
+    disarm.
+    """
 
 
 class TooManyRequests(NotNow, code=Code.RESOURCE_EXHAUSTED, text="etcdserver: too many requests"):
-    pass
+    """Nothing was changed. Try again later."""
 
 
 class NoLeader(NotNow, text="etcdserver: no leader"):
-    pass
+    """Nothing was changed. Try again after an election."""
 
 
 class Unhealthy(NotNow, text="etcdserver: unhealthy cluster"):
-    """The change of the membership would leave too few connected members."""
+    """The change of the membership would leave too few connected members. Start the members that are down
+    first.
+    """
 
 
 class NotLeader(NotNow, code=Code.FAILED_PRECONDITION, text="etcdserver: not leader"):
-    pass
+    """Ask the leader."""
 
 
 class NotCapable(NotNow, code=Code.FAILED_PRECONDITION, text="etcdserver: not capable"):
-    """The version of the cluster does not support the call yet."""
+    """The version of the cluster does not support the call yet. Upgrade all members first."""
 
 
 class NotSupportedForLearner(
     NotNow, code=Code.FAILED_PRECONDITION, text="etcdserver: rpc not supported for learner"
 ):
-    pass
+    """Ask a voting member."""
 
 
 class LearnerNotReady(
@@ -421,7 +432,7 @@ class LearnerNotReady(
     code=Code.FAILED_PRECONDITION,
     text="etcdserver: can only promote a learner member which is in sync with leader",
 ):
-    pass
+    """Wait until it has caught up."""
 
 
 class MemberNotEnoughStarted(
@@ -429,19 +440,19 @@ class MemberNotEnoughStarted(
     code=Code.FAILED_PRECONDITION,
     text="etcdserver: re-configuration failed due to not enough started members",
 ):
-    pass
+    """Start the members that are down first."""
 
 
 class ClusterVersionUnavailable(
     NotNow, code=Code.FAILED_PRECONDITION, text="etcdserver: cluster version not found during downgrade"
 ):
-    pass
+    """Wait until the members have agreed."""
 
 
 class DowngradeInProgress(
     NotNow, code=Code.FAILED_PRECONDITION, text="etcdserver: cluster has a downgrade job in progress"
 ):
-    pass
+    """Finish or cancel it."""
 
 
 # Errors with an unknown outcome ---------------------------------------------------------------------------
@@ -452,34 +463,36 @@ class OutcomeUnknown(EtcdError, code=Code.UNAVAILABLE):
 
 
 class LeaderChanged(OutcomeUnknown, text="etcdserver: leader changed"):
-    pass
+    """A change may have been made: read before you repeat it."""
 
 
 class Stopped(OutcomeUnknown, text="etcdserver: server stopped"):
-    pass
+    """The member is stopping. A change may have been made."""
 
 
 class TimedOut(OutcomeUnknown, text="etcdserver: request timed out"):
-    pass
+    """There was no result within 5 s plus two election timeouts. A change may still be made: read before you
+    repeat it. Look for a slow disk in `etcd_disk_wal_fsync_duration_seconds`.
+    """
 
 
 class TimedOutLeaderFailure(
     OutcomeUnknown, text="etcdserver: request timed out, possibly due to previous leader failure"
 ):
-    pass
+    """As TimedOut."""
 
 
 class TimedOutConnectionLost(
     OutcomeUnknown, text="etcdserver: request timed out, possibly due to connection lost"
 ):
-    pass
+    """As TimedOut."""
 
 
 class TimedOutAppliedIndex(
     OutcomeUnknown,
     text="etcdserver: request timed out, waiting for the applied index took too long",
 ):
-    pass
+    """The member is behind: ask another, or later."""
 
 
 class TimedOutLeaderTransfer(
@@ -487,17 +500,19 @@ class TimedOutLeaderTransfer(
     code=Code.UNKNOWN,
     text="etcdserver: request timed out, leader transfer took too long",
 ):
-    """etcd assigns no code to this error, so its clients receive UNKNOWN."""
+    """Check which member leads, then try again. As in etcd, it has no gRPC code of its own."""
 
 
 class DeadlineExceeded(
     OutcomeUnknown, code=Code.DEADLINE_EXCEEDED, text="etcdserver: context deadline exceeded"
 ):
-    pass
+    """The client's own time limit. A change may have been made. On the wire the text lacks `etcdserver:`, as
+    etcd's does.
+    """
 
 
 class RequestCanceled(OutcomeUnknown, code=Code.CANCELLED, text="etcdserver: request canceled"):
-    pass
+    """The client gave up. A change may have been made."""
 
 
 # Errors of the server -------------------------------------------------------------------------------------
@@ -508,8 +523,8 @@ class ServerFault(EtcdError, code=Code.INTERNAL):
 
 
 class Internal(ServerFault, text="etcdserver: internal error"):
-    """A bug. The text says what was found; the log has the details."""
+    """A bug of this server; its log has the details. Please report it."""
 
 
 class Corrupt(ServerFault, code=Code.DATA_LOSS, text="etcdserver: corrupt cluster"):
-    """The data of the members differ, or the data of this member are damaged."""
+    """A CORRUPT alarm is raised, and changes are refused. Replace the member whose data differ."""

@@ -1,7 +1,7 @@
 """The table of all flags of the server.
 
-Command line, environment, configuration file and `--help` use this table; a test compares
-docs/reference/configuration.md with it. The names are those of etcd 3.4 to 3.7 (etcd: server/embed/config.go,
+Command line, environment, configuration file and `--help` use this table, and so does
+docs/reference/configuration.md. The names are those of etcd 3.4 to 3.7 (etcd: server/embed/config.go,
 server/etcdmain/help.go), so that the command line of an existing installation can be used unchanged.
 """
 

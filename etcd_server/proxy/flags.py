@@ -1,7 +1,7 @@
 """The flags of the proxies, and the parser of their command lines.
 
 The names and defaults are those of etcd 3.7 (server/etcdmain/gateway.go, grpc_proxy.go). As there, a proxy
-reads no flag from the environment or from a file.
+reads no flag from the environment or from a file. docs/reference/server.md is made from these tables.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ class _Parser(argparse.ArgumentParser):
         raise UsageError(f"rekey: {message}")
 
 
-def rekey(arguments: Sequence[str]) -> int:
-    """Run the command; returns the exit status. Raises UsageError, ConfigError."""
+def command_line() -> argparse.ArgumentParser:
+    """Return the parser of the command's arguments."""
     parser = _Parser(
         prog="etcd-py rekey",
         description="Rewrite the data of a stopped member with another key. It needs free space for a "
@@ -31,7 +31,12 @@ def rekey(arguments: Sequence[str]) -> int:
     new = parser.add_mutually_exclusive_group(required=True)
     new.add_argument("--new-data-key-file", metavar="FILE", help="the new key")
     new.add_argument("--decrypt", action="store_true", help="write the data without encryption")
-    options = parser.parse_args(arguments)
+    return parser
+
+
+def rekey(arguments: Sequence[str]) -> int:
+    """Run the command; returns the exit status. Raises UsageError, ConfigError."""
+    options = command_line().parse_args(arguments)
 
     from etcd_server.storage.encryption import DataKey
     from etcd_server.storage.errors import StorageError

@@ -94,7 +94,7 @@ ETCD_ADVERTISE_CLIENT_URLS="http://10.0.0.1:2379"
 AGENT_SECTIONS = {
     "Settings": "agent.toml",
     "Resource files": "Resource files: `conf.d/*.toml`",
-    "Templates": "Templates",
+    "Service files": "Service files: `services.d/*.toml`",
     "Schemas": "Schemas",
 }
 """Title in the manual: heading in docs/reference/agent-settings.md."""
@@ -268,12 +268,12 @@ def reference_page(name: str) -> str:
         return f"{link[1]} ({os.path.normpath(f'docs/reference/{link[2] or name}')})"
 
     text = (ROOT / "docs/reference" / name).read_text()
+    text = re.sub(r"^(<!-- .* -->|\*Generated .*\*)$", "", text, flags=re.MULTILINE)
     return re.sub(r"\[((?:`[^`\n]+`|[^][`])+)\]\((?!\))([\w./-]+\.md)?(?:#[\w-]+)?\)", with_path, text)
 
 
 def agent_settings_page() -> str:
     document = reference_page("agent-settings.md")
-    services = reference_page("services.md")
     functions = reference_page("templates.md").partition("\n")[2]
     return (
         head("etcd-py-agent.toml", 5, "File formats", VERSION)
@@ -293,8 +293,7 @@ def agent_settings_page() -> str:
             section(title, markdown(document_section(document, heading)))
             for title, heading in AGENT_SECTIONS.items()
         )
-        + section("Functions and filters", markdown(functions))
-        + section("Service files", markdown(document_section(services, "Services: `services.d/*.toml`")))
+        + section("Templates", markdown(functions))
         + files_section("etcd-py-agent.toml")
         + section(
             "Examples",

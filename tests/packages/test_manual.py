@@ -112,7 +112,7 @@ def test_completions(folder: Path) -> None:
 
 def test_a_link_names_the_installed_page(folder: Path) -> None:
     text = page(folder, "etcd-py-agent.toml.5")
-    assert "See Plugins (docs/" in text and "See Files of confd (docs/" in text
+    assert "Plugins (docs/reference/plugins.md)" in text and "<!--" not in text
     for path in re.findall(r"\(((?:docs|plugins)/[^)#]+)", text):
         assert (ROOT / path).is_file(), path
 

@@ -11,7 +11,9 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
-            exp_annotations: {summary: "Agent bad does not answer."}
+            exp_annotations:
+              summary: "Agent bad does not answer."
+              description: "Run `systemctl status etcd-py-agent` there; check the firewall."
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_store_up{job="etcd-py-agent", instance="bad"}', values: 0x30}
@@ -21,7 +23,9 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
-            exp_annotations: {summary: "Agent bad does not reach the store; its files stay as they are."}
+            exp_annotations:
+              summary: "Agent bad does not reach the store; its files stay as they are."
+              description: "`etcd-py-agent status` shows the error."
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="bad", state="failed"}', values: 1x30}
@@ -32,7 +36,9 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
-            exp_annotations: {summary: "Agent bad cannot apply a change; the old files are in use."}
+            exp_annotations:
+              summary: "Agent bad cannot apply a change; the old files are in use."
+              description: "`etcd-py-agent status` names the key or the check."
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="bad", state="rolled_back"}', values: 1x30}
@@ -43,7 +49,9 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
-            exp_annotations: {summary: "Agent bad has rolled a change back."}
+            exp_annotations:
+              summary: "Agent bad has rolled a change back."
+              description: "Correct the keys; `etcd-py-agent status` shows the error."
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_waiting_for_probe{job="etcd-py-agent", instance="bad", resource="nginx"}', values: 1x30}
@@ -53,7 +61,9 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad, resource: nginx}
-            exp_annotations: {summary: "A change of nginx waits for its probe on agent bad."}
+            exp_annotations:
+              summary: "A change of nginx waits for its probe on agent bad."
+              description: "`etcd-pyctl fleet` names the address and the cause."
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="bad", state="not_running"}', values: 1x30}
@@ -63,7 +73,9 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
-            exp_annotations: {summary: "Agent bad has written files for a service that is not running."}
+            exp_annotations:
+              summary: "Agent bad has written files for a service that is not running."
+              description: "`etcd-py-agent status` names the service; start it."
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="bad", state="waiting_slot"}', values: 1x70}
@@ -73,7 +85,9 @@ tests:
         eval_time: 65m
         exp_alerts:
           - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
-            exp_annotations: {summary: "Agent bad has not finished a change for an hour."}
+            exp_annotations:
+              summary: "Agent bad has not finished a change for an hour."
+              description: "`etcd-pyctl rollout status` shows a halt, and the hosts that have the slots."
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_reload_pending{job="etcd-py-agent", instance="bad"}', values: 1x30}
@@ -83,7 +97,9 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
-            exp_annotations: {summary: "A service on bad does not use its new files yet."}
+            exp_annotations:
+              summary: "A service on bad does not use its new files yet."
+              description: "`etcd-py-agent status` shows why the reload waits."
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_drifted_files{job="etcd-py-agent", instance="bad"}', values: 2x30}
@@ -93,7 +109,9 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: info, job: etcd-py-agent, instance: bad}
-            exp_annotations: {summary: "Files on bad were changed by hand."}
+            exp_annotations:
+              summary: "Files on bad were changed by hand."
+              description: "`etcd-py-agent plan` shows the difference."
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_reloads_total{job="etcd-py-agent", instance="bad"}', values: 0+10x30}
@@ -103,7 +121,9 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
-            exp_annotations: {summary: "Agent bad reloads a service more than 6 times a minute."}
+            exp_annotations:
+              summary: "Agent bad reloads a service more than 6 times a minute."
+              description: "Find the key that changes so often, or set `[wait] min`."
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_ready{job="etcd-py-agent", cluster="bad", instance="0"}', values: 1x30}
@@ -123,7 +143,9 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: critical, cluster: bad}
-            exp_annotations: {summary: "More than half of the agents cannot apply a change."}
+            exp_annotations:
+              summary: "More than half of the agents cannot apply a change."
+              description: "Restore the keys that were changed last; `etcd-pyctl fleet` shows the errors."
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_rollout_state{job="etcd-py-agent", group="bad", resource="app", state="blocked"}', values: 1x30}
@@ -138,17 +160,25 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, group: bad, resource: app, state: blocked}
-            exp_annotations: {summary: "The rollout of app in group bad is blocked."}
+            exp_annotations:
+              summary: "The rollout of app in group bad is blocked."
+              description: "`etcd-pyctl rollout status` shows the reason and the next command."
       - alertname: EtcdPyRolloutPaused
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: info, group: good, resource: app}
-            exp_annotations: {summary: "The rollout of app in group good waits to be promoted.", console_path: "/console/#/fleet?group=good"}
+            exp_annotations:
+              summary: "The rollout of app in group good waits to be promoted."
+              description: "Open the annotation `console_path` on any member, or run `etcd-pyctl rollout status`."
+              console_path: "/console/#/fleet?group=good"
       - alertname: EtcdPyProposalWaiting
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: info, cluster: bad}
-            exp_annotations: {summary: "A proposal waits for approval.", console_path: "/console/#/overview"}
+            exp_annotations:
+              summary: "A proposal waits for approval."
+              description: "Open `console_path`, or run `etcd-pyctl proposal list`."
+              console_path: "/console/#/overview"
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_certificate_days_left{job="etcd-py-agent", instance="bad"}', values: 20x30}
@@ -158,4 +188,6 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
-            exp_annotations: {summary: "A certificate of agent bad expires within 21 days."}
+            exp_annotations:
+              summary: "A certificate of agent bad expires within 21 days."
+              description: "Give an invited agent the renewed CA; see docs/how-to/setup.md. For others, run `etcd-pyctl cert renew`, or the Ansible role."

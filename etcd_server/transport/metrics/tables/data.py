@@ -141,7 +141,12 @@ class V2Metrics:
 
     v2_reads: Annotated[
         Mapping[tuple[str, ...], float],
-        Labelled("etcd_debugging_store_reads_total", "counter", ("action",), "Reads of the v2 API."),
+        Labelled(
+            "etcd_debugging_store_reads_total",
+            "counter",
+            ("action",),
+            "Reads of the v2 API; the action is get, also if recursive.",
+        ),
     ]
     v2_writes: Annotated[
         Mapping[tuple[str, ...], float],
@@ -156,7 +161,7 @@ class V2Metrics:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AbsentMetrics:
-    """The metrics of the proxy for gRPC. A member of etcd shows the same zeros."""
+    """Always zero. These belong to the proxy for gRPC; a member of etcd shows the same zeros."""
 
     proxy_cache_hits: Annotated[int, Gauge("etcd_grpc_proxy_cache_hits_total", "Cache hits of the proxy.")]
     proxy_cache_keys: Annotated[int, Gauge("etcd_grpc_proxy_cache_keys_total", "Keys that the proxy caches.")]

@@ -98,7 +98,7 @@ class RaftMetrics:
     ]
     proposals_applied: Annotated[int, Gauge("etcd_server_proposals_applied_total", "Log entries applied.")]
     proposals_pending: Annotated[
-        int, Gauge("etcd_server_proposals_pending", "Proposals that wait for their result.")
+        int, Gauge("etcd_server_proposals_pending", "Raft proposals (writes) that wait for their result.")
     ]
     proposals_failed: Annotated[
         int, Counter("etcd_server_proposals_failed_total", "Proposals that were refused or timed out.")

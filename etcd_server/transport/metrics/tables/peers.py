@@ -15,11 +15,16 @@ from etcd_server.transport.metrics.kinds import (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkMetrics:
-    """Links to other members, by their IDs in hexadecimal digits."""
+    """Links to other members. The labels are their IDs, in hexadecimal digits."""
 
     peers_active: Annotated[
         Mapping[tuple[str, ...], float],
-        Labelled("etcd_network_active_peers", "gauge", ("Local", "Remote"), "1 for a connected link."),
+        Labelled(
+            "etcd_network_active_peers",
+            "gauge",
+            ("Local", "Remote"),
+            "1 while the link to another member is up.",
+        ),
     ]
     peers_disconnected: Annotated[
         Mapping[tuple[str, ...], float],

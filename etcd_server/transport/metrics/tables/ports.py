@@ -27,13 +27,18 @@ class TlsMetrics:
     ]
     certificate_days: Annotated[
         Mapping[tuple[str, ...], float],
-        Labelled("etcdpy_tls_certificate_days_left", "gauge", ("file",), "Days until a certificate expires."),
+        Labelled(
+            "etcdpy_tls_certificate_days_left",
+            "gauge",
+            ("file",),
+            "Days until the certificate in a file expires; negative: it has expired.",
+        ),
     ]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RpcMetrics:
-    """gRPC. The mappings by path contain only the methods that are served."""
+    """gRPC. Only the methods that are served have samples."""
 
     grpc_received: Annotated[
         int, Counter("etcd_network_client_grpc_received_bytes_total", "Bytes of messages from gRPC clients.")
@@ -86,7 +91,11 @@ class RpcMetrics:
         int, Gauge("etcdpy_client_connections_left", "How many more clients can connect now.")
     ]
     streams_reset: Annotated[
-        int, Counter("etcdpy_streams_reset_total", "HTTP/2 streams reset with an error.")
+        int,
+        Counter(
+            "etcdpy_streams_reset_total",
+            "HTTP/2 streams reset with an error, such as malformed headers; the log names the client.",
+        ),
     ]
     internal_errors: Annotated[
         Mapping[tuple[str, ...], float],

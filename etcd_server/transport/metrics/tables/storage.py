@@ -138,7 +138,7 @@ class AuditMetrics:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArchiveMetrics:
-    """The archive of --archive-dir; all 0 without one."""
+    """The archive. All are 0 without --archive-dir."""
 
     archive_complete_s: Annotated[
         float,
