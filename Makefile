@@ -97,6 +97,9 @@ screenshots: setup-test-all ## take the pictures of the console for the manual: 
 reference: setup-test ## write the generated parts of docs/reference from the code
 	@$(PYTHON) -m tools.reference
 
+docs: ## build the manual as a site with navigation and search: build/site/html
+	@packaging/site/build.sh
+
 wheels: setup ## build the client library's own wheel, etcd-py-client: build/wheels
 	@packaging/client/build.sh build/wheels
 

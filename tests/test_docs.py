@@ -206,7 +206,7 @@ def test_the_pages_that_the_product_names_exist() -> None:
 
 
 def test_the_indexes_list_every_document() -> None:
-    indexes = (ROOT / "docs/README.md", ROOT / "docs/adr/README.md")
+    indexes = (ROOT / "docs/README.md", ROOT / "docs/adr/README.md", ROOT / "docs/reference/plugins.md")
     listed = {index.parent / link for index in indexes for link in markdown.links(index.read_text())}
     assert set((ROOT / "docs").rglob("*.md")) - listed == {indexes[0]}
 

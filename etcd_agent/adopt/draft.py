@@ -25,7 +25,7 @@ _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
 _NEW_RESOURCE = """\
 #:schema /usr/share/etcd-py-agent/schemas/resource.json
 # Written by `etcd-py-agent adopt {plugin}`. You may edit it; a later adopt keeps your changes.
-# All keys and settings: /usr/share/doc/etcd-py-agent/plugins/{plugin}/README.md
+# All keys and settings: /usr/share/doc/etcd-py-agent/docs/reference/plugins/{plugin}.md
 
 [resource]
 prefix = {prefix}

@@ -67,7 +67,7 @@ FILES = {
     "etcd-py": {**_SERVER_SETTINGS, "/var/lib/etcd-py": "The data."},
     "etcd-py.conf": _SERVER_SETTINGS,
     "etcd-pyctl": {
-        "/usr/share/doc/etcd-py/docs/reference/etcd-pyctl.md": "The guide.",
+        "/usr/share/doc/etcd-py/docs/reference/etcd-pyctl.md": "Times, internal keys, and all commands.",
         "~/.config/etcd-py/profiles": "Saved logins. Each option can also be set by a variable ETCDCTL_NAME.",
         "/etc/etcd-py-client": "The logins of programs.",
     },
@@ -86,6 +86,7 @@ FILES = {
     "etcd-py-agent.toml": _AGENT_SETTINGS,
     "etcd-py-firewall": {"/etc/firewalld/zones": "firewalld keeps the permanent configuration here."},
 }
+SITE = "/usr/share/doc/etcd-py-libs/html/index.html"
 SETTINGS_EXAMPLE = """\
 ETCD_NAME="host1"
 ETCD_LISTEN_CLIENT_URLS="http://127.0.0.1:2379,http://10.0.0.1:2379"
@@ -101,7 +102,8 @@ AGENT_SECTIONS = {
 
 
 def files_section(name: str) -> str:
-    return section("Files", *(term(bold(path), text) for path, text in FILES[name].items()))
+    files = {**FILES[name], SITE: "The manual, with a search."}
+    return section("Files", *(term(bold(path), text) for path, text in files.items()))
 
 
 # --- the server ---------------------------------------------------------------------------------------------

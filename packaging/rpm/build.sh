@@ -127,6 +127,8 @@ copy_source() {
     done
     "$OUTPUT/source/console/build.sh"
     find "$OUTPUT/source/console/node_modules" -mindepth 1 -maxdepth 1 ! -name '.built-*' -exec rm -rf {} +
+    SOURCE=$OUTPUT/source SITE=$tree/build/site/html "$here/../site/build.sh"
+    cp -a "$tree/build/site/html" "$OUTPUT/source/html"
 }
 
 # All that a source RPM contains: three archives, and a spec that needs no other file or definition.

@@ -38,7 +38,8 @@ Summary:        Distributed key-value store that speaks etcd's protocols
 License:        Apache-2.0 AND MIT AND MIT-0 AND BSD-3-Clause AND BSD-2-Clause AND ISC AND MPL-2.0 AND PSF-2.0 AND Zlib
 Packager:       etcd-py <packages@etcd-py.invalid>
 URL:            https://github.com/etcd-py/etcd-py
-# The source, with the console built from it: EL 8 and 9 have no Node.js that is new enough by default.
+# The source, with the console and the manual's site built from it: EL 8 and 9 have no Node.js and no Sphinx that are
+# new enough by default.
 Source0:        etcd-py-%{ver}.tar.gz
 # The wheels of packaging/rpm/*requirements.txt, and the crates of the files Cargo.lock.
 Source1:        etcd-py-%{ver}-wheels.tar
@@ -74,7 +75,7 @@ Requires(post): %{a_python}
 
 %description libs
 The client library of etcd-py, and the Python packages that its programs use.
-They are seen by these programs alone.
+They are seen by these programs alone. With the manual, as a site in HTML.
 
 %package encryption
 Summary:        Encryption at rest for the server of etcd-py
@@ -339,6 +340,8 @@ fi
 
 %files libs -f lists/files-libs
 %license LICENSE notices/libs/NOTICE-python.txt
+# The manual as a site. Members and agents both have this package, so one copy serves all hosts.
+%doc html
 %dir %{private}
 %dir %{site}
 %{private}/launch
@@ -401,7 +404,7 @@ fi
 
 %files monitoring
 %license LICENSE
-%doc docs/how-to/monitoring.md docs/reference/metrics.md
+%doc docs/how-to/monitoring.md docs/reference/alerts.md docs/reference/metrics.md
 %dir %{_datadir}/etcd-py
 %{_datadir}/etcd-py/monitoring
 

@@ -1,8 +1,10 @@
 #!/bin/sh
-# Updates the pinned versions and hashes of all packages that `make setup`, `make test` and `make rpm` install. Needs uv.
+# Updates the pinned versions and hashes of all packages that `make setup`, `make test`, `make docs` and `make rpm` install.
+# Needs uv.
 #   relock.sh            updates all packages
 #   relock.sh --keep     only adds new requirements of pyproject.toml and the .in files
-# Each package is pinned in one file; requirements.txt has the run-time packages, which the RPMs include.
+# Each package is pinned in one file; requirements.txt has the run-time packages, which the RPMs include. Only
+# site-requirements.txt repeats some, in the same versions, because Sphinx has an environment of its own.
 set -eu
 cd "$(dirname "$0")"
 upgrade=--upgrade
@@ -34,4 +36,5 @@ linux='--python-platform x86_64-manylinux_2_28'
     pin encryption-requirements.txt ../../pyproject.toml $linux --extra encryption $(beside requirements.txt)
     pin test-requirements.txt ../../pyproject.toml $linux --extra dev --extra aio $(beside requirements.txt build-requirements.txt)
     pin driver-requirements.txt driver-requirements.in $linux $(beside requirements.txt test-requirements.txt)
+    pin site-requirements.txt site-requirements.in $linux -c requirements.txt -c build-requirements.txt -c test-requirements.txt
 }

@@ -49,7 +49,7 @@ def test_every_dependency_is_pinned() -> None:
     assert tests - pinned("test-requirements").keys() - pinned().keys() == set()
 
 
-@pytest.mark.parametrize("lock", LOCKS)
+@pytest.mark.parametrize("lock", [*LOCKS, "site-requirements"])
 def test_every_pin_has_hashes(lock: str) -> None:
     for name, entry in pinned(lock).items():
         assert re.search(r"==\S+ \\\n    --hash=sha256:[0-9a-f]{64}", entry), name
@@ -59,6 +59,10 @@ def test_a_package_has_one_pinned_version() -> None:
     """So the tested versions are those in the RPMs."""
     for one, other in combinations(LOCKS, 2):
         assert pinned(one).keys() & pinned(other).keys() == set(), (one, other)
+    of_site = pinned("site-requirements")  # It has an environment of its own, and so repeats some.
+    for lock in LOCKS:
+        for name in of_site.keys() & pinned(lock).keys():
+            assert of_site[name].split()[0] == pinned(lock)[name].split()[0]
 
 
 def test_the_demo_installs_only_what_it_uses() -> None:

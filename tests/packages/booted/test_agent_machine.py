@@ -207,9 +207,10 @@ def test_init_writes_what_the_restricted_unit_needs(web: Computer) -> None:
 
 def test_the_files_that_the_samples_name_are_installed(web: Computer) -> None:
     named = web.shell("grep -rho '/usr/share/[^ ]*' /etc/etcd-py-agent | sort -u").split()
-    assert "/usr/share/doc/etcd-py-agent/plugins/nginx/README.md" in named
+    assert "/usr/share/doc/etcd-py-agent/docs/reference/plugins/nginx.md" in named
     packaged = web.shell("rpm -ql etcd-py-agent").split()
     assert {*named, "/usr/share/doc/etcd-py-agent/docs/reference/agent.md"} <= set(packaged)
+    assert "/usr/share/doc/etcd-py-libs/html/index.html" in web.shell("rpm -ql etcd-py-libs").split()
     web.shell("grep -q marker /usr/share/etcd-py-agent/schemas/resource.json")
 
 
