@@ -153,6 +153,7 @@ def test_each_command_of_the_page(tmp_path, monkeypatch):
         ]
 
         # Several keys, one of them deleted.
+        environment["ETCDCTL_USER"] = "ann"
         pipeline = propose_and_wait(
             f"revert /shop/production/ --to {numbers['1204']} --propose --check --wait"
         )
