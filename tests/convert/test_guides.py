@@ -49,9 +49,9 @@ def test_the_commands(etcd: servers.Server, tmp_path: Path) -> None:
     """One test, so that one etcd serves all guides."""
     for guide in ("confd", "consul-template", "etcd"):
         (tmp_path / guide).mkdir()
-        text = read(f"docs/how-to/from-{guide}.md").replace("/etc/", f"{tmp_path}/{guide}/etc/")
-        if guide == "etcd":  # Its other sections need several machines.
-            text = section(text, "A rehearsal on one machine")
+        # The guide for etcd needs several machines, so its steps are repeated for one.
+        page = "tests/convert/move_from_etcd.md" if guide == "etcd" else f"docs/how-to/from-{guide}.md"
+        text = read(page).replace("/etc/", f"{tmp_path}/{guide}/etc/")
         ports = dict(zip(("2379", "12379", "12380"), (etcd.client_port, *servers.free_ports(2)), strict=True))
         for documented, port in ports.items():
             text = re.sub(rf"127\.0\.0\.1:{documented}\b", f"127.0.0.1:{port}", text)

@@ -35,8 +35,6 @@ DISCOVERY, DNS = "Members from a discovery service", "Members and endpoints from
 """Their commands run in `test_first_cluster.py`."""
 ROTATION = "Replacing a CA"
 """Its commands run in `tests/certificates/test_rotation.py`."""
-REHEARSAL = "A rehearsal on one machine"
-"""Its commands run in `tests/convert/test_guides.py`."""
 BAD_DAYS = (
     "When the quorum is permanently lost",
     "Preparing a new host",
@@ -338,6 +336,6 @@ def test_moving_from_etcd(computers: list[Computer]) -> None:
 
 
 def test_every_command_was_run() -> None:
-    headings = (*SECURED, ROTATION, *BACKUPS, QUERIES, DISCOVERY, DNS, REHEARSAL, *BAD_DAYS)
+    headings = (*SECURED, ROTATION, *BACKUPS, QUERIES, DISCOVERY, DNS, *BAD_DAYS)
     elsewhere = {command for heading in (*headings, ROOT_PASSWORD, NEW_CAS) for command in commands(heading)}
     assert set(commands("")) - ran - elsewhere == set()
