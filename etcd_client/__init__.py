@@ -6,7 +6,7 @@
     client.put("/app/db", "postgres://db1/app")
     for batch in client.watch(prefix="/app/", start_revision=1): ...
 
-`etcd_client.aio` has the same names for asyncio. `docs/reference/client.md` is the guide;
+`etcd_client.aio` has the same names for asyncio. `docs/how-to/library.md` is the guide;
 `etcd_client.errors` draws the error tree.
 """
 

@@ -7,7 +7,7 @@ source=$(mktemp -d)
 trap 'rm -rf "$source"' EXIT
 
 tar -c --exclude __pycache__ --exclude etcd_common/documents etcd_client etcd_common | tar -x -C "$source"
-cp LICENSE docs/how-to/recipes.md packaging/client/pyproject.toml "$source"
+cp LICENSE docs/how-to/library.md packaging/client/pyproject.toml "$source"
 "${PYTHON:=.venv/bin/python}" scripts/version.py pip >"$source/VERSION"
 "$PYTHON" -m pip wheel --quiet --disable-pip-version-check --no-deps --no-index --no-build-isolation \
     --wheel-dir "$output" "$source"

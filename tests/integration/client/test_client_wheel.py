@@ -1,7 +1,8 @@
-"""The wheel etcd-py-client in an empty virtual environment runs the examples of docs/how-to/recipes.md."""
+"""The wheel etcd-py-client in an empty virtual environment runs the examples of docs/how-to/library.md."""
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -15,6 +16,7 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 from scripts.version import forms
+from tests.integration.secure_support import protect
 from tests.markdown import ROOT, blocks, read
 from tests.servers import start_server
 from tests.waiting import SCENARIO_S
@@ -64,11 +66,20 @@ def test_the_wheel_runs_the_documented_examples(tmp_path: Path) -> None:
     link(required_by(Distribution.at(metadata), "aio"), site)
 
     examples = "".join(
-        block.text for block in blocks(read("docs/how-to/recipes.md")) if block.language == "python"
+        block.text for block in blocks(read("docs/how-to/library.md")) if block.language == "python"
     )
+    recipes = read("tests/integration/client/every_recipe.py")
     with start_server("etcd-py", tmp_path) as server:
-        printed = run(python, "-I", "-c", IMPORT_ALL + examples, ETCDCTL_ENDPOINTS=server.url)
-    assert printed.splitlines() == re.findall(r"# prints: (.*)", examples)
+        printed = run(python, "-I", "-c", IMPORT_ALL + recipes, ETCDCTL_ENDPOINTS=server.url)
+        protect(server, "/shop/", "/locks/shop/", "/services/shop/")
+        profile = tmp_path / "etcd-py/profiles/shop.json"
+        profile.parent.mkdir(parents=True)
+        profile.touch(0o600)
+        profile.write_text(
+            json.dumps({"endpoints": [server.url], "user": "app", "password": "app's password"})
+        )
+        printed += run(python, "-I", "-c", examples, XDG_CONFIG_HOME=str(tmp_path))
+    assert printed.splitlines() == re.findall(r"# prints: (.*)", recipes + examples)
 
 
 def test_both_wheels_require_the_same_versions() -> None:
