@@ -5,10 +5,11 @@ import os
 
 from etcd_client import Client, Conflict, TimedOut, aio, ops
 
+WAIT_S = float(os.environ["WAIT_S"])
 endpoints = os.environ["ETCDCTL_ENDPOINTS"]
-client = Client(endpoints, timeout_s=30)
+client = Client(endpoints, timeout_s=WAIT_S)
 
-with client.lock("nightly-job", ttl_s=15, timeout_s=60) as lock:
+with client.lock("nightly-job", ttl_s=15, timeout_s=WAIT_S) as lock:
     for part in ("users", "orders"):
         if lock.lost.is_set():
             break
@@ -33,15 +34,15 @@ barrier = client.barrier("migration")
 with client.lease(ttl_s=15) as lease:
     barrier.hold(lease=lease)  # False if it is held already; with a lease it opens if this program dies
     barrier.release()
-barrier.wait(timeout_s=60)  # in other programs: returns when it is open
+barrier.wait(timeout_s=WAIT_S)  # in other programs: returns when it is open
 
-with client.double_barrier("step", count=1, timeout_s=60):
+with client.double_barrier("step", count=1, timeout_s=WAIT_S):
     print("all have come")  # prints: all have come
 
 queue = client.queue("mails")
 queue.put("to alice")
 queue.put("to bob")
-print(queue.get(timeout_s=60), queue.size())  # prints: b'to alice' 1
+print(queue.get(timeout_s=WAIT_S), queue.size())  # prints: b'to alice' 1
 
 
 def transfer(transaction):
@@ -67,7 +68,7 @@ async def count(transaction):
 
 
 async def main():
-    async with aio.Client(endpoints, timeout_s=30) as client:
+    async with aio.Client(endpoints, timeout_s=WAIT_S) as client:
         await asyncio.gather(*(client.transact(count) for _ in range(3)))
         async with client.lock("nightly-job"), await client.lease(ttl_s=15) as lease:
             written = await client.put("/app/owner", "host1", lease=lease)

@@ -19,7 +19,7 @@ from scripts.version import forms
 from tests.integration.secure_support import protect
 from tests.markdown import ROOT, blocks, read
 from tests.servers import start_server
-from tests.waiting import SCENARIO_S
+from tests.waiting import SCENARIO_S, WAIT_S
 
 IMPORT_ALL = """
 import importlib, importlib.util, pkgutil, etcd_client
@@ -70,7 +70,9 @@ def test_the_wheel_runs_the_documented_examples(tmp_path: Path) -> None:
     )
     recipes = read("tests/integration/client/every_recipe.py")
     with start_server("etcd-py", tmp_path) as server:
-        printed = run(python, "-I", "-c", IMPORT_ALL + recipes, ETCDCTL_ENDPOINTS=server.url)
+        printed = run(
+            python, "-I", "-c", IMPORT_ALL + recipes, ETCDCTL_ENDPOINTS=server.url, WAIT_S=str(WAIT_S)
+        )
         protect(server, "/shop/", "/locks/shop/", "/services/shop/")
         profile = tmp_path / "etcd-py/profiles/shop.json"
         profile.parent.mkdir(parents=True)

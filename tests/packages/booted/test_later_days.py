@@ -110,7 +110,10 @@ def test_the_second_day(cluster, site):
 
 
 def test_the_checks_by_hand(site):
-    follow_page(site["m1"], section("monitoring", "Checking the cluster"))
+    """`fleet` succeeds once the last rollout has ended."""
+    (block,) = commands("monitoring", "Checking the cluster")
+    for line in block.splitlines():
+        site["m1"].wait_for(line.removeprefix("$ "))
 
 
 def test_encryption(cluster, site):
