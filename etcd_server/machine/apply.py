@@ -24,6 +24,7 @@ from typing import Any
 
 from etcd_server.api import errors
 from etcd_server.api.encoding import integer_field
+from etcd_server.api.keys import Interval
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine import txn
 from etcd_server.machine.alarms import Alarms
@@ -44,6 +45,7 @@ from etcd_server.machine.v2.store import V2Store
 from etcd_server.machine.writer import Operations
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.errors import StatementError, StateRolledBack
+from etcd_server.storage.schema import main_revision, pack
 from etcd_server.storage.tables.auth import AuthTables
 from etcd_server.storage.tables.changes import NO_AUTHOR
 from etcd_server.storage.tables.keys import KeyTables
@@ -316,6 +318,11 @@ class Machine:
     ) -> list[Event]:
         """Events of these main revisions, whole revisions only; see `Store.events_since`."""
         return self._store.events_since(first_main_revision, up_to_main_revision, limit_rows)
+
+    def unchanged_before(self, keys: Interval, first_main_revision: int, limit_rows: int) -> int:
+        """The main revision before which these keys have not changed since that one; see `History`."""
+        changed = self._keys.changes.unchanged_before(*keys, pack(first_main_revision), limit_rows)
+        return self.revision + 1 if changed is None else main_revision(changed)
 
     def kv_at(self, packed_revision: int) -> bytes | None:
         """The serialised KeyValue of one packed revision; None for 0 and for what has been compacted."""

@@ -4,6 +4,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
+from etcd_server.api.keys import Interval
 from tests.properties.store_twins import Twins, told
 
 
@@ -41,6 +42,17 @@ class KeySpace(Twins):
         assert deletions == [
             event.kv for event in self.model.events if event.revision == compacted and event.is_deletion
         ]
+
+    @invariant()
+    def a_watch_that_skips_to_its_first_change_misses_nothing(self) -> None:
+        model = self.model
+        keys = {event.kv.key for event in model.events}
+        for watched in (Interval(b"\0", None), *(Interval(key, key + b"\0") for key in sorted(keys)[:3])):
+            changed = [event.revision for event in model.events if watched.contains(event.kv.key)]
+            for start in range(max(model.compacted + 1, model.revision - 5, 1), model.revision + 1):
+                first = next((revision for revision in changed if revision >= start), model.revision + 1)
+                assert self.lab.machine.unchanged_before(watched, start, 10_000) == first
+                assert self.lab.machine.unchanged_before(watched, start, 2) in (first, start)
 
     @invariant()
     def changes_are_those_of_the_database(self) -> None:

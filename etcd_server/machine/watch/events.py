@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from etcd_server.api.encoding import integer_field, message_field
+from etcd_server.api.keys import Interval
 from etcd_server.machine.changes import DELETE, Event
 from etcd_server.storage.schema import main_revision
 
@@ -42,6 +43,12 @@ class History(Protocol):
         """The changes of `first_main_revision` to `up_to_main_revision`, both included, in order.
 
         Whole revisions only: about `limit_rows` changes, and always at least the first revision that has any.
+        """
+
+    def unchanged_before(self, keys: Interval, first_main_revision: int, limit_rows: int) -> int:
+        """The first revision from that one on that has changed one of the keys, or the next revision.
+
+        `first_main_revision` itself if the keys have `limit_rows` versions or more, which are not searched.
         """
 
     def kv_at(self, packed_revision: int) -> bytes | None:

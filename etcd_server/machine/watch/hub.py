@@ -57,6 +57,8 @@ ROWS_PER_RESPONSE = 1_000
 BYTES_PER_RESPONSE = 1_048_576
 """No more history is added to a response that exceeds this; older clients accept at most 4 MiB."""
 ROWS_PER_READ = 128
+MOST_VERSIONS_SEARCHED = 5_000
+"""For the first change that a new watch needs. It takes about a millisecond."""
 GRPC_OVERHEAD_BYTES = 512 * 1024
 MINIMUM_PROGRESS_INTERVAL_S = 0.1
 
@@ -180,7 +182,7 @@ class WatchHub:
             self.refuse(stream_id, DUPLICATE_WATCH_ID)
         else:
             watch_id = request.watch_id or stream.free_watch_id()
-            position = request.start_revision or self._groups.revision + 1
+            position = self._first_needed(watched, request.start_revision or self._groups.revision + 1)
             group = self._groups.group(watched)
             watcher = stream.watchers[watch_id] = Watcher(stream, watch_id, group, _form(request), position)
             if request.progress_notify:
@@ -190,6 +192,19 @@ class WatchHub:
                 self._groups.wait(watcher)
             else:
                 self._groups.settle(watcher)
+
+    def _first_needed(self, watched: Interval, start: int) -> int:
+        """Return the position of a new watch: its start, or the first later change of its keys.
+
+        A client reopens an idle watch at the revision of its last event. The versions of its own keys are
+        then far fewer than the changes of all keys since, which `catch_up` would read.
+        """
+        behind = self._groups.revision + 1 - start
+        # A compaction removes the versions that its own revision has deleted, but not these events.
+        if behind <= 0 or start <= self._history.compacted_revision:
+            return start
+        first = self._history.unchanged_before(watched, start, min(behind, MOST_VERSIONS_SEARCHED))
+        return min(first, self._groups.revision + 1)
 
     def refuse(self, stream_id: int, reason: str) -> None:
         """Reject a create request: respond with `created`, `canceled` and the reason."""

@@ -21,6 +21,18 @@ _CHANGED = (
     " UNION ALL SELECT superseded FROM history WHERE {0} AND superseded BETWEEN :first AND :last"
     " ORDER BY 1 DESC LIMIT :limit"
 )
+_FIRST_CHANGED = (
+    "SELECT count(*), min(changed) FROM ("
+    " SELECT CASE WHEN revision >= :first THEN revision END AS changed FROM current WHERE {0}"
+    " UNION ALL SELECT CASE WHEN revision >= :first THEN revision"
+    "  WHEN superseded >= :first THEN superseded END FROM history WHERE {0}"
+    " LIMIT :limit)"
+)
+
+
+def _in_interval(high: bytes | None) -> str:
+    """The condition for the keys from :low to :high."""
+    return "key >= :low" if high is None else "key >= :low AND key < :high"
 
 
 class ChangeTables:
@@ -33,10 +45,19 @@ class ChangeTables:
     def changed(self, low: bytes, high: bytes | None, first: int, last: int, limit: int) -> set[int]:
         """At least the `limit` greatest packed revisions from `first` to `last` that have changed a key of
         the interval. It reads the index of these keys only, and no value."""
-        statement = _CHANGED.format("key >= :low" if high is None else "key >= :low AND key < :high")
+        statement = _CHANGED.format(_in_interval(high))
         # A put that replaces a value is found twice.
         bindings = {"low": low, "high": high, "first": first, "last": last, "limit": 2 * limit}
         return {packed for (packed,) in self._execute(statement, bindings)}
+
+    def unchanged_before(self, low: bytes, high: bytes | None, first: int, limit: int) -> int | None:
+        """The least packed revision from `first` on that has changed a key of the interval; None if none has.
+
+        It reads at most `limit` rows of the index of these keys, and returns `first` if that is not enough.
+        """
+        bindings = {"low": low, "high": high, "first": first, "limit": limit}
+        rows, changed = self._execute(_FIRST_CHANGED.format(_in_interval(high)), bindings).get
+        return first if rows == limit else changed
 
     def author_of(self, main: int) -> Author:
         """The author of a main revision that is not compacted."""

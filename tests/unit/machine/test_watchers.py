@@ -325,6 +325,21 @@ def test_a_long_history_has_responses_of_at_most_a_thousand_revisions(world: Wor
     assert [len(response.events) for response in world.take(7)] == [1_000, 500]
 
 
+def test_an_idle_watch_that_is_reopened_reads_no_changes_of_other_keys(world: World) -> None:
+    seen_at = world.put(b"idle")
+    for _ in range(100):
+        world.put(b"busy")
+    world.watch(7, b"idle", start_revision=seen_at + 1)
+    world.catch_up()
+    assert world.history.rows_read == 0
+    deleted_at = world.delete(b"idle")
+    assert seen(world.take(7)) == [(deleted_at, "-idle")]
+
+    world.watch(8, b"idle", start_revision=seen_at + 1)
+    world.catch_up()
+    assert (seen(world.take(8)), world.history.rows_read) == ([(deleted_at, "-idle")], 1)
+
+
 def test_watches_that_are_behind_share_the_reads_of_the_history(world: World) -> None:
     for number in range(100):
         world.put(b"a", b"%d" % number)
@@ -567,10 +582,10 @@ def test_requests_on_a_closed_stream_are_ignored(world: World) -> None:
 
 
 def test_statistics_count(world: World) -> None:
+    world.put(b"b")
     world.create(7, b"a")
     world.create(7, b"b", start_revision=1)
     world.put(b"a")
-    world.put(b"b")
     before = world.hub.statistics()
     assert (before.streams, before.watchers, before.slow_watchers) == (1, 2, 1)
     assert (before.pending_events, before.events_total) == (1, 0)
@@ -585,6 +600,7 @@ def test_statistics_count(world: World) -> None:
 
 def test_a_closed_stream_needs_no_garbage_collector(world: World) -> None:
     """The collector examines old objects so rarely that a closed stream could use memory for days."""
+    gc.collect()  # The streams of other tests.
     gc.disable()
     try:
         world.hub.open_stream(8)

@@ -184,7 +184,7 @@ def test_events_that_were_filtered_out_do_not_count(world: World) -> None:
 
 def test_no_notification_while_a_watch_is_behind(world: World) -> None:
     world.put(b"a")
-    world.create(7, b"b", start_revision=1, progress_notify=True)
+    world.create(7, b"a", start_revision=1, progress_notify=True, filters=["NOPUT"])
     world.take(7)
     world.hub.tick(20.0)
     assert world.take(7) == []

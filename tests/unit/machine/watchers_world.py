@@ -70,6 +70,12 @@ class MemoryHistory:
         self.rows_read += len(found)
         return found
 
+    def unchanged_before(self, keys, first, limit_rows):
+        versions = [row.packed_revision >> 24 for row in self.rows if keys.contains(row.key)]
+        if len(versions) >= limit_rows:
+            return first
+        return next((revision for revision in versions if revision >= first), self.revision + 1)
+
     def kv_at(self, packed_revision: int) -> bytes | None:
         return next((row.kv for row in self.rows if row.packed_revision == packed_revision), None)
 
