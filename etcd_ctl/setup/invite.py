@@ -24,6 +24,7 @@ from etcd_client.certificates.cluster import PEER_PORT, member_from
 from etcd_client.certificates.pem import read_certificates, text_of
 from etcd_client.client import Client
 from etcd_common.display.streams import echo
+from etcd_common.invited import new_password, own_role
 from etcd_ctl.cluster.endpoints import member_list
 from etcd_ctl.cluster.forced import forced_members
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
@@ -32,7 +33,7 @@ from etcd_ctl.setup import permissions
 from etcd_fleet.operator.queries import has_records
 from etcd_fleet.protocol.group_policy import DEFAULT_POLICY
 from etcd_fleet.protocol.paths import host_key
-from etcd_fleet.setup.accounts import METRICS_SOURCES, Accounts, new_password, own_role, ticket_of
+from etcd_fleet.setup.accounts import METRICS_SOURCES, Accounts, ticket_of
 from etcd_fleet.setup.authorities import CA_OF, try_ca, wanted_by
 from etcd_fleet.setup.invitation import Invitation, Kind
 from etcd_fleet.setup.places import CA_FILES, CA_FOLDER

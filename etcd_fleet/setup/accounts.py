@@ -13,7 +13,6 @@ Each function can be repeated after a kill. Only `revoke` and a new invitation d
 from __future__ import annotations
 
 import json
-import secrets
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
@@ -25,6 +24,7 @@ from etcd_client.admin.users import Users
 from etcd_client.client import Client
 from etcd_client.errors import FailedPrecondition
 from etcd_client.internal_keys import AGENTS
+from etcd_common.invited import new_password, own_role
 from etcd_fleet.protocol.codec import parse_object
 from etcd_fleet.setup.invitation import Invitation
 
@@ -33,20 +33,12 @@ METRICS_SOURCES = f"{AGENTS}/setup/metrics-sources"
 _TICKET = "invitation-"
 
 
-def new_password() -> str:
-    return secrets.token_hex(24)
-
-
 def ticket_of(user: str) -> str:
     return _TICKET + user
 
 
 def record_key(user: str) -> str:
     return f"{AGENTS}/setup/invitations/{user}"
-
-
-def own_role(user: str) -> str:
-    return f"invited-{user}"
 
 
 class Accounts:

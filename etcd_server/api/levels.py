@@ -24,7 +24,9 @@ SECOND_LEVEL: Final = 2
 """Of release 8e58883: also users, the v2 API, downgrades and deeply nested txns."""
 THIRD_LEVEL: Final = 3
 """Of release 0.2.0: also the times and notes of changes."""
-LEVEL: Final = THIRD_LEVEL
+FOURTH_LEVEL: Final = 4
+"""Of release 0.5.0: also the replacement of a password's hash at a login."""
+LEVEL: Final = FOURTH_LEVEL
 """Of this program."""
 
 INTRODUCED: Final[Mapping[str, int]] = {
@@ -33,6 +35,7 @@ INTRODUCED: Final[Mapping[str, int]] = {
     "etcdpy.ClusterVersion.downgrade_target": SECOND_LEVEL,
     "etcdpy.Command.note": THIRD_LEVEL,
     "etcdpy.Batch.time": THIRD_LEVEL,
+    "etcdpy.AuthCommand.checked_revision": FOURTH_LEVEL,
 }
 """The level of each field, and of each value of an enum ("package.Enum.VALUE"), that the first level lacks.
 What a field contained from its beginning needs no line."""

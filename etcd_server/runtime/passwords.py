@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import queue
-import threading
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import partial
 
 from etcd_server.runtime.reports import Post, start_thread
 from etcd_server.services.access.passwords import perform
 from etcd_server.services.turn.events import PasswordResult, PasswordWork
 
 THREADS = 2
+_Works = queue.SimpleQueue[PasswordWork | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,26 +24,37 @@ class PasswordDone:
 
 
 class Passwords:
-    """The threads. They start with the first password: most servers never need them."""
+    """THREADS threads for the logins of invited hosts, and as many for all other passwords.
+
+    They start with their first password: most servers never need them.
+    """
 
     def __init__(self, post: Post) -> None:
         self._post = post
-        self._works: queue.SimpleQueue[PasswordWork | None] = queue.SimpleQueue()
-        self._threads: list[threading.Thread] = []
+        self._queues: dict[bool, _Works] = {}
+        """By `PasswordWork.is_of_host`."""
 
     def work(self, works: Iterable[PasswordWork]) -> None:
         """Do these; `PasswordDone` is posted for each."""
-        if not self._threads:
-            names = [f"password-{number}" for number in range(1, THREADS + 1)]
-            self._threads = [start_thread(name, self._run, self._post) for name in names]
         for work in works:
-            self._works.put(work)
+            if work.is_of_host not in self._queues:
+                self._queues[work.is_of_host] = self._start(
+                    "host-password" if work.is_of_host else "password"
+                )
+            self._queues[work.is_of_host].put(work)
 
-    def _run(self) -> None:
-        while (work := self._works.get()) is not None:
+    def _start(self, name: str) -> _Works:
+        works = _Works()
+        for number in range(1, THREADS + 1):
+            start_thread(f"{name}-{number}", partial(self._run, works), self._post)
+        return works
+
+    def _run(self, works: _Works) -> None:
+        while (work := works.get()) is not None:
             self._post(PasswordDone(work.number, perform(work)))
 
     def close(self) -> None:
         """End the threads after the work that they are at. It is not waited for: it has no effect."""
-        for _ in self._threads:
-            self._works.put(None)
+        for works in self._queues.values():
+            for _ in range(THREADS):
+                works.put(None)

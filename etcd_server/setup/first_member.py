@@ -18,8 +18,9 @@ from etcd_client.certificates.issue import Wanted
 from etcd_client.client import Client
 from etcd_client.errors import EtcdError
 from etcd_common.display.streams import echo
+from etcd_common.invited import new_password
 from etcd_fleet.setup import SetupError, host, profiles
-from etcd_fleet.setup.accounts import METRICS_SOURCES, Accounts, new_password
+from etcd_fleet.setup.accounts import METRICS_SOURCES, Accounts
 from etcd_fleet.setup.invitation import Kind
 from etcd_fleet.setup.joining import can_log_in
 from etcd_fleet.setup.places import CA_FOLDER, MEMBER_PROFILE

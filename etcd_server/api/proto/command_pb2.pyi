@@ -121,6 +121,11 @@ class AuthCommand(_message.Message):
     ROLE_DELETE_FIELD_NUMBER: _builtins.int
     ROLE_GRANT_PERMISSION_FIELD_NUMBER: _builtins.int
     ROLE_REVOKE_PERMISSION_FIELD_NUMBER: _builtins.int
+    CHECKED_REVISION_FIELD_NUMBER: _builtins.int
+    checked_revision: _builtins.int
+    """For a user_change_password that only replaces the hash: the revision of the auth store at which the password
+    was checked. The change fails if the user has got another password since. 0: there is no such condition.
+    """
     @_builtins.property
     def enable(self) -> _rpc_pb2.AuthEnableRequest: ...
     @_builtins.property
@@ -160,10 +165,11 @@ class AuthCommand(_message.Message):
         role_delete: _rpc_pb2.AuthRoleDeleteRequest | None = ...,
         role_grant_permission: _rpc_pb2.AuthRoleGrantPermissionRequest | None = ...,
         role_revoke_permission: _rpc_pb2.AuthRoleRevokePermissionRequest | None = ...,
+        checked_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disable", b"disable", "enable", b"enable", "kind", b"kind", "login", b"login", "role_add", b"role_add", "role_delete", b"role_delete", "role_grant_permission", b"role_grant_permission", "role_revoke_permission", b"role_revoke_permission", "user_add", b"user_add", "user_change_password", b"user_change_password", "user_delete", b"user_delete", "user_grant_role", b"user_grant_role", "user_revoke_role", b"user_revoke_role"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["disable", b"disable", "enable", b"enable", "kind", b"kind", "login", b"login", "role_add", b"role_add", "role_delete", b"role_delete", "role_grant_permission", b"role_grant_permission", "role_revoke_permission", b"role_revoke_permission", "user_add", b"user_add", "user_change_password", b"user_change_password", "user_delete", b"user_delete", "user_grant_role", b"user_grant_role", "user_revoke_role", b"user_revoke_role"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checked_revision", b"checked_revision", "disable", b"disable", "enable", b"enable", "kind", b"kind", "login", b"login", "role_add", b"role_add", "role_delete", b"role_delete", "role_grant_permission", b"role_grant_permission", "role_revoke_permission", b"role_revoke_permission", "user_add", b"user_add", "user_change_password", b"user_change_password", "user_delete", b"user_delete", "user_grant_role", b"user_grant_role", "user_revoke_role", b"user_revoke_role"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["enable", "disable", "login", "user_add", "user_delete", "user_change_password", "user_grant_role", "user_revoke_role", "role_add", "role_delete", "role_grant_permission", "role_revoke_permission"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015

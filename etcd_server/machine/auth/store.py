@@ -1,7 +1,7 @@
 """Users and roles: what each request of the Auth service does when it is applied.
 
 The tables hold everything; memory holds only `enabled`, `revision` and the merged permissions of the users
-that have been asked for. Each change increments `revision` and drops these.
+that have been asked for. Each change increments `revision`, and drops those of the users it concerns.
 
 What was authenticated at one revision stays valid while the user exists with the same password and
 authentication was not disabled since. So a change that arrives late cannot be made in the name of a user that
@@ -112,6 +112,10 @@ class AuthStore:
         """The names of all roles, sorted."""
         return self._tables.roles()
 
+    def has_role(self, role: str) -> bool:
+        """Whether the role exists."""
+        return self._tables.has_role(role)
+
     def roles_of(self, user: str) -> list[str]:
         """The roles of a user, sorted. Raises UserNotFound."""
         self._existing_user(user)
@@ -154,8 +158,16 @@ class AuthStore:
             raise errors.Internal(
                 "a change of users in the log is of an unknown kind: a newer version wrote it"
             )
+        if command.checked_revision:
+            self._require_same_password(command.user_change_password.name, command.checked_revision)
         self._handlers[kind](getattr(command, kind))
         return b""
+
+    def _require_same_password(self, name: str, checked_revision: int) -> None:
+        """Raise AuthenticationFailed unless a password that was right at that revision still is."""
+        user = self.permissions(name)
+        if user is None or checked_revision < user.valid_from:
+            raise errors.AuthenticationFailed
 
     def _login(self, login: command_pb2.Login, index: int) -> bytes:
         """Apply a login, and return the response with its token.
@@ -164,9 +176,7 @@ class AuthStore:
         """
         if not self.enabled:
             raise errors.AuthNotEnabled
-        user = self.permissions(login.user)
-        if user is None or login.auth_revision < user.valid_from:
-            raise errors.AuthenticationFailed
+        self._require_same_password(login.user, login.auth_revision)
         token = f"{login.letters}.{index}"
         self._sessions.append((token, login.user, self.revision))
         return bytes_field(2, token.encode())
@@ -186,11 +196,14 @@ class AuthStore:
         if self.enabled:
             self.enabled = False
             self._valid_from = self.revision + 1
-            self._changed()
+            self._changed(*self._permissions)
 
-    def _changed(self) -> None:
+    def _changed(self, *users: str) -> None:
+        """Count a change that concerns these users. The others keep their merged permissions, because each
+        watch is checked again after a change, and a fleet has thousands."""
         self.revision += 1
-        self._permissions.clear()
+        for user in users:
+            self._permissions.pop(user, None)
         self._save()
 
     def _save(self) -> None:
@@ -214,7 +227,7 @@ class AuthStore:
         no_password = request.options.no_password
         password_hash = "" if no_password else decode_hash(request.hashedPassword)
         self._tables.set_user(UserRow(request.name, password_hash, no_password, self.revision + 1))
-        self._changed()
+        self._changed(request.name)
 
     def _user_delete(self, request: rpc_pb2.AuthUserDeleteRequest) -> None:
         """Delete a user. Raises InvalidAuthManagement, UserNotFound."""
@@ -222,14 +235,14 @@ class AuthStore:
             raise errors.InvalidAuthManagement
         self._existing_user(request.name)
         self._tables.delete_user(request.name)
-        self._changed()
+        self._changed(request.name)
 
     def _user_change_password(self, request: rpc_pb2.AuthUserChangePasswordRequest) -> None:
         """Set a user's password. Raises UserNotFound, InvalidRequest."""
         user = self._existing_user(request.name)
         password_hash = "" if user.no_password else decode_hash(request.hashedPassword)
         self._tables.set_user(user._replace(password_hash=password_hash, valid_from=self.revision + 1))
-        self._changed()
+        self._changed(request.name)
 
     def _user_grant_role(self, request: rpc_pb2.AuthUserGrantRoleRequest) -> None:
         """Give a user a role. Raises UserNotFound, RoleNotFound."""
@@ -238,7 +251,7 @@ class AuthStore:
             self._check_role(request.role)
         if request.role not in self._tables.roles_of(request.user):
             self._tables.grant_role(request.user, request.role)
-            self._changed()
+            self._changed(request.user)
 
     def _user_revoke_role(self, request: rpc_pb2.AuthUserRevokeRoleRequest) -> None:
         """Take a role from a user. Raises InvalidAuthManagement, UserNotFound, RoleNotGranted."""
@@ -248,7 +261,7 @@ class AuthStore:
         if request.role not in self._tables.roles_of(request.name):
             raise errors.RoleNotGranted
         self._tables.revoke_role(request.name, request.role)
-        self._changed()
+        self._changed(request.name)
 
     # --- roles --------------------------------------------------------------------------------------------
 
@@ -270,8 +283,9 @@ class AuthStore:
         if self.enabled and request.role == ROOT:
             raise errors.InvalidAuthManagement
         self._check_role(request.role)
+        users = self._tables.users_of(request.role)
         self._tables.delete_role(request.role)
-        self._changed()
+        self._changed(*users)
 
     def _role_grant_permission(self, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> None:
         """Give a role a permission.
@@ -286,14 +300,19 @@ class AuthStore:
         self._check_role(request.name)
         row = PermissionRow(permission.permType, permission.key, permission.range_end)
         self._tables.set_permission(request.name, row)
-        self._changed()
+        self._changed(*self._tables.users_of(request.name))
 
     def _role_revoke_permission(self, request: rpc_pb2.AuthRoleRevokePermissionRequest) -> None:
         """Take a permission from a role. Raises RoleNotFound, PermissionNotGranted."""
         self._check_role(request.role)
         if not self._tables.delete_permission(request.role, request.key, request.range_end):
             raise errors.PermissionNotGranted
-        self._changed()
+        self._changed(*self._tables.users_of(request.role))
+
+
+def encode_hash(password_hash: str) -> str:
+    """A bcrypt hash as the field `hashedPassword` has it."""
+    return base64.b64encode(password_hash.encode()).decode()
 
 
 def decode_hash(hashed_password: str) -> str:

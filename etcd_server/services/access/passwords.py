@@ -35,9 +35,18 @@ def perform(work: PasswordWork) -> PasswordResult:
     if not work.password_hash:
         return bcrypt.hashpw(password, bcrypt.gensalt(work.cost)).decode()
     try:
-        return bcrypt.checkpw(password, work.password_hash.encode())
+        is_right = bcrypt.checkpw(password, work.password_hash.encode())
+        if not is_right and cost_of(work.password_hash) < work.cost:
+            # A quick refusal would reveal that the user exists.
+            bcrypt.checkpw(password, unknown_user_hash(work.cost).encode())
     except ValueError:
         return False
+    return is_right
+
+
+def cost_of(password_hash: str) -> int:
+    """The cost in a valid bcrypt hash."""
+    return int(password_hash.split("$")[2])
 
 
 def unknown_user_hash(cost: int) -> str:

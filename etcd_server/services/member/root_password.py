@@ -6,13 +6,12 @@ restart. A change of one member's files would make the members differ.
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Callable
 
 from etcd_server.api import errors
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.api.proto.v2_pb2 import V2Request
-from etcd_server.machine.auth.store import ROOT
+from etcd_server.machine.auth.store import ROOT, encode_hash
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.machine.v2.events import SECOND_NS
 from etcd_server.machine.v2.users import USERS, encoded, path_of
@@ -60,8 +59,7 @@ class RootPassword:
             return "there is no user root; for that of the v2 API, add --v2"
         if auth.has_no_password(ROOT):
             return "root was added with --no-password; issue a client certificate with the common name root"
-        hashed = base64.b64encode(password_hash.encode()).decode()
-        change = rpc_pb2.AuthUserChangePasswordRequest(name=ROOT, hashedPassword=hashed)
+        change = rpc_pb2.AuthUserChangePasswordRequest(name=ROOT, hashedPassword=encode_hash(password_hash))
         self._state.propose(AUTH, command_pb2.AuthCommand(user_change_password=change), applied, SELF)
         return ""
 

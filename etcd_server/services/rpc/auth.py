@@ -3,22 +3,27 @@
 Changes go through the log (`machine/auth/store.py`). Passwords do not: another thread hashes or checks them
 (`access/passwords.py`), and only the hash or the login enters the log. Reads are linearizable.
 
+The password of an invited user is too long to be guessed, so its hash has the smallest cost. A slower hash,
+as earlier releases have stored it, is replaced at the next login.
+
 Source: etcd server/etcdserver/v3_server.go (Authenticate, UserAdd, UserChangePassword).
 """
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any
 
 from google.protobuf.message import Message
 
+from etcd_common.invited import has_generated_form, own_role
 from etcd_server.api import errors
+from etcd_server.api.levels import FOURTH_LEVEL
 from etcd_server.api.proto import command_pb2, rpc_pb2
-from etcd_server.machine.auth.store import decode_hash
-from etcd_server.services.access.passwords import MAX_PASSWORD_BYTES, is_hash
+from etcd_server.machine.auth.store import decode_hash, encode_hash
+from etcd_server.machine.mvcc import Outcome
+from etcd_server.services.access.passwords import MAX_PASSWORD_BYTES, SMALLEST_COST, cost_of, is_hash
 from etcd_server.services.access.tokens import random_letters
 from etcd_server.services.service import Calls, Handler, Parts, Service
 from etcd_server.services.turn.caller import SELF, Caller
@@ -26,6 +31,7 @@ from etcd_server.services.turn.proposals import AUTH
 
 PREFIX = "/etcdserverpb.Auth/"
 WithPassword = rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest
+Received = tuple[rpc_pb2.AuthenticateRequest, Caller]
 
 
 def _changing(kind: str, *, with_password: bool = False) -> Handler:
@@ -72,12 +78,19 @@ class Auth(Service):
                 self._propose(kind, request, call_id, caller)
             else:
                 request.password = ""
-                self._logins.hash(call_id, password, partial(self._hashed, kind, request, call_id, caller))
+                is_random = self._is_random(request.name, password)
+                cost = SMALLEST_COST if is_random else self._state.settings.bcrypt_cost
+                hashed = partial(self._hashed, kind, request, call_id, caller)
+                self._logins.hash(call_id, password, hashed, cost=cost)
+
+    def _is_random(self, user: str, password: bytes) -> bool:
+        """Whether this is an invited user with a password as an invitation generates it."""
+        return has_generated_form(password) and self._state.machine.auth.has_role(own_role(user))
 
     def _hashed(
         self, kind: str, request: WithPassword, call_id: int, caller: Caller, password_hash: str
     ) -> None:
-        request.hashedPassword = base64.b64encode(password_hash.encode()).decode()
+        request.hashedPassword = encode_hash(password_hash)
         self._propose(kind, request, call_id, caller)
 
     # --- logins -------------------------------------------------------------------------------------------
@@ -92,23 +105,51 @@ class Auth(Service):
             (self._check_password, call_id, (request, caller)) for call_id, request, caller in calls
         )
 
-    def _check_password(self, call_id: int, received: tuple[rpc_pb2.AuthenticateRequest, Caller]) -> None:
+    def _check_password(self, call_id: int, received: Received) -> None:
         request, caller = received
         auth, name = self._state.machine.auth, request.name
         if not auth.enabled:
             self._state.answer(call_id, errors.AuthNotEnabled())
             return
-        checked = partial(self._checked, call_id, name, auth.revision)
-        password = request.password.encode()
-        self._logins.check(call_id, name, password, auth.password_hash(name) or "", caller, checked)
+        password, password_hash = request.password.encode(), auth.password_hash(name)
+        checked = partial(self._checked, call_id, received, password_hash, auth.revision)
+        self._logins.check(call_id, name, password, password_hash, caller, checked)
 
-    def _checked(self, call_id: int, user: str, revision: int) -> None:
-        state, tokens = self._state, self._access.signed_tokens
+    def _checked(self, call_id: int, received: Received, password_hash: str, revision: int) -> None:
+        """Go on with a login whose password has matched `password_hash` at this revision of the users."""
+        request, _ = received
+        user, password = request.name, request.password.encode()
+        issue_token = partial(self._issue_token, call_id, received, revision)
+        is_needlessly_slow = cost_of(password_hash) > SMALLEST_COST and self._is_random(user, password)
+        # Each change of a user ends all signed tokens, so their hosts would log in again and again.
+        may_replace = self._state.gate.permits(FOURTH_LEVEL) and self._access.signed_tokens is None
+        if is_needlessly_slow and may_replace:
+            replace = partial(self._replace_hash, user, revision, issue_token)
+            self._logins.hash(call_id, password, replace, cost=SMALLEST_COST)
+        else:
+            issue_token()
+
+    def _replace_hash(self, user: str, revision: int, then: Callable[[], None], password_hash: str) -> None:
+        """Propose another hash of the password that the user had at this revision. `then` follows anyhow."""
+        change = rpc_pb2.AuthUserChangePasswordRequest(name=user, hashedPassword=encode_hash(password_hash))
+        command = command_pb2.AuthCommand(user_change_password=change, checked_revision=revision)
+        self._state.propose(AUTH, command, lambda outcome: then(), SELF)
+
+    def _issue_token(self, call_id: int, received: Received, revision: int) -> None:
+        state, tokens, user = self._state, self._access.signed_tokens, received[0].name
+
+        def applied(outcome: Outcome) -> None:
+            if isinstance(outcome, errors.AuthenticationFailed):
+                # The hash has changed since the check, but the password may be the same.
+                self._check_password(call_id, received)
+            else:
+                state.answer(call_id, outcome)
+
         if tokens is None:
             login = command_pb2.Login(
                 user=user, letters=random_letters(self._random.getrandbits(128)), auth_revision=revision
             )
-            state.propose(AUTH, command_pb2.AuthCommand(login=login), call_id, SELF)
+            state.propose(AUTH, command_pb2.AuthCommand(login=login), applied, SELF)
         elif not tokens.can_sign:
             state.answer(call_id, errors.NotCapable("etcdserver: this member can only verify tokens"))
         else:

@@ -111,12 +111,16 @@ class ReceivedSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class PasswordWork:
-    """Check a password against its hash, or hash it if `password_hash` is empty. cost: for a new hash."""
+    """Check a password against its hash, or hash it if `password_hash` is empty.
+
+    cost: of a new hash; a check that fails takes at least as long. is_of_host: the login of an invited host.
+    """
 
     number: int
     password: bytes = field(repr=False)
     password_hash: str = field(repr=False)
     cost: int
+    is_of_host: bool = False
 
 
 PasswordResult = str | bool

@@ -85,6 +85,10 @@ class AuthTables:
             for (role,) in self._execute("SELECT role FROM user_roles WHERE user = ? ORDER BY role", (user,))
         ]
 
+    def users_of(self, role: str) -> list[str]:
+        """The users that have a role."""
+        return [user for (user,) in self._execute("SELECT user FROM user_roles WHERE role = ?", (role,))]
+
     def grant_role(self, user: str, role: str) -> None:
         self._execute("INSERT INTO user_roles VALUES (?, ?)", (user, role))
 

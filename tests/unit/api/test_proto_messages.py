@@ -333,7 +333,8 @@ def test_the_raft_log_keeps_its_numbers() -> None:
         " 9 etcdserverpb.AuthRoleAddRequest role_add (kind),"
         " 10 etcdserverpb.AuthRoleDeleteRequest role_delete (kind),"
         " 11 etcdserverpb.AuthRoleGrantPermissionRequest role_grant_permission (kind),"
-        " 12 etcdserverpb.AuthRoleRevokePermissionRequest role_revoke_permission (kind)",
+        " 12 etcdserverpb.AuthRoleRevokePermissionRequest role_revoke_permission (kind),"
+        " 13 uint64 checked_revision",
         "etcdpy.Login: 1 string user, 2 string letters, 3 uint64 auth_revision",
         "etcdpy.Batch: 1 uint64 proposal_id, 2 repeated etcdpy.Command commands, 3 uint64 time",
         "etcdpy.MemberAttributes: 1 uint64 member_id, 2 string name, 3 repeated string client_urls",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import queue
 import re
 from collections.abc import Iterable
+from types import SimpleNamespace
 from typing import cast
 
 from etcd_server.runtime.audit.records import Record
@@ -68,7 +69,7 @@ def test_the_thread_of_the_certificates() -> None:
 def test_the_threads_of_the_passwords() -> None:
     news: queue.SimpleQueue[object] = queue.SimpleQueue()
     passwords = Passwords(news.put)
-    passwords.work([cast(PasswordWork, object())])
+    passwords.work([cast(PasswordWork, SimpleNamespace(is_of_host=False))])
     assert isinstance(failure(news), AttributeError)
     passwords.close()
 

@@ -279,7 +279,7 @@ class V2Auth(Service):
             self._begin(call_id, partial(_put_user, wanted=wanted, password_hash=password_hash))
 
         if password:
-            self._logins.hash(call_id, password, hashed)
+            self._logins.hash(call_id, password, hashed, cost=self._state.settings.bcrypt_cost)
         else:
             hashed("")
 
