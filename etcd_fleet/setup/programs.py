@@ -47,6 +47,7 @@ def join(
     return [
         f"Saved the login of the user {invitation.user} in {path}{f', for {owner}' if owner else ''}.",
         f'  Python      etcd_client.Client.from_profile("{name}")',
+        "                after: pip install /usr/share/etcd-py-client/*.whl",
         f"  etcd-pyctl  etcd-pyctl --profile {name}",
         f"  etcdctl     set -a; . {shlex.quote(str(variables_path))}",
         f"  a unit      EnvironmentFile={variables_path}",

@@ -162,6 +162,7 @@ export CARGO_NET_OFFLINE=true
 $python packaging/rpm/notices.py crates '%{LICENSE}' >NOTICE-crates.txt
 for wheel in wheels/build/*.whl; do $python -m zipfile -e "$wheel" build/tools; done
 PYTHONPATH=build/tools $python -c 'from setuptools import build_meta; build_meta.build_wheel("wheels/bundled")'
+PYTHONPATH=$PWD/build/tools PYTHON=${compiling##* } PYTHONDONTWRITEBYTECODE=1 packaging/client/build.sh wheels/client
 %{?wheel_folder:cp wheels/bundled/etcd_py-*.whl '%{wheel_folder}'}
 
 $python packaging/rpm/layout.py private lists wheels/bundled $compiling
@@ -216,6 +217,7 @@ install -m 640 packaging/rpm/agent.toml %{buildroot}%{_sysconfdir}/etcd-py-agent
 install -m 644 etcd_agent/samples/*.toml.sample %{buildroot}%{_sysconfdir}/etcd-py-agent/conf.d
 install -m 644 etcd_agent/samples/*.j2.sample %{buildroot}%{_sysconfdir}/etcd-py-agent/templates
 install -D -m 644 -t %{buildroot}%{_datadir}/etcd-py-agent/schemas generated/schemas/*
+install -D -m 644 -t %{buildroot}%{_datadir}/etcd-py-client wheels/client/*.whl
 install -d %{buildroot}%{_mandir} %{buildroot}%{_datadir}/zsh
 cp -r generated/man* %{buildroot}%{_mandir}
 install -D -m 644 -t %{buildroot}%{_datadir}/bash-completion/completions generated/bash/*
@@ -342,6 +344,8 @@ fi
 %license LICENSE notices/libs/NOTICE-python.txt
 # The manual as a site. Members and agents both have this package, so one copy serves all hosts.
 %doc html
+# The library, for the environment of a program.
+%{_datadir}/etcd-py-client
 %dir %{private}
 %dir %{site}
 %{private}/launch

@@ -27,10 +27,13 @@ def follow_page(computer: Computer, page: str) -> None:
 
 
 def install_gunicorn(computer: Computer) -> None:
-    """Stand in for the guide's pip, as the machine has no index. The library is that of the packages."""
+    """Stand in for the guide's pip, as the machine has no index. The packages lend the dependencies."""
     computer.shell("python3 -m venv --without-pip /srv/shop/venv")
     (modules,) = computer.root.glob("srv/shop/venv/lib/python*/site-packages")
     shutil.copytree(Path(gunicorn.__file__).parent, modules / "gunicorn")
-    (modules / "library.pth").write_text("/usr/lib/etcd-py/site-packages\n")
+    computer.shell(
+        "python3 -m zipfile -e /usr/share/etcd-py-client/*.whl /srv/shop/venv/lib/python*/site-packages"
+    )
+    (modules / "dependencies.pth").write_text("/usr/lib/etcd-py/site-packages\n")
     launcher = "#!/srv/shop/venv/bin/python\nfrom gunicorn.app.wsgiapp import run\nrun()\n"
     computer.write("/srv/shop/venv/bin/gunicorn", launcher, 0o755)
