@@ -203,7 +203,7 @@ def _check_room(source: apsw.Connection, target_path: str, least_free_bytes: int
     free_bytes = status.f_bavail * status.f_frsize
     if free_bytes < size_bytes + least_free_bytes:
         raise DiskFull(
-            f"{target_path}: no room for a copy of {size_bytes} bytes for another member "
+            f"{target_path}: no room for a copy of {size_bytes} bytes "
             f"({free_bytes} bytes are free, {least_free_bytes} must be left)"
         )
 

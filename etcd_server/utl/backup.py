@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from etcd_server.storage.encryption import DataKey
 
 POLL_S = 0.2
+NO_ROOM_S = 12.0
+"""For so long a full device is waited for. The server tries twice within that time."""
 DAY_MS = 24 * 3600 * 1000
 
 
@@ -93,19 +95,11 @@ def create(archive: str, keep_days: int | None, limit_s: int, archive_key: DataK
     from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
 
     Survey(archive, archive_key)  # A wrong key is reported at once, and not after the wait.
-    if keep_days is not None and _may_lack_room(archive):
+    if keep_days is not None and _lacks_room(archive, growth=2):
         _prune(archive, keep_days, archive_key)
-    request = f"{archive}/{folder.REQUEST}"
-    OPERATING_SYSTEM.write_synced(request, b"")
-    end_s = time.monotonic() + limit_s
+    OPERATING_SYSTEM.write_synced(f"{archive}/{folder.REQUEST}", b"")
     with waiting("the server is writing a base copy"):
-        while os.path.exists(request) and time.monotonic() < end_s:
-            time.sleep(POLL_S)
-    if os.path.exists(request):
-        raise click.ClickException(
-            f"{archive}: no base copy in {limit_s} s; does a server write there? "
-            "If the device is full, `etcd-pyutl backup prune` makes room"
-        )
+        _wait_for_copy(archive, limit_s)
     with inspecting(archive, archive_key) as inspection:
         copies = inspection.survey.bases
         if not copies:
@@ -119,12 +113,35 @@ def create(archive: str, keep_days: int | None, limit_s: int, archive_key: DataK
             echo(f"{len(removed)} old files removed")
 
 
-def _may_lack_room(archive: str) -> bool:
-    """Whether the device could not take a base copy if the state has doubled since the last one."""
+def _wait_for_copy(archive: str, limit_s: int) -> None:
+    """Wait until the server has removed the request for a base copy. Raises ClickException."""
+    from etcd_common.display.sizes import size
+    from etcd_server.storage.archive import folder
+
+    began_s = had_room_s = time.monotonic()
+    while os.path.exists(f"{archive}/{folder.REQUEST}"):
+        now_s = time.monotonic()
+        if os.path.exists(f"{archive}/{folder.UNFINISHED_BASE}") or not _lacks_room(archive, growth=1):
+            had_room_s = now_s
+        if now_s - had_room_s >= NO_ROOM_S:
+            raise click.ClickException(
+                f"{archive}: no space for a base copy: {size(shutil.disk_usage(archive).free)} are free, and "
+                f"a copy must leave {size(folder.LEFT_BYTES)}; free some, or run `etcd-pyutl backup prune`"
+            )
+        if now_s - began_s >= limit_s:
+            raise click.ClickException(
+                f"{archive}: no base copy in {limit_s} s; does a server write there? "
+                "If the device is full, `etcd-pyutl backup prune` makes room"
+            )
+        time.sleep(POLL_S)
+
+
+def _lacks_room(archive: str, *, growth: int) -> bool:
+    """Whether the device could not take a base copy that is so many times as large as the last one."""
     from etcd_server.storage.archive import folder
 
     last_bytes = sum(os.path.getsize(base.path) for base in folder.bases(archive)[-1:])
-    return shutil.disk_usage(archive).free < 2 * last_bytes + folder.LEFT_BYTES
+    return shutil.disk_usage(archive).free < growth * last_bytes + folder.LEFT_BYTES
 
 
 @backup.command()

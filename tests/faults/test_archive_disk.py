@@ -6,11 +6,13 @@ import shutil
 import time
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import patch
 
 from click.testing import CliRunner
 
 from etcd_server.interchange.archive import ranges, rebuild
 from etcd_server.storage.archive import folder as archive
+from etcd_server.utl import backup as commands
 from etcd_server.utl.backup import DAY_MS, backup
 from tests.archives import Member, keys_of, restored
 from tests.faults.test_full_disk import Case, Junk, mount, on_each_disk, run
@@ -32,6 +34,9 @@ def scenario_full_for_a_while(kind: str, folder: str) -> None:
                 calls.put(b"%d" % number, bytes(10_000))
             wait_until(lambda: "cannot write the archive" in server.output, "the failure is logged")
             revision = calls.put(b"last", b"").header.revision
+            with patch.object(commands, "NO_ROOM_S", 0.5):
+                job = CliRunner().invoke(backup, ["create", archived])
+            assert job.exit_code == 1 and "no space for a base copy" in job.output
             junk.remove()
             wait_until(lambda: "the archive is written again" in server.output, "there is room again")
         assert server.stop() == 0

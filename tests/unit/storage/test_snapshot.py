@@ -158,7 +158,7 @@ def test_a_copy_can_be_aborted(leader: Opened, tmp_path: Path) -> None:
 
 
 def test_a_copy_leaves_free_space_on_the_device(leader: Opened, tmp_path: Path) -> None:
-    with pytest.raises(DiskFull, match=r"no room for a copy of \d+ bytes for another member"):
+    with pytest.raises(DiskFull, match=r"no room for a copy of \d+ bytes"):
         snapshot.make(leader.directory.state_path, str(tmp_path / "copy"), least_free_bytes=1 << 60)
     assert list(tmp_path.glob("copy*")) == []
 
