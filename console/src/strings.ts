@@ -454,6 +454,8 @@ export const CHINESE = {
     "{name} 的每日备份任务已有 {n} 天没有生成基础副本",
   "the data of {names} are not encrypted, unlike those of other members":
     "{names} 的数据未加密，与其他成员不同",
+  "a key file of {name} has changed: after a restart, it cannot read what it has written":
+    "{name} 的密钥文件已更改：重启后将无法读取已写入的数据",
   "the data of {name} are encrypted, but its archive is not": "{name} 的数据已加密，但其归档未加密",
   "there is no archive, and no snapshot since the members' start": "没有归档，成员启动后也没有保存过快照",
   "the last snapshot is {n} hours old": "最近一次快照是 {n} 小时前",

@@ -410,7 +410,7 @@ def _is_archive_failing(member: Seen) -> bool:
 def _archives(cluster: Cluster) -> Iterator[Finding]:
     """Find archives that fail or lag. Each member has its own."""
     for each in cluster.members:
-        cure = "its --archive-dir must be writable and its own"
+        cure = "its --archive-dir must be its own, writable, and not full"
         fix = f"journalctl -u etcd-py --grep archive  # on {each.name}; {cure}"
         complete_s = each.metrics.get(_ARCHIVE_TIME, 0)
         if _is_archive_failing(each):
@@ -464,13 +464,23 @@ def _snapshots(cluster: Cluster) -> Iterator[Finding]:
 
 
 def _encryption(cluster: Cluster) -> Iterator[Finding]:
-    """Find readable copies of what some member encrypts. Earlier versions do not tell, and are left out."""
+    """Find lost keys, and readable copies of what some member encrypts. Earlier versions do not tell."""
     encrypted = [each for each in cluster.members if each.metrics.get(_DATA_ENCRYPTED)]
     plain = [each.name for each in cluster.members if each.metrics.get(_DATA_ENCRYPTED) == 0]
     guide = "see docs/how-to/security.md"
     if encrypted and plain:
         text = f"the data of {_listed(plain)} are not encrypted, unlike those of other members"
         yield Finding(WARNING, "encryption", text, f"etcd-py rekey --help  # on {plain[0]}; {guide}")
+    for each in cluster.members:
+        if each.metrics.get("etcdpy_key_files_changed"):
+            text = (
+                f"a key file of {each.name} has changed: after a restart, it cannot read what it has written"
+            )
+            fix = (
+                f"journalctl -u etcd-py --grep 'key file'  # on {each.name}; put the file back; "
+                "if you have no copy, save a snapshot now, and replace the member"
+            )
+            yield Finding(CRITICAL, "encryption", text, fix)
     for each in encrypted:
         has_archive = each.metrics.get(_ARCHIVE_TIME) or _is_archive_failing(each)
         if has_archive and not each.metrics.get("etcdpy_archive_encrypted"):

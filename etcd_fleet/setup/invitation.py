@@ -79,7 +79,8 @@ def decode(content: bytes, kind: Kind, *others: Kind) -> Invitation:
     encoded = re.findall(rf"(?={_MARK}([A-Za-z0-9+/=]*))", text)
     if not encoded:
         found = "not an invitation" if text else "empty"
-        raise SetupError(f"the input is {found}: expected the output of `etcd-pyctl invite {kind}`")
+        kinds = "|".join((kind, *others))
+        raise SetupError(f"the input is {found}: expected the output of `etcd-pyctl invite {kinds}`")
     if len(encoded) > 1:
         raise SetupError(f"the input has {len(encoded)} invitations: expected only one")
     try:

@@ -37,6 +37,14 @@ class Stored:
     alarms: tuple[str, ...] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class Unencrypted:
+    """What the member would write without encryption."""
+
+    data: bool
+    archive: bool
+
+
 def read_stored(unit: Unit) -> Stored:
     """Read the data directory, with the unit's key. The member may be running. Raises SetupError."""
     if not unit.has_data:
@@ -48,7 +56,7 @@ def read_stored(unit: Unit) -> Stored:
     return Stored(found["members"], tuple(found["alarms"]))
 
 
-def check_start(unit: Unit) -> None:
+def check_start(unit: Unit) -> Unencrypted:
     """Raise SetupError unless the files can be written, and the member can then start with them."""
     for timer in TIMERS:
         host.require_unit(timer)
@@ -65,6 +73,7 @@ def check_start(unit: Unit) -> None:
     # The first member begins on loopback.
     private = [f"https://127.0.0.1:{port}" for port in (CLIENT_PORT, PEER_PORT)]
     ports.check_free([*found["listen_urls"], *private], int(host.unit_property(NAME, "MainPID")))
+    return Unencrypted(found["has_plain_data"], found["has_plain_archive"])
 
 
 def _try_to_write(folder: Path) -> None:

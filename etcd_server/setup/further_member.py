@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import socket
 import tempfile
@@ -48,7 +49,7 @@ def join(unit: Unit, invitation: Invitation, patience_s: float) -> None:
     with redeemed(invitation, saved) as login, login.profile.client() as client:
         # Default settings give the same IDs to unrelated members, so the CA must agree too.
         was_removed = ca_path.exists() and _has_data_of_removed(unit, client)
-        own = _check(unit, client.member_list(), login, was_removed=was_removed)
+        own = _check(unit, client, login, was_removed=was_removed)
         # Nothing has been changed up to here. A check belongs into `_check`.
         if was_removed:
             _put_data_aside(unit)
@@ -61,8 +62,9 @@ def join(unit: Unit, invitation: Invitation, patience_s: float) -> None:
         Accounts(client).sweep()
 
 
-def _check(unit: Unit, members: Sequence[Member], login: Login, *, was_removed: bool) -> Member | None:
+def _check(unit: Unit, client: Client, login: Login, *, was_removed: bool) -> Member | None:
     """Do the checks of `join`, and return the member that an earlier run has added. Raises SetupError."""
+    members = client.member_list()
     own = next((member for member in members if unit.peer_url in member.peer_urls), None)
     name = unit.member.name
     if any(member.name == name and member is not own for member in members):
@@ -84,8 +86,25 @@ def _check(unit: Unit, members: Sequence[Member], login: Login, *, was_removed: 
                 _check_peer_port(unit, member)
     _check_cas(unit, login)
     if own is None or own.is_learner or not unit.is_running:
-        checks.check_start(unit)
+        unencrypted = checks.check_start(unit)
+        if not has_data:
+            _check_encryption(client, [member for member in members if not member.is_learner], unencrypted)
     return own
+
+
+def _check_encryption(client: Client, voters: Sequence[Member], unencrypted: checks.Unencrypted) -> None:
+    """Raise SetupError if this host would be the only one with readable data, or with a readable archive."""
+    pages = [client.pages().fetch("GET", "/metrics", endpoint=each.client_urls[0]) for each in voters]
+    for is_plain, what, setting in (
+        (unencrypted.data, "data", "ETCD_DATA_KEY_FILE"),
+        (unencrypted.archive, "archive", "ETCD_ARCHIVE_KEY_FILE"),
+    ):
+        encrypted = rf"^etcdpy_{what}_encrypted 1(\.0)?$".encode()
+        if is_plain and all(re.search(encrypted, page.content, re.MULTILINE) for page in pages):
+            raise SetupError(
+                f"all members encrypt their {what}, and this host would not: set {setting} as "
+                '"Preparing a new host" in docs/how-to/security.md says, and join again; nothing was changed'
+            )
 
 
 def _check_cas(unit: Unit, login: Login) -> None:

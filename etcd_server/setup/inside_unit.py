@@ -45,7 +45,7 @@ def _read_data(config: Config) -> dict[str, Any]:
 
 
 def _try_start(config: Config, has_data: bool) -> dict[str, Any]:
-    """Check the files that the settings name, and return the URLs to listen on. Raises as a start would."""
+    """Check the files that the settings name, and answer `check_start`. Raises as a start would."""
     read_key(config.data_key_file)
     read_key(config.archive_key_file)
     signed_tokens(config.auth_token)
@@ -63,7 +63,9 @@ def _try_start(config: Config, has_data: bool) -> dict[str, Any]:
     if not has_data or os.statvfs(config.data_dir).f_flag & os.ST_RDONLY:
         _check_writable(_nearest(config.data_dir))
     return {
-        "listen_urls": [*config.listen_client_urls, *config.listen_peer_urls, *config.listen_metrics_urls]
+        "listen_urls": [*config.listen_client_urls, *config.listen_peer_urls, *config.listen_metrics_urls],
+        "has_plain_data": not config.data_key_file,
+        "has_plain_archive": bool(config.archive_dir) and not config.archive_key_file,
     }
 
 

@@ -13,7 +13,7 @@ import os
 import random
 import sys
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 from typing import NoReturn
 
@@ -27,6 +27,7 @@ from etcd_server.runtime.descriptors import connection_limits, raise_descriptor_
 from etcd_server.runtime.disk_maintenance import DiskMaintenance
 from etcd_server.runtime.disk_tasks import DiskTasks
 from etcd_server.runtime.interpreter import allow_deep_messages, tune_interpreter
+from etcd_server.runtime.key_files import KeyFiles
 from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.logs import duration, reopen, to_standard_error
 from etcd_server.runtime.loop import Loop
@@ -188,8 +189,19 @@ def run(config: Config) -> int:
         readers = Readers(
             directory.state_path, transport.post, engine.state.reading, transport.guard, observer.read
         )
+        keys = [(config.data_key_file, directory.key), (config.archive_key_file, archive_key)]
+        key_files = stack.enter_context(closing(KeyFiles(keys, transport.post)))
         collector = build_collector(
-            config, engine, transport, measured, links, files, audit.metrics, archive_metrics, certificates
+            config,
+            engine,
+            transport,
+            measured,
+            links,
+            files,
+            audit.metrics,
+            archive_metrics,
+            certificates,
+            key_files,
         )
         times, note = open_times(directory, engine, stack)
         front = build_front(config, engine, transport, collector, readers, times, audit.tail)

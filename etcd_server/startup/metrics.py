@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from etcd_server.config.flags import BETA_FEATURES, FEATURE_GATES, SWITCHES_OF_GATES
 from etcd_server.config.settings import Config
+from etcd_server.runtime.key_files import KeyFiles
 from etcd_server.runtime.observer import MachineObserver
 from etcd_server.runtime.tls.certificates import Certificates
 from etcd_server.services.member.engine import Engine
@@ -55,6 +56,7 @@ def build_collector(
     audit: Callable[[], AuditMetrics],
     archive: Callable[[], ArchiveMetrics],
     certificates: Certificates,
+    key_files: KeyFiles,
 ) -> Collector:
     """The source of the metrics page."""
     return Collector(
@@ -66,6 +68,7 @@ def build_collector(
         audit=audit,
         archive=archive,
         certificate_days=certificates.days_left,
+        changed_key_files=key_files.count_changed,
         features=features(config),
         is_encrypted=bool(config.data_key_file),
         is_extensive=config.metrics == "extensive",

@@ -52,17 +52,19 @@ class DataKey:
         return cls(os.urandom(KEY_BYTES))
 
     @classmethod
-    def read(cls, path: str) -> DataKey:
+    def read(cls, path: str, *, sync: bool = True) -> DataKey:
         """Read the file of `--data-key-file`: 64 hexadecimal digits, which other users cannot read.
 
         The group may read it if root owns it, as for a credential of systemd. The file may have been written
-        just now, so it is synced: data must not survive a power cut without their key. Raises WrongKey.
+        just now, so `sync` it before any use: data must not survive a power cut without their key.
+        Raises WrongKey.
         """
         try:
             with open(path, "rb") as file:
                 status = os.fstat(file.fileno())
                 content = file.read(200)
-                _sync_key(file.fileno(), path)
+                if sync:
+                    _sync_key(file.fileno(), path)
         except OSError as error:
             raise WrongKey(f"{path}: the data key cannot be read: {error.strerror}") from error
         forbidden = 0o027 if status.st_uid == 0 else 0o077

@@ -412,7 +412,7 @@ const isArchiveFailing = ({ metrics }: Seen) =>
 function* archives(facts: Facts): Findings {
   for (const member of facts.members) {
     const { name } = member;
-    const fix = `journalctl -u etcd-py --grep archive  # on ${name}; its --archive-dir must be writable and its own`;
+    const fix = `journalctl -u etcd-py --grep archive  # on ${name}; its --archive-dir must be its own, writable, and not full`;
     const completeS = metric(member, ARCHIVE_TIME);
     const behindS = completeS && ageS(facts, member, completeS);
     if (isArchiveFailing(member))
@@ -476,6 +476,13 @@ function* encryption({ members }: Facts): Findings {
       "encryption",
       t("the data of {names} are not encrypted, unlike those of other members", { names: listed(plain) }),
       `etcd-py rekey --help  # on ${plain[0]}; ${guide}`,
+    );
+  for (const { name } of members.filter((each) => metric(each, "etcdpy_key_files_changed")))
+    yield critical(
+      "encryption",
+      t("a key file of {name} has changed: after a restart, it cannot read what it has written", { name }),
+      `journalctl -u etcd-py --grep 'key file'  # on ${name}; put the file back; ` +
+        "if you have no copy, save a snapshot now, and replace the member",
     );
   for (const member of encrypted) {
     const { name } = member;

@@ -88,6 +88,7 @@ class Collector:
     audit: Callable[[], AuditMetrics]
     archive: Callable[[], ArchiveMetrics]
     certificate_days: Callable[[], Mapping[tuple[str, ...], float]]
+    changed_key_files: Callable[[], int]
     features: Mapping[tuple[str, ...], float]
     """The features of --feature-gates by name and stage; 1: on."""
     is_encrypted: bool
@@ -198,6 +199,7 @@ class Collector:
         return DiskMetrics(
             quota=max(engine.settings.quota_bytes, 0),
             is_encrypted=self.is_encrypted,
+            changed_key_files=self.changed_key_files(),
             is_stalled=engine.state.disk_stalled,
             log_sync=log_sync,
             log_write=log_sync,

@@ -149,6 +149,25 @@ def test_no_request_fails_while_gunicorn_restarts(cluster, site):
     cluster.assert_well()
 
 
+def test_a_host_without_keys_cannot_join(cluster, site):
+    site["admin"].shell("yum -y install etcd-py")
+    site["admin"].write(
+        "/srv/m4", site["m1"].shell(f"etcd-pyctl invite member m4={site['admin'].host.address}")
+    )
+    assert "all members encrypt their data" in site["admin"].refuses("etcd-py join </srv/m4")
+    site["m1"].shell("etcd-pyctl revoke member m4 --yes")
+    cluster.assert_well()
+
+
+def test_an_overwritten_key_is_noticed_while_the_member_runs(cluster, site):
+    for command in commands("security", "Encrypting a member")[0].splitlines()[:2]:
+        assert "cannot overwrite" in site["m2"].refuses(f"bash -c '{command.removeprefix('$ ')}'")
+    site["m2"].shell("cp /etc/etcd-py/data.key /srv && openssl rand -hex 32 >/etc/etcd-py/data.key")
+    site["m1"].wait_for("etcd-pyctl doctor | grep 'a key file of m2 has changed'")
+    site["m2"].shell("cp /srv/data.key /etc/etcd-py/data.key")
+    cluster.assert_well()
+
+
 def test_the_replacement_of_a_member(cluster, site):
     cluster.lose("m3")
     follow_page(site["m1"], section("setup", "Replacing a member").replace(HEALTHY, ""))

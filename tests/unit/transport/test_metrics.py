@@ -49,6 +49,7 @@ ETCD_PY = [
     "etcdpy_disk_all_sound_timestamp_seconds",
     "etcdpy_disk_pages_checked_total",
     "etcdpy_disk_stalled",
+    "etcdpy_key_files_changed",
     "etcdpy_early_compaction_enabled",
     "etcdpy_early_compaction_timestamp_seconds",
     "etcdpy_failed_logins_total",

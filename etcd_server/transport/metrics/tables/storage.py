@@ -17,6 +17,9 @@ class DiskMetrics:
 
     quota: Annotated[int, Gauge("etcd_server_quota_backend_bytes", "Limit for the size of the data.")]
     is_encrypted: Annotated[bool, Gauge("etcdpy_data_encrypted", "1 if the databases are encrypted.")]
+    changed_key_files: Annotated[
+        int, Gauge("etcdpy_key_files_changed", "Key files that no longer have the key that the member uses.")
+    ]
     is_stalled: Annotated[
         bool,
         Gauge("etcdpy_disk_stalled", "1 while a write to the disk has waited two election timeouts."),
