@@ -46,6 +46,16 @@ ROOT_PASSWORD = "A lost password of root"
 """Its command runs in `tests/integration/utl/test_root_password.py`."""
 NEW_CAS = "Replacing the CAs"
 """It only stops a member and removes its files, before the restore that `test_later_days.py` runs."""
+INSTALLING = (
+    "cp build/rpm/repository/etcd-py.repo /etc/yum.repos.d/",
+    "yum -y install etcd-py etcd-py-agent",
+    "systemctl enable --now etcd-py",
+    "systemctl status etcd-py",
+    "etcd-pyctl put /motd hello",
+    "install -D -m 644 -t /etc/systemd/system/etcd-py.service.d /usr/share/etcd-py/etcd-conf.conf",
+    "systemctl daemon-reload",
+    "systemctl restart etcd-py",
+)
 WATCHING = (
     "curl -fs http://127.0.0.1:2379/health",
     "curl -fs http://127.0.0.1:2379/readyz?verbose",
@@ -106,7 +116,7 @@ def packaged(network: Network, make: Make) -> Computer:
 
 
 def test_installing(packaged: Computer) -> None:
-    said = follow(packaged, "Installing from packages")
+    said = [do(packaged, command) for command in INSTALLING]
     assert any("active (running)" in text for text in said)
     assert "OK\n" in said
 
@@ -114,10 +124,15 @@ def test_installing(packaged: Computer) -> None:
 def test_ports(packaged: Computer) -> None:
     packaged.shell("systemctl start firewalld")
     packaged.wait_for("firewall-cmd --state")
-    (block,) = markdown.blocks(markdown.section(DOCUMENT, "Opening the ports"))
-    opened, shown, closed = follow(packaged, "Opening the ports")
-    assert opened in block.text and shown in block.text
-    assert closed.count("closed now and permanently") == 2
+    assert do(packaged, "etcd-py-firewall open --source 10.0.0.0/24").splitlines() == [
+        "zone public: service etcd-client (2379/tcp): open now and permanently",
+        "zone public: service etcd-server (2380/tcp) from 10.0.0.0/24: open now and permanently",
+    ]
+    assert do(packaged, "etcd-py-firewall status").splitlines() == [
+        "zone public: service etcd-client (2379/tcp): open",
+        "zone public: service etcd-server (2380/tcp): open to 10.0.0.0/24",
+    ]
+    assert do(packaged, "etcd-py-firewall close").count("closed now and permanently") == 2
 
 
 def test_upgrading(packaged: Computer) -> None:
@@ -140,7 +155,7 @@ def test_watching(packaged: Computer) -> None:
 
 
 def test_encrypting(packaged: Computer) -> None:
-    # "Installing from packages" has replaced etcd-py.conf by the settings of another etcd.
+    # `test_installing` has replaced etcd-py.conf by the settings of another etcd.
     packaged.shell("rm /etc/systemd/system/etcd-py.service.d/etcd-conf.conf && systemctl daemon-reload")
     packaged.shell(" && ".join(commands("Turning backups on")))
     packaged.wait_for("grep -r hello /var/backups/etcd-py/base-*.db")
