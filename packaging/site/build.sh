@@ -33,19 +33,24 @@ exec 9>&-
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 "$tools/bin/python" "$here/sources.py" "${SOURCE:-$tree}" "$work/source"
-cp "$here/conf.py" "$here/site.css" "$here/build.sh" "$lock" "$work/source"
+# With all that the site depends on, so that a change of it is noticed.
+mkdir "$work/source/own"
+cp "$here"/*.* "$lock" "$work/source/own"
+cp "$here/conf.py" "$work/source"
 wanted=$(cd "$work/source" && find . -type f -print0 | sort -z | xargs -0 sha256sum | sha256sum)
 [ "$(cat "$SITE.made-from" 2>/dev/null || true)" != "$wanted" ] || [ ! -d "$SITE" ] || exit 0
 
 say "building"
 LC_ALL=C.UTF-8 "$tools/bin/python" -m sphinx --quiet --fail-on-warning --doctree-dir "$work/trees" "$work/source" "$work/html"
-rm -rf "$SITE" "$work/html/.buildinfo" "$work/html/objects.inv" "$work/html/_sources"
-find "$work/html" -name '*.map' -delete
+"$tools/bin/python" "$here/sections.py" "$work/html"
+(cd "$work/html" && rm -rf .buildinfo objects.inv _sources searchindex.js _static/searchtools.js)
+find "$work/html" \( -name '*.map' -o -type f -empty \) -delete
 # The site has scripts and styles of these packages.
 for package in furo pygments snowballstemmer sphinx; do
     printf '\n=== %s ===\n\n' "$package"
     cat "$tools"/lib/*/site-packages/"$package"-[0-9]*.dist-info/licenses/*
 done >"$work/html/licenses.txt"
+rm -rf "$SITE"
 mv "$work/html" "$SITE"
 printf '%s\n' "$wanted" >"$SITE.made-from"
 say "open $SITE/index.html"

@@ -1,5 +1,10 @@
 """Sphinx's settings for the site. sources.py prepares its pages."""
 
+import gc
+
+# The trees of all pages live to the end, so searching them for garbage only costs time.
+gc.disable()
+
 project = "etcd-py"
 extensions = ["myst_parser"]
 myst_heading_anchors = 4
@@ -11,7 +16,9 @@ suppress_warnings = ["misc.highlighting_failure"]
 
 html_theme = "furo"
 html_title = "etcd-py manual"
-html_static_path = ["site.css"]
+templates_path = ["own"]
+html_static_path = ["own/site.css", "own/search.js"]
+exclude_patterns = ["own"]
 html_css_files = ["site.css"]
 html_copy_source = False
 html_show_copyright = False

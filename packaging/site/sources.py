@@ -1,8 +1,8 @@
 """Prepares the Markdown of a tree for Sphinx: sources.py TREE FOLDER.
 
-The pages are written for a git viewer, and have nothing of Sphinx in them. This copies docs/README.md and all
-pages that links reach from there. It adds the navigation, which follows the sections of docs/README.md, and
-adapts links and pictures. Sphinx then checks the anchors.
+The pages are written for a git viewer, and have nothing of Sphinx in them. This copies docs/README.md and the
+pages of the manual that links reach from there. It adds the navigation, which follows the sections of
+docs/README.md, and adapts links and pictures. Sphinx then checks the anchors.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 INDEX = "docs/README.md"
-_SEARCHED = re.compile(r"docs/(?!adr/)|plugins/|README|SECURITY")
-"""The manual proper. Notes for developers can be read on the site, but would crowd its search."""
+_MANUAL = re.compile(r"docs/(?!adr/)|plugins/|README|SECURITY|CHANGELOG")
+"""The pages for users. Those for developers would crowd the search, and double the time of the build."""
 _FENCE = r"^ *```.*\n(?:.*\n)*? *```$"
 _LINK = r"(?P<image>!?)\[(?P<text>(?:`[^`]*`|\[[^][]*\]|[^][`])*)\]\((?P<target>[^)\s]+)\)"
 _PIECE = re.compile(rf"{_FENCE}|{_LINK}|`[^`]*`", re.MULTILINE)
@@ -53,7 +53,7 @@ def with_markdown_pictures(text: str) -> str:
 def with_links_of_the_site(tree: Path, page: str, text: str) -> tuple[str, list[str]]:
     """Return a page with its links adapted, and the pages and pictures that it needs. Raises BrokenLink.
 
-    The site has no source code, so of a link to that only the text stays.
+    Of a link to source code only the text stays, and of one to a page for developers also its path.
     """
     needed = []
 
@@ -67,6 +67,8 @@ def with_links_of_the_site(tree: Path, page: str, text: str) -> tuple[str, list[
         label = _PIECE.sub(adapt, piece["text"])
         if not (piece["image"] or path.endswith(".md")):
             return label
+        if not (piece["image"] or _MANUAL.match(path)):
+            return f"{label} (`{path}` in the source)"
         needed.append(path)
         return f"{piece['image']}[{label}]({_relative(path, page)}{mark}{anchor})"
 
@@ -114,9 +116,8 @@ def prepare(tree: Path, folder: Path) -> None:
         text += _toctree(below.items())
         if path == INDEX:
             text += "".join(_toctree(titles.items(), caption) for caption, titles in sections.items())
-        # "orphan" permits a page to be outside of the navigation.
-        settings = "orphan: true\n" + ("" if _SEARCHED.match(path) else "nosearch: true\n")
-        target.write_text(f"---\n{settings}---\n{text}")
+        # "orphan" permits a page to be outside of the navigation. search.js does not use Sphinx's index.
+        target.write_text(f"---\norphan: true\nnosearch: true\n---\n{text}")
         waiting += {*needed, *below} - seen
         seen.update(waiting)
 
