@@ -14,13 +14,13 @@ from pathlib import Path
 _HEADINGS = {"h1", "h2", "h3", "h4", "h5", "h6"}
 _WEIGHTS = {
     "repository/CHANGELOG": 0.5,
-    "reference/client": 0.7,
-    "reference/plugin-api": 0.7,
+    "reference/client": 0.6,
+    "reference/plugin-api": 0.5,
     "reference/": 0.85,
     "repository/": 0.85,
     "appendix/": 0.85,
 }
-"""How much a match counts, by the first of these with which a page's path begins. Most readers want a guide."""
+"""How much a match counts, by the first of these that begins the path. Most readers want a guide."""
 
 
 @dataclass

@@ -81,7 +81,7 @@ def test_the_search_works_from_files_alone(site: Path) -> None:
             return [" ".join(each.split()) for each in page.locator("#results li").all_inner_texts()]
 
         page.goto((site / "a/b.html").as_uri())
-        assert found("giraffe") == found("<img src=x>") == found("the") == []
+        assert found("giraffe") == found("<img src=nowhere>") == found("the") == []
         assert len(found("flag")) == 2
         assert [each.partition(" A flag ")[2] for each in found("zebras")] == ["Zebra --flag."]
         page.click("#results a")

@@ -28,7 +28,8 @@ _CLIENT_MODULES = (
     "changeset", "changelog", "past", "admin.users", "admin.gateway", "copies.mirror", "copies.takeover",
 )  # fmt: skip
 """The modules for programs that `etcd_client` does not import itself."""
-_WIDTH = 100
+_WIDTH = 84
+"""What a block of code on the site has room for."""
 
 
 def of_client() -> str:
