@@ -107,7 +107,7 @@ def _class(path: str, title: str, value: type) -> str:
         f"### {title}",
         _signature(value.__name__, constructor) if constructor else "",
         *(paragraphs(ast.get_docstring(each) or "") for each in explained if each),
-        fenced("\n".join(lines), "python") if lines else "",
+        "\n".join(lines),
         *(_function("####", f"{title}.{name}", each) for name, each in methods.items() if is_public(name)),
     )
 
@@ -125,17 +125,15 @@ def _methods(nodes: Sequence[ast.ClassDef]) -> dict[str, Function]:
 
 
 def _fields(node: ast.ClassDef) -> Iterator[tuple[str, str]]:
-    """Yield the name and the line of each field or constant of a class, with its docstring as a comment."""
+    """Yield the name of each field or constant of a class, and an item of a list with its docstring."""
     for statement, following in pairwise([*node.body, ast.Pass()]):
         match statement:
             case ast.AnnAssign(target=ast.Name(id=name)) | ast.Assign(targets=[ast.Name(id=name)]):
-                line = ast.unparse(statement)
+                item = f"- {code(ast.unparse(statement))}"
                 match following:
                     case ast.Expr(value=ast.Constant(value=str(text))):
-                        line += "".join(
-                            f"\n    # {each}".rstrip() for each in inspect.cleandoc(text).split("\n")
-                        )
-                yield name, line
+                        item += f". {plain(text)}"
+                yield name, item
 
 
 def _function(level: str, title: str, node: Function) -> str:

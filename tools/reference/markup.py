@@ -37,7 +37,8 @@ def codes(texts: Iterable[str]) -> str:
 
 def fenced(text: str, language: str = "text") -> str:
     """Return the text as a block of code."""
-    return f"```{language}\n{textwrap.dedent(text).strip(chr(10))}\n```"
+    lines = textwrap.dedent(text).strip("\n").split("\n")
+    return "\n".join([f"```{language}", *map(str.rstrip, lines), "```"])
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
