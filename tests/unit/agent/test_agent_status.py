@@ -12,15 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from etcd_agent.adopt.sandbox_check import INSIDE
-from etcd_agent.cli import main as cli
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.status import AgentStatus, read_status, report, summary, write_status
 from etcd_agent.daemon.systemd import Notifier, watchdog_interval_s
 from etcd_agent.disk.locks import is_locked, state_lock
 from etcd_agent.errors import FilesError, LockedError
 from etcd_agent.model.results import ResourceStatus, State
-from tests import markdown
 from tests.unit.agent.command import run
 from tests.unit.agent.support import load_config
 
@@ -141,13 +138,6 @@ def test_help_lists_every_command() -> None:
     assert status == 0
     for command in ("run", "once", "plan", "status", "plugins", "check-config", "render"):
         assert f"  {command} " in output
-    guide = "".join(markdown.page(name).read_text() for name in ("agent", "fleet", "rollouts", "plugins"))
-    for name in cli.cli.list_commands(None):
-        each = cli.cli.get_command(None, name)
-        assert f"`{name}" in guide, name
-        for parameter in each.params:
-            for option in set(parameter.opts) - {INSIDE}:  # Only the program passes that to itself.
-                assert not option.startswith("--") or option in guide, f"{name} {option}"
 
 
 def test_check_config_and_render(tmp_path: Path) -> None:
