@@ -552,7 +552,9 @@ class Agent:
         is_overdue = bool(self._scheduler.running) and now >= self._grace_ends_at + _LONGEST_START_S
         # No waiting ends a refusal of the store.
         is_refused = any(map(self._watch_groups.is_refused, self._config.resources))
-        return self._ready or bool(self._written) or is_overdue or is_refused
+        # On a busy host the agent's own passes can outlast the grace, and their files are about to come.
+        is_writing = bool(self._scheduler.running.keys() - self._written)
+        return self._ready or is_overdue or (not is_writing and (bool(self._written) or is_refused))
 
     def _may_be_ready(self) -> bool:
         """Whether the agent may report that it is ready: after the first complete pass of all resources;

@@ -81,6 +81,19 @@ def test_18_ready_is_said_when_the_files_exist(tmp_path: Path, monkeypatch: pyte
         assert text(tmp_path / "app.conf") == "one\n" and text(tmp_path / "other.conf") == "1\n"
 
 
+def test_ready_waits_for_a_slow_pass_although_another_waits_to_reload(tmp_path, monkeypatch):
+    """On a busy host the first passes outlast `start_grace`. A unit would then start without its file."""
+    store = MemoryStore()
+    store.put({"/app/value": "one", "/other/value": "1"})
+    tables = {
+        "app": f'[check]\ncmd = "until [ -e {tmp_path}/other.conf ]; do sleep 0.05; done; sleep 1"',
+        "other": '[reload]\ncmd = "true"',
+    }
+    with running(monkeypatch, several(tmp_path, tables, head='start_grace = "10ms"\n' + FAST), store) as live:
+        wait_until(lambda: "READY=1" in live.sent)
+        assert (tmp_path / "app.conf").exists()
+
+
 def test_19_a_start_without_the_store_serves_the_last_good_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
