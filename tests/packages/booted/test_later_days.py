@@ -125,6 +125,11 @@ def test_encryption(cluster, site):
     cluster.assert_encrypted()
 
 
+def test_another_key(cluster, site):
+    follow_page(site["m3"], section("security", "Changing a key"))
+    cluster.assert_well()
+
+
 def test_the_login_of_a_program(cluster, site):
     follow_page(site["m1"], section("setup", "Programs"))
     assert "denied" in site["m1"].refuses("runuser -u nobody cat /etc/etcd-py-client/billing.json")
