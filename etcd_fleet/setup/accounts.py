@@ -88,6 +88,25 @@ class Accounts:
         keys = (record.key for record in records if "sealed" in parse_object(record.value))
         return [key.decode(errors="replace").removeprefix(folder) for key in keys]
 
+    def end_expiring_invitations(self) -> list[str]:
+        """End the open invitations that are not shared, and return their users, who stay.
+
+        In restored data, an invitation that has been used since the backup is open again.
+        """
+        folder = record_key("")
+        ended = [record.key for record in self._client.get_prefix(folder).kvs if record.lease]
+        for key in ended:
+            self._client.delete(key)
+        self.sweep()
+        return [key.decode(errors="replace").removeprefix(folder) for key in ended]
+
+    def invited_users(self) -> list[str]:
+        """Return the users that invitations have created."""
+        roles = set(self._users.roles())
+        return [
+            user for user in self._users.users() if own_role(user) in roles and not user.startswith(_TICKET)
+        ]
+
     def sweep(self) -> None:
         """Delete the tickets of used and expired invitations, which could still read old revisions."""
         for ticket in self._users.users():

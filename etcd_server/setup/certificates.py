@@ -22,13 +22,15 @@ from etcd_client.certificates.folder import AUTHORITIES
 from etcd_client.certificates.pem import read_certificates, read_key, text_of, write_key
 from etcd_fleet.setup import SetupError, files
 from etcd_fleet.setup.authorities import CA_OF, read_ca, top_of, try_ca, wanted_by
-from etcd_fleet.setup.places import CA_FILES, CA_FOLDER, CONFIGURATION
+from etcd_fleet.setup.places import CA_FILES, CA_FOLDER, CONFIGURATION, MEMBER_PROFILE
 
 FOLDER = CONFIGURATION / "certificates"
 _CA_DAYS = 36_500
 _RENEW_WITHIN = timedelta(days=120)
 ISSUER_FILES = {"peer": "peer-ca.crt", "server": "issuer.crt"}
 """Each has only the CA that has issued the certificate, whereas ca.crt may have a company's root."""
+ADOPT_CAS = f"remove {MEMBER_PROFILE}, and repeat `etcd-py setup`"
+"""How the only member of a cluster gets certificates from other CAs."""
 
 
 def existing_cas() -> list[str]:
@@ -106,8 +108,9 @@ def needed(member: Member, now: datetime) -> dict[str, issue.Wanted]:
             raise SetupError(
                 f"{FOLDER}/{name}.crt is from another CA: have it reissued there with {', '.join(missing)}"
             )
-        if name in own and (missing or not has_copies or not _has_its_key(name)):
+        if name in own:
             _check_same_trust(CA_OF[name], cas[name])
+        if name in own and (missing or not has_copies or not _has_its_key(name)):
             try_ca(CA_FOLDER, CA_OF[name], wanted, now)
             found[name] = wanted
     return found
@@ -217,7 +220,8 @@ def _check_same_trust(name: str, ca: issue.Authority) -> None:
         if (trusted.subject, trusted.public_key()) not in offered:
             raise SetupError(
                 f"{CA_FOLDER}/{name}.crt: expected it to include {issue.name_of(trusted.subject)!r}, which "
-                "clients trust, with the same key; otherwise see "
+                "clients trust, with the same key. If you have restored this member without its CAs, and it "
+                f"is still the only one, {ADOPT_CAS}; otherwise see "
                 '"Replacing the CAs" in docs/how-to/security.md'
             )
 

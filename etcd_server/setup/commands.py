@@ -209,8 +209,22 @@ def _secure(own: unit.Unit) -> None:
             f"The CAs in {CA_FOLDER} were kept.",
             'For new ones, see "Replacing the CAs" in docs/how-to/security.md.',
         )
+    elif may_be_restored:
+        _warn_of_locked_out_clients()
     if may_be_restored:
         echo("If these data are from a backup, agents fail until you run `etcd-py-agent accept-cluster`.")
+
+
+def _warn_of_locked_out_clients() -> None:
+    """Say how to get the former CAs back, if the data have invited users: these trust only them."""
+    with profiles.load(MEMBER_PROFILE).client() as client:
+        count = len(Accounts(client).invited_users())
+    if count:
+        echo(
+            f"Warning: the CAs are new, so the {count} invited hosts, programs and people cannot connect.",
+            f"Invite them again; or copy the former CAs to {CA_FOLDER}, {certificates.ADOPT_CAS}.",
+            err=True,
+        )
 
 
 def _confirm(question: str, *, yes: bool) -> None:

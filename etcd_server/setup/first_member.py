@@ -113,6 +113,10 @@ def plan(unit: Unit) -> list[str]:
         steps.insert(0, f"keep the keys and users in {unit.data_dir}; clients will need TLS and a login")
         steps.insert(1, "replace the password of the store's user root, if it has one")
         steps.insert(2, "lock out agents without a login, also on this host, until `etcd-pyctl invite agent`")
+    if unit.has_data and not unit.is_running and not certificates.existing_cas():
+        steps.insert(
+            3, f"lock out the clients of a restored cluster, unless you first copy its CAs to {CA_FOLDER}"
+        )
     if not unit.zones:
         return [*steps, f"change no firewall: other hosts need the ports {CLIENT_PORT} and {PEER_PORT}"]
     steps.append(f"open the ports {CLIENT_PORT} and {PEER_PORT} in firewalld's zone {', '.join(unit.zones)}")
@@ -150,6 +154,8 @@ def secure(unit: Unit) -> None:
     )
     with _become_root(unit, anonymous).client() as client:
         _make_only_member(client, unit, own)
+        if ended := Accounts(client).end_expiring_invitations():
+            echo(f"The open invitations of {', '.join(ended)} have ended; their logins stay.")
     own.save(MEMBER_PROFILE)
     with anonymous.client() as client:
         if client.pages().fetch("GET", "/v2/auth/enable").document() == {"enabled": True}:

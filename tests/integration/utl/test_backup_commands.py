@@ -9,10 +9,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.storage.archive import folder as archive
+from etcd_server.utl.root_password import reset_root_password
 from tests.archives import Member, flip, keys_of, last_entry, restored
+from tests.ctl import run_ctl
 from tests.integration.utl.test_restore_etcd import run
 from tests.live import STATUS, LiveServer
 from tests.live_cluster import LiveCluster
@@ -154,3 +157,20 @@ def test_what_is_refused(tmp_path: Path) -> None:
     assert "cannot be combined" in run(*restore, tmp_path / "new", *both, status=128)
     create = ("backup", "create", tmp_path / "empty", "--timeout", 0)
     assert "does a server write there" in run(*create, status=1)
+
+
+def test_some_keys_are_restored_without_a_login_of_that_time(tmp_path):
+    archived = tmp_path / "archive"
+    archived.mkdir()
+    with LiveServer(tmp_path, flags=("--archive-dir", str(archived), "--bcrypt-cost=4")) as server:
+        wait_until(lambda: archive.bases(str(archived)), "a base copy")
+        for words in (("put", "/shop/motd", "hello"), ("user", "add", "root:forgotten"), ("auth", "enable")):
+            assert run_ctl(server.url, *words).returncode == 0
+        assert server.stop() == 0
+    scratch = tmp_path / "scratch"
+    run("backup", "restore", archived, "--data-dir", scratch)
+    reset = CliRunner().invoke(reset_root_password, ["--data-dir", str(scratch)], input="chosen\n")
+    assert reset.exit_code == 0, reset.output
+    with LiveServer(tmp_path, data_dir=scratch) as member:
+        export = ("--user", "root:chosen", "export", "/shop/")
+        wait_until(lambda: "hello" in run_ctl(member.url, *export).stdout, "root has the new password")

@@ -94,6 +94,8 @@ def test_a_repeated_setup_repairs_a_certificate_and_adds_a_name(site):
 
 def test_twelve_years_later_without_the_first_member(site, tmp_path):
     """The machines share the kernel's clock, so libfaketime moves that of our programs."""
+    site["admin"].write("/srv/backup/ann.invite", site["m2"].shell("etcd-pyctl invite operator ann"))
+    site["m2"].shell("etcd-pyutl backup create /var/backups/etcd-py")
     site["m2"].shell("etcd-pyutl backup verify /var/backups/etcd-py")
     for folder in ("etc/etcd-py/ca", "var/backups/etcd-py"):
         shutil.copytree(site["m2"].root / folder, site["admin"].root / "srv/backup" / folder)
@@ -130,9 +132,14 @@ def test_a_restore_on_new_machines(site, make):
     (block,) = markdown.blocks(
         markdown.section(markdown.read("docs/how-to/backups.md"), "Restoring the cluster")
     )
-    for line in block.text.splitlines():
-        if " invite " not in line:  # The new machines have no keys for ssh.
-            site["m1"].shell(line.removeprefix("$ "))
+    # The new machines have no keys for ssh, so the invitations follow below.
+    copy_cas, restore, setup = (line.removeprefix("$ ") for line in block.text.splitlines()[:3])
+    site["m1"].shell(restore)
+    assert "the CAs are new" in site["m1"].shell(f"{setup} 2>&1")  # The first line was forgotten.
+    site["m1"].shell(copy_cas)
+    assert "remove /etc/etcd-py/profiles/member.json" in site["m1"].refuses(setup)
+    site["m1"].shell(f"rm /etc/etcd-py/profiles/member.json && {setup}")
+    assert "was used" in site["m1"].refuses("etcd-pyctl join /srv/backup/ann.invite --profile ann")
     invite(site, "m2")
     site["m2"].shell("etcd-py join /srv/invitation")
     assert "member-m3" not in site["m2"].shell("etcd-pyctl user list")
