@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.limits import REQUEST_S
 from tests.packages.booted.computer import ETCDCTL
 from tests.packages.booted.judge.services import (
     JOBS,
@@ -271,7 +272,9 @@ def test_a_new_host_of_a_rollout_group(judge):
     nodes = f'nodes = ["http://{judge.store.host.address}:2379"]'
     host.shell("systemctl stop etcd-py-agent && rm -r /var/lib/etcd-py-agent/* /etc/judge/*")
     host.shell("rm -f /etc/etcd-py-agent/conf.d/lazy.toml")
-    host.write("/etc/etcd-py-agent/agent.toml", f'{nodes}\n[rollout]\ngroup = "web"\nmax_failures = 0\n')
+    grace = f'start_grace = "{REQUEST_S:g}s"'  # A boot waits no longer than this for the slots.
+    rollout = '[rollout]\ngroup = "web"\nmax_failures = 0'
+    host.write("/etc/etcd-py-agent/agent.toml", f"{nodes}\n{grace}\n{rollout}\n")
     with judge.event("grouped", starts=1, boots=True):
         judge.shut_down()
         judge.put("grouped")

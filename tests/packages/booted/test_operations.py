@@ -38,6 +38,7 @@ ROTATION = "Replacing a CA"
 BAD_DAYS = (
     "When the quorum is permanently lost",
     "Preparing a new host",
+    "Changing a key",
     "Restoring the cluster",
     "Restoring an encrypted archive",
 )
