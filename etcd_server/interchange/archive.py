@@ -137,7 +137,7 @@ class _Search:
                     self._offer(str(doubt), [doubt.index, timeline.last_proposed(doubt, time_ms)])
         if len(found) == 1 and (late_index := timeline.last_late(found[0], time_ms)):
             if not self._allow_earlier:
-                reason = "the member was stopped or cut off, and received changes from before it only later"
+                reason = "the member was stopped or cut off, or could not write, and archived it only later"
                 self._offer(reason, [found[0].index, late_index])
             self._is_earlier = True
         if not timeline.has_steps:

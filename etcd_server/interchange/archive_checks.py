@@ -33,6 +33,7 @@ _PREDECESSORS = 2
 _TIMER_SLACK_MS = 12 * 3600 * 1000
 _REVISIONS = "SELECT revision, kv FROM revisions WHERE revision <= ? ORDER BY revision"
 _WITHOUT_REVISIONS = ("SELECT * FROM leases ORDER BY id", "SELECT * FROM v2_nodes ORDER BY parent, name")
+_MOST_NAMED = 3
 
 
 class Range(NamedTuple):
@@ -163,6 +164,8 @@ class Inspection:
             found.losses.append(f"{survey.folder}: nothing can be restored: there is no base copy to use")
             return found
         found.losses += self._lost_beginning(usable[0])
+        if late := timeline.late_periods(usable[0]):
+            found.notes.append(_describe_late(late))
         while usable:
             first = usable[0]
             lasts = [piece.run.last for piece in survey.pieces(first.index)]
@@ -290,3 +293,10 @@ def _in_both(own: apsw.Connection, other: apsw.Connection, last: int) -> Iterato
         found = own.execute("SELECT kv FROM revisions WHERE revision = ?", (packed,)).get
         if found is not None:
             yield packed, found == kv
+
+
+def _describe_late(periods: list[tuple[int, int]]) -> str:
+    """Name the latest periods that a restore by time refuses."""
+    named = [f"from {shown(begin_ms)} until {shown(end_ms)}" for begin_ms, end_ms in periods[-_MOST_NAMED:]]
+    more = f", and of {len(periods) - _MOST_NAMED} earlier periods," if len(periods) > _MOST_NAMED else ""
+    return f"the changes {', '.join(named)}{more} were archived late: restore them by revision, not by time"

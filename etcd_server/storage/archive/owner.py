@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import fcntl
 import os
+import shlex
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from etcd_server.storage.archive.folder import LOCK, OWNER
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of
-from etcd_server.storage.errors import DirectoryInUse, StorageError
+from etcd_server.storage.errors import DirectoryInUse, DiskFailed, StorageError
 
 
 class Owner(NamedTuple):
@@ -42,8 +43,13 @@ def note_owner(folder: str, owner: Owner) -> None:
 
 def lock(folder: str) -> int:
     """Exclude other writers until the returned descriptor is closed. Raises DirectoryInUse, StorageError."""
+    # The folder is not created: below a mount point without its device, that would fill another one.
+    if not os.path.lexists(folder):
+        raise DiskFailed(
+            f"{folder}: No such file or directory; mount its device, or on a new one create the folder for "
+            f"the server's user: install -d -o etcd-py -g etcd-py -m 700 {shlex.quote(folder)}"
+        )
     with failures_of(folder):
-        # The folder is not created: below a mount point without its device, that would fill another one.
         descriptor = os.open(f"{folder}/{LOCK}", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

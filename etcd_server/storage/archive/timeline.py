@@ -207,6 +207,16 @@ class Timeline:
                 break
         return found
 
+    def late_periods(self, base: Base) -> list[tuple[int, int]]:
+        """The periods since a base copy, as (begin, end), whose changes were archived much later."""
+        periods: list[tuple[int, int]] = []
+        for _, record in self._survey.records(base.index):
+            proposed_ms = _proposed_ms(record)
+            if proposed_ms and base.time_ms <= proposed_ms < record.time_ms - _LEAST_DELAY_MS:
+                is_continued = bool(periods) and proposed_ms <= periods[-1][1]
+                periods.append((periods.pop()[0] if is_continued else proposed_ms, record.time_ms))
+        return periods
+
     def corrected_ms(self, base: Base) -> int:
         """The time of a base copy by the latest setting of the clock; in doubt the later one."""
         bases = self._survey.known_bases

@@ -11,7 +11,7 @@ import pytest
 from etcd_server.api.proto import command_pb2
 from etcd_server.interchange.archive import check, inspecting
 from etcd_server.raft.messages import Entry, EntryKind
-from etcd_server.storage.archive.folder import NotInArchive
+from etcd_server.storage.archive.folder import NotInArchive, shown
 from etcd_server.storage.archive.segments import Record
 from tests.archives import Member, flip, restored
 
@@ -243,3 +243,5 @@ def test_a_time_at_which_the_others_went_on_without_the_member(tmp_path: Path) -
     refusal = answer(member, stopped_ms + 4500)
     assert offers(refusal) == [revision, revision + 8] and "stopped or cut off" in refusal
     assert answer(member, stopped_ms + 4500, allow_earlier=True) == revision
+    (note,) = check(str(member.archive)).notes
+    assert f"until {shown(member.now_ms)} were archived late" in note
