@@ -13,6 +13,9 @@ import pytest
 import requests
 from google.protobuf.message import Message
 
+from etcd_client import Client
+from etcd_client.admin.users import Users
+from etcd_common.invited import new_password, own_role
 from etcd_server.api.levels import FIRST_LEVEL_NESTED
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.version import VERSION
@@ -302,3 +305,33 @@ def test_going_back(earlier: list[str], tmp_path: Path, end: str) -> None:
         assert files() == before
     run_as(server, THIS)
     assert_all_keys()
+
+
+def test_an_invited_host_gets_a_cheap_hash_and_can_go_back_with_it(earlier, tmp_path):
+    server, user, password = LiveServer(tmp_path), "agent-web1", new_password()
+    login = rpc_pb2.AuthenticateRequest(name=user, password=password)
+
+    def has_cheap_hash():
+        return any(b"$2b$04$" in path.read_bytes() for path in server.data_dir.glob("state.db*"))
+
+    run_as(server, earlier)
+    with server:
+        earlier_format, knows_users = (server.data_dir / "format").read_text(), has_users(server)
+    run_as(server, earlier if knows_users else THIS)
+    with server, Client(server.url) as client:
+        users = Users(client)
+        users.add_user(user, password)
+        users.add_role(own_role(user))
+        users.add_user("root", "root")
+        users.enable()
+        assert server.stop() == 0
+    assert not has_cheap_hash()
+    run_as(server, THIS)
+    with server:
+        assert error_of(server, f"{AUTH}/Authenticate", login) == ""
+        server.kill()  # The next start may have to replay the replacement.
+    run_as(server, earlier if (server.data_dir / "format").read_text() == earlier_format else THIS)
+    with server:
+        assert error_of(server, f"{AUTH}/Authenticate", login) == ""
+        assert server.stop() == 0
+    assert has_cheap_hash()
