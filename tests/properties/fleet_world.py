@@ -242,6 +242,9 @@ class World:
             if self.template.startswith("bad") and host.name not in self.oracles["app"].files:
                 continue  # as in `join`: a host that has only a bad template can have no files
             host.deploy(self.template)
+            for oracle in self.oracles.values():
+                if host.name not in oracle.files:  # it is still new, and so never had another template
+                    oracle.joined(host.name, self.template, self.keys.get(f"/hosts/{host.name}/app/a"))
             self.changed()
             self.run(0 if hosts else self.random.choice((0, 0, 1)))
 

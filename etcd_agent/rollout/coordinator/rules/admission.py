@@ -27,6 +27,7 @@ class Admission:
         self._preferred = decision.context.preferred
         self._exposures = decision.observed.exposures
         self._tally = tally
+        self._has_pause = any(wave.pause for wave in decision.policy.waves)
         self._is_last = self._progress.stage == self._progress.last_stage
 
         hosts = tally.affected if self._is_last else min(tally.affected, self._progress.stage_hosts)
@@ -98,7 +99,9 @@ class Admission:
         awaited = [
             member for member in self.busy_exposed if exposures[member].rollout < self._progress.number
         ]
-        latest = max(exposures[member].rollout for member in (*ready, *awaited))
+        # Those that the newest change does not affect count too, or it would carry theirs past a pause.
+        done = list(filter(self._observed.is_done, exposures)) if self._has_pause else []
+        latest = max(exposures[member].rollout for member in (*ready, *awaited, *done))
         return [member for member in ready if exposures[member].rollout == latest]
 
     def _choose_to_expose(self, unexposed: list[str]) -> list[str]:
