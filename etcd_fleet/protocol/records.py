@@ -127,6 +127,8 @@ class HostStatus(SparseRecord):
     """The roots with a changed key that a later layer overrides, so that this host cannot test it."""
     error: str = ""
     """Why it refuses the present version, or which service is down."""
+    is_refusal_old: bool = field(default=False, kw_only=True)
+    """It refuses because of a rollback before the agent's start, so this record is newer than the refusal."""
     waits_for: tuple[str, ...] = field(default=(), kw_only=True)
     """It refuses only until the probes of these targets pass. The names are hashes."""
     restore_error: str = field(default="", metadata=stored_as("stuck"))

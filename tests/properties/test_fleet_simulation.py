@@ -22,14 +22,17 @@ from tests.properties.fleet_team import simulate_team
 from tests.properties.fleet_world import simulate
 
 SEEDS = int(os.environ.get("FLEET_SEEDS", "50"))
+RARE_SEEDS = (4932, 4973)
+"""A write for one exposed host during a pause; a deployment to a host that has no files yet."""
+RESTARTS_AT_A_RETRY = (504, 966)
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", sorted({*range(SEEDS), *RARE_SEEDS}))
 def test_the_guarantees_hold(seed: int) -> None:
     (simulate_team if seed % 5 == 4 else simulate)(seed)
 
 
-@pytest.mark.parametrize("seed", range(SEEDS // 4))
+@pytest.mark.parametrize("seed", sorted({*range(SEEDS // 4), *RESTARTS_AT_A_RETRY}))
 def test_failures_are_remembered_until_a_retry(seed: int) -> None:
     simulate_failures(seed)
 

@@ -11,10 +11,10 @@ from itertools import combinations
 
 from etcd_agent.errors import ProbeError, StoreError
 from etcd_agent.model.gate import PassResult
-from etcd_agent.model.results import ROLLED_BACK, WAITING, PassOutcome
+from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, PassOutcome
 from etcd_agent.model.settings import Resource
 from etcd_agent.rollout.host.definitions import subtrees_of
-from etcd_agent.rollout.host.outcomes import failure_text, is_change_blamed, is_healthy
+from etcd_agent.rollout.host.outcomes import failure_text, has_kind, is_change_blamed, is_healthy
 from etcd_agent.rollout.host.version import HostVersion
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState
@@ -68,6 +68,8 @@ class OwnRecords:
         self.is_retry_due = False
         """An operator wants another attempt with the present version, although it was rolled back."""
         self._rollout_of_files = 0
+        self._has_tried = False
+        """Since its start, the agent has made an attempt, rolled back late, or been told to retry."""
         self._wall = wall
         self._last_rendered: HostVersion | None = None
         self._last_rendered_hash = ""
@@ -110,7 +112,7 @@ class OwnRecords:
     def take_retry(self) -> None:
         """Stop refusing the present version if the grant asks for that."""
         if self.current_grant is not None and self.current_grant.is_retry:
-            self.is_retry_due = True
+            self.is_retry_due = self._has_tried = True
             self.withdraw_request(new_ticket=True)
 
     def _move(self, state: HostState, request: str = "", *, new_ticket: bool = False) -> None:
@@ -124,13 +126,16 @@ class OwnRecords:
         ticket = status.ticket
         if new_ticket or (is_other_request and self.attempt is None):
             ticket += 1
-        self.status = replace(status, state=state, request=request, ticket=ticket, waits_for=())
+        self.status = replace(
+            status, state=state, request=request, ticket=ticket, waits_for=(), is_refusal_old=False
+        )
 
     # --- attempts ---
 
     def begin_attempt(self, grant: Grant, kind: ApplyKind, revision: int) -> None:
         """Note that a step has taken the slot with this grant."""
         self.attempt = GrantInUse(grant, kind, self.status, revision, bake_left_s=grant.bake_s)
+        self._has_tried = True
 
     def drop_attempt(self) -> None:
         """End the attempt, if there is one, without a verdict on its version."""
@@ -163,6 +168,7 @@ class OwnRecords:
             Grant(rollout=self._rollout_of_files), ApplyKind.CHANGE, self.status, result.revision, 0
         )
         self.unwritten_failure = replace(self._failure_of(attempt, result, resource), is_late=True)
+        self._has_tried = True
 
     def _failure_of(self, attempt: GrantInUse, result: PassResult, resource: Resource) -> HostFailure:
         """Return the record of a failed attempt."""
@@ -263,6 +269,7 @@ class OwnRecords:
             self.withdraw_request()
         elif error:
             self._move(HostState.REFUSED, kind)
+            self.status = replace(self.status, is_refusal_old=has_kind(result, HELD) and not self._has_tried)
             if isinstance(result, ProbeError):
                 self.status = replace(self.status, waits_for=result.targets)
         elif isinstance(result, PassOutcome) and result.kind != WAITING:

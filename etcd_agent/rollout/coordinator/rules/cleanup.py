@@ -69,12 +69,22 @@ def delete_outdated_records(decision: Decision) -> None:
     is_undo_requested_anew = paths.undo(resource) in decision.writes
     if stored.undo is not None and not decision.progress.is_undo_in_force and not is_undo_requested_anew:
         decision.delete(paths.undo(resource), is_guarded=True)
+    if _has_retry_failed(decision):
+        decision.delete(paths.retry, is_guarded=True)
     for member in stored.attempts.keys() - decision.observed.old_members:
         decision.delete(paths.key(legacy.ATTEMPT, resource, member), is_guarded=True)
     if not decision.progress.is_open:
         decision.clear_exposures(stored.exposures.keys() - stored.statuses.keys())
     if decision.has_begun_rollout:
         _delete_unused_key_lists(decision)
+
+
+def _has_retry_failed(decision: Decision) -> bool:
+    """Whether a host has rolled back since an operator asked for another try."""
+    group, paths = decision.group, decision.paths
+    requested = group.revision_of(paths.retry)
+    failures = (paths.failure(decision.resource, host) for host in decision.stored.failures)
+    return bool(requested) and any(group.revision_of(key) > requested for key in failures)
 
 
 def _delete_unused_key_lists(decision: Decision) -> None:

@@ -170,7 +170,10 @@ class ObservedState:
         group, paths = self._group, self._group.paths
         if self.statuses[member].state != HostState.REFUSED or legacy.ignores_policy(group.members[member]):
             return False
-        return group.revision_of(paths.status(self._resource, member)) < group.revision_of(paths.retry)
+        requested = group.revision_of(paths.retry)
+        if self.statuses[member].is_refusal_old:  # A failure after the request would have ended that.
+            return bool(requested)
+        return group.revision_of(paths.status(self._resource, member)) < requested
 
     def has_untested_inputs(self, member: str) -> bool:
         """Whether the member follows a changed subtree, or has new templates."""
