@@ -170,7 +170,7 @@ class ArchiveMetrics:
     ]
     archive_job_failed: Annotated[
         int,
-        Gauge("etcdpy_archive_job_failed", "1 if the last run of the daily job has failed or was killed."),
+        Gauge("etcdpy_archive_job_failed", "1 while the daily job is in a failed state."),
     ]
     archive_encrypted: Annotated[
         int, Gauge("etcdpy_archive_encrypted", "1 if the member writes only to an encrypted archive.")
