@@ -347,6 +347,12 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
         ),
         _count("auth-token-ttl", "300", "Time after which an unused simple token expires, in seconds."),
         _count("bcrypt-cost", "10", "Cost of hashing a password, from 4 to 31; each step doubles the time."),
+        _switch(
+            "cheap-invited-logins",
+            "false",
+            "Hash the long random passwords of invited users with the cost 4 instead of --bcrypt-cost, and "
+            "replace their slower hashes at the next login.",
+        ),
     ),
     "Security": (
         _text("cert-file", "", "Certificate for clients, with its chain, in PEM."),

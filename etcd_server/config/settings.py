@@ -119,6 +119,7 @@ class Config:
     auth_token_ttl: int
     """Seconds."""
     bcrypt_cost: int
+    cheap_invited_logins: bool
     client_tls: tls.TlsFiles
     peer_tls: tls.TlsFiles
     tls_protocols: tls.TlsProtocols

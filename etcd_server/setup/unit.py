@@ -101,7 +101,7 @@ class Unit:
         return "\n".join([note, *cluster.lines(flags, "env"), ""])
 
     def write_drop_ins(self) -> bool:
-        """Write the defaults for backups, audit log and metrics. Returns whether they have changed."""
+        """Write the defaults for backups, audit log, logins and metrics. Returns whether they differ."""
         _write_drop_in(f"{NAME}-backup", _written_archive_setting())
         has_changed = _write_drop_in(NAME, self.drop_in_text(SETTINGS))
         host.run("systemctl", "daemon-reload")
@@ -112,8 +112,12 @@ class Unit:
         metrics = host.metrics_address(self.metrics_sources, METRICS_PORT)
         if not self.metrics_sources:
             metrics = _written(NAME, "ETCD_LISTEN_METRICS_URLS=http://") or metrics
+        # An administrator who has chosen a cost expects it of all hashes.
+        logins = (
+            "" if "ETCD_BCRYPT_COST" in self.variables else "Environment=ETCD_CHEAP_INVITED_LOGINS=true\n"
+        )
         return (
-            f"{_written_archive_setting()}Environment=ETCD_AUDIT_LOG=/var/log/etcd-py/audit.log\n"
+            f"{_written_archive_setting()}Environment=ETCD_AUDIT_LOG=/var/log/etcd-py/audit.log\n{logins}"
             f"Environment=ETCD_LISTEN_METRICS_URLS=http://{metrics}\nEnvironmentFile={settings}\n"
             # Removing the package disables the timers; a member that is started again still needs them.
             f"[Unit]\nWants={' '.join(TIMERS)}\n"

@@ -131,6 +131,7 @@ def settings_of(config: Config, member_id: int, cluster_id: int) -> Settings:
         client_cert_auth=config.client_tls.client_cert_auth,
         auth_token_ttl_s=config.auth_token_ttl,
         bcrypt_cost=config.bcrypt_cost,
+        cheap_invited_logins=config.cheap_invited_logins,
         commit_interval_s=config.backend_batch_interval_s or DEFAULT_COMMIT_INTERVAL_S,
     )
 

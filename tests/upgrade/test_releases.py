@@ -327,9 +327,11 @@ def test_an_invited_host_gets_a_cheap_hash_and_can_go_back_with_it(earlier, tmp_
         assert server.stop() == 0
     assert not has_cheap_hash()
     run_as(server, THIS)
+    server._command.append("--cheap-invited-logins")
     with server:
         assert error_of(server, f"{AUTH}/Authenticate", login) == ""
         server.kill()  # The next start may have to replay the replacement.
+    server._command.remove("--cheap-invited-logins")
     run_as(server, earlier if (server.data_dir / "format").read_text() == earlier_format else THIS)
     with server:
         assert error_of(server, f"{AUTH}/Authenticate", login) == ""

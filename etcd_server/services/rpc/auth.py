@@ -3,8 +3,8 @@
 Changes go through the log (`machine/auth/store.py`). Passwords do not: another thread hashes or checks them
 (`access/passwords.py`), and only the hash or the login enters the log. Reads are linearizable.
 
-The password of an invited user is too long to be guessed, so its hash has the smallest cost. A slower hash,
-as earlier releases have stored it, is replaced at the next login.
+The password of an invited user is too long to be guessed. With `--cheap-invited-logins` its hash has the
+smallest cost, and a slower hash is replaced at the next login.
 
 Source: etcd server/etcdserver/v3_server.go (Authenticate, UserAdd, UserChangePassword).
 """
@@ -78,14 +78,16 @@ class Auth(Service):
                 self._propose(kind, request, call_id, caller)
             else:
                 request.password = ""
-                is_random = self._is_random(request.name, password)
-                cost = SMALLEST_COST if is_random else self._state.settings.bcrypt_cost
+                is_cheap = self._gets_cheap_hash(request.name, password)
+                cost = SMALLEST_COST if is_cheap else self._state.settings.bcrypt_cost
                 hashed = partial(self._hashed, kind, request, call_id, caller)
                 self._logins.hash(call_id, password, hashed, cost=cost)
 
-    def _is_random(self, user: str, password: bytes) -> bool:
-        """Whether this is an invited user with a password as an invitation generates it."""
-        return has_generated_form(password) and self._state.machine.auth.has_role(own_role(user))
+    def _gets_cheap_hash(self, user: str, password: bytes) -> bool:
+        """Whether `--cheap-invited-logins` applies: the user is invited, and has a generated password."""
+        state = self._state
+        is_random = has_generated_form(password) and state.machine.auth.has_role(own_role(user))
+        return state.settings.cheap_invited_logins and is_random
 
     def _hashed(
         self, kind: str, request: WithPassword, call_id: int, caller: Caller, password_hash: str
@@ -120,7 +122,7 @@ class Auth(Service):
         request, _ = received
         user, password = request.name, request.password.encode()
         issue_token = partial(self._issue_token, call_id, received, revision)
-        is_needlessly_slow = cost_of(password_hash) > SMALLEST_COST and self._is_random(user, password)
+        is_needlessly_slow = cost_of(password_hash) > SMALLEST_COST and self._gets_cheap_hash(user, password)
         # Each change of a user ends all signed tokens, so their hosts would log in again and again.
         may_replace = self._state.gate.permits(FOURTH_LEVEL) and self._access.signed_tokens is None
         if is_needlessly_slow and may_replace:

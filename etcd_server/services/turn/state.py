@@ -89,6 +89,7 @@ class Settings:
     """The common name of a client's certificate is its user."""
     auth_token_ttl_s: float = 300.0
     bcrypt_cost: int = 10
+    cheap_invited_logins: bool = False
 
     @property
     def request_timeout_s(self) -> float:

@@ -88,6 +88,7 @@ def test_defaults_are_those_of_etcd() -> None:
         auth_token="simple",
         auth_token_ttl=300,
         bcrypt_cost=10,
+        cheap_invited_logins=False,
         client_tls=TlsFiles(),
         peer_tls=TlsFiles(skip_address_check=False),
         tls_protocols=TlsProtocols(min_version="TLS1.2", max_version="", cipher_suites=()),

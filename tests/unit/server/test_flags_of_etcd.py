@@ -64,7 +64,7 @@ def test_only_what_is_dangerous_to_ignore_is_refused() -> None:
 
 def test_nothing_else_is_in_the_table() -> None:
     ours = {"archive-dir", "audit-log", "audit-level", "config-file", "data-key-file", "enable-console"}
-    ours |= {"archive-key-file", "compact-near-quota", "help", "version"}
+    ours |= {"archive-key-file", "cheap-invited-logins", "compact-near-quota", "help", "version"}
     # Names that etcd has only with "experimental-" or as features, and a field of 3.6's configuration file.
     similar = {"compact-hash-check-enabled", "initial-corrupt-check", "experimental-snapshot-catchup-entries"}
     names = {recorded.name for recorded in RECORDED}

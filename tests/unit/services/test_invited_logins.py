@@ -2,6 +2,7 @@
 
 import queue
 import threading
+from contextlib import closing
 
 import bcrypt
 import pytest
@@ -60,7 +61,7 @@ def slow_hash(password):
 
 @pytest.fixture
 def users(tmp_path):
-    cluster = Cluster(tmp_path, bcrypt_cost=COST)
+    cluster = Cluster(tmp_path, bcrypt_cost=COST, cheap_invited_logins=True)
     yield Users(cluster)
     cluster.close()
 
@@ -78,6 +79,15 @@ def test_only_the_generated_password_of_an_invited_user_is_cheap(users, is_invit
     assert users.costs("ann") == {cost}
     users.change("UserChangePassword", name="ann", password="her own")
     assert users.costs("ann") == {COST}
+
+
+def test_without_the_flag_all_hashes_have_and_keep_the_cost(tmp_path):
+    with closing(Cluster(tmp_path, bcrypt_cost=COST)) as cluster:
+        users = Users(cluster)
+        users.change("RoleAdd", name=own_role(HOST))
+        users.change("UserAdd", name=HOST, password=PASSWORD)
+        users.log_in(HOST, PASSWORD)
+        assert users.costs(HOST) == {COST}
 
 
 def test_a_slow_hash_is_replaced_at_the_next_login(users):
