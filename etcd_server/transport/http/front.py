@@ -47,6 +47,7 @@ NAME_IS_IGNORED = (
 )
 LEAST_TIME_S = 1e-4
 """A call with less time than this left has timed out: at least as much has passed since its arrival."""
+_OK = int(Code.OK)
 
 
 def rpc_routes(call_rpc: Handler | None, client: str) -> tuple[Route, ...]:
@@ -314,7 +315,10 @@ class HttpFront(Front):
 
 
 class _Unary:
-    """A unary call of the JSON gateway."""
+    """A unary call of the JSON gateway. It is counted like a call over gRPC, as in etcd, whose gateway makes
+    one."""
+
+    __slots__ = ("_arrival", "_beside", "_calls", "_exchange", "_rpc", "call_id")
 
     def __init__(
         self, exchange: Exchange, arrival: Arrival, rpc: Rpc, beside: Beside, calls: dict[int, _Unary]
@@ -328,27 +332,33 @@ class _Unary:
 
     def ask(self, batch: Batch, request: Message, caller: Caller) -> None:
         exchange, path = self._exchange, self._rpc.path
-        self.call_id = exchange.ask_for_parts(batch, path, request, self._answer, caller)
+        self.call_id = exchange.transport.call_for_parts(batch, path, request, self._answer, caller)
         self._calls[exchange.exchange_id] = self
         exchange.transport.counts.started[path] += 1
 
-    def _end(self, code: Code) -> None:
-        """End the call. It is counted like a call over gRPC, as in etcd, whose gateway makes one."""
+    def _end(self, code: int) -> None:
         del self._calls[self._exchange.exchange_id]
-        self._exchange.transport.counts.ended(self._arrival, int(code), time.monotonic())
+        self._exchange.transport.counts.ended(self._arrival, code, time.monotonic())
 
     def _answer(self, answer: Response | EtcdError) -> None:
-        self._end(answer.code if isinstance(answer, EtcdError) else Code.OK)
-        if isinstance(answer, EtcdError):
-            self._exchange.respond(gateway.failure(answer))
-        elif isinstance(answer, bytes) and len(answer) < LARGE_ANSWER_BYTES:
-            self._exchange.respond(gateway.answer(self._rpc, answer))
-        else:
-            self._exchange.respond_beside(self._beside, partial(gateway.answer, self._rpc, answer))
+        """Respond with the engine's answer. An exception ends only this request."""
+        exchange = self._exchange
+        try:
+            if isinstance(answer, EtcdError):
+                self._end(int(answer.code))
+                exchange.respond(gateway.failure(answer))
+                return
+            self._end(_OK)
+            if isinstance(answer, bytes) and len(answer) < LARGE_ANSWER_BYTES:
+                exchange.respond(gateway.answer(self._rpc, answer))
+            else:
+                exchange.respond_beside(self._beside, partial(gateway.answer, self._rpc, answer))
+        except Exception as error:
+            exchange.fail(error)
 
     def cancel(self, batch: Batch, code: Code) -> None:
         self._exchange.transport.end_call(batch, self.call_id)
-        self._end(code)
+        self._end(int(code))
 
     def time_out(self, batch: Batch) -> None:
         self.cancel(batch, Code.DEADLINE_EXCEEDED)

@@ -18,7 +18,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 from itertools import chain, islice
-from types import MappingProxyType
 
 from google.protobuf.message import Message
 
@@ -30,13 +29,17 @@ from etcd_server.transport.http.protojson import (
     TooManyValues,
     WrongJson,
     dump,
+    first_value,
     parse,
     values,
     written,
 )
 
-_PREFIX = "/v3/"
-_OLD_PREFIX = "/v3beta/"
+_RPCS = {
+    path.replace("/v3/", prefix, 1): rpc
+    for path, rpc in GATEWAY_PATHS.items()
+    for prefix in ("/v3/", "/v3beta/")
+}
 _METADATA_PREFIX = "grpc-metadata-"
 _BINARY_SUFFIX = "-bin"
 _BASE64 = re.compile(r"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}(?:==)?|[A-Za-z0-9+/]{3}=?)?")
@@ -45,7 +48,7 @@ _UNIT_S = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _FROM_GRPC = ("Grpc-Metadata-Content-Type", "application/grpc")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Call:
     """A call of an RPC, decoded from JSON.
 
@@ -65,14 +68,13 @@ def decode(request: Request, max_message_bytes: int) -> Call | HttpAnswer:
 
     max_message_bytes: the limit of each message in protobuf encoding.
     """
-    rpc = _rpc(request.path)
+    rpc = _RPCS.get(request.path)
     if rpc is None:
         return error_text(404, "Not Found")
     if request.method != "POST":
         return error_text(405, "Method Not Allowed")
     try:
-        timeout_s = _timeout_s(request.headers)
-        metadata = _metadata(request.headers)
+        metadata, timeout_s = _read_headers(request.headers)
         requests = _requests(rpc, request.body, max_message_bytes)
     except EtcdError as error:
         return failure(error)
@@ -81,10 +83,9 @@ def decode(request: Request, max_message_bytes: int) -> Call | HttpAnswer:
 
 def next_request(path: str, body: bytes, max_message_bytes: int) -> Message:
     """A further request of a stream, the first JSON value of `body`. Raises EtcdError."""
-    rpc = _rpc(path)
-    assert rpc is not None
+    rpc = _RPCS[path]
     try:
-        return _limited(parse(rpc.request, next(values(body), None)), max_message_bytes)
+        return _limited(parse(rpc.request, first_value(body)), max_message_bytes)
     except WrongJson as wrong:
         raise InvalidRequest(f"request body: {wrong}") from None
 
@@ -133,12 +134,6 @@ def empty_stream() -> HttpAnswer:
     return HttpAnswer(200, [JSON], b"")
 
 
-def _rpc(path: str) -> Rpc | None:
-    if path.startswith(_OLD_PREFIX):
-        path = _PREFIX + path.removeprefix(_OLD_PREFIX)
-    return GATEWAY_PATHS.get(path)
-
-
 def _requests(rpc: Rpc, body: bytes, max_bytes: int) -> Iterable[Message]:
     """Parse the request messages in a body.
 
@@ -149,7 +144,7 @@ def _requests(rpc: Rpc, body: bytes, max_bytes: int) -> Iterable[Message]:
         messages = _messages(rpc, body, max_bytes)
         return chain(list(islice(messages, 1)), messages)
     try:
-        return (_limited(parse(rpc.request, next(values(body), None)), max_bytes),)
+        return (_limited(parse(rpc.request, first_value(body)), max_bytes),)
     except WrongJson as wrong:
         raise InvalidRequest(f"request body: {wrong}") from None
 
@@ -175,30 +170,32 @@ def _limited(request: Message, max_bytes: int) -> Message:
     return request
 
 
-def _timeout_s(headers: Sequence[tuple[str, str]]) -> float | None:
-    for name, value in headers:
-        if name == "grpc-timeout" and value:
-            match = _TIMEOUT.fullmatch(value)
-            if match is None:
-                raise InvalidRequest(f"invalid grpc-timeout: {value}")
-            return int(match[1]) * _UNIT_S[match[2]]
-    return None
+def _read_headers(headers: Sequence[tuple[str, str]]) -> tuple[dict[str, str], float | None]:
+    """The gRPC metadata and the timeout in seconds that HTTP headers stand for.
 
-
-def _metadata(headers: Sequence[tuple[str, str]]) -> Mapping[str, str]:
-    """The gRPC metadata that HTTP headers stand for.
-
-    Raises InvalidRequest for binary metadata that is not base64.
+    Raises InvalidRequest for an invalid timeout, and for binary metadata that is not base64.
     """
     metadata: dict[str, str] = {}
+    timeout_s = None
     for name, value in headers:
         if name == "authorization":
             metadata.setdefault(name, value)
+        elif "grpc-" not in name:
+            continue
         elif name.startswith(_METADATA_PREFIX):
             if name.endswith(_BINARY_SUFFIX) and not _BASE64.fullmatch(value):
                 raise InvalidRequest(f"invalid binary header {name}: expected base64")
             metadata.setdefault(name.removeprefix(_METADATA_PREFIX), value)
-    return MappingProxyType(metadata)
+        elif name == "grpc-timeout" and value and timeout_s is None:
+            timeout_s = _timeout_s(value)
+    return metadata, timeout_s
+
+
+def _timeout_s(value: str) -> float:
+    match = _TIMEOUT.fullmatch(value)
+    if match is None:
+        raise InvalidRequest(f"invalid grpc-timeout: {value}")
+    return int(match[1]) * _UNIT_S[match[2]]
 
 
 def _phrase(status: int) -> str:

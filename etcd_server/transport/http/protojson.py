@@ -58,7 +58,14 @@ def parse(kind: type[M], value: object) -> M:
 def written(kind: type[Message], parts: Sequence[bytes]) -> bytes:
     """The JSON of a serialised message, its fields in the order of their numbers. parts: each has whole
     fields. Raises ValueError if it is malformed."""
-    return _WRITER.write(_POSITIONS[kind.DESCRIPTOR.full_name], parts)
+    return _WRITER.write(_POSITIONS[kind.DESCRIPTOR], parts)
+
+
+def first_value(text: bytes) -> object:
+    """The first JSON value in `text`; None if it has none. Raises WrongJson."""
+    body = _decoded(text)
+    position = len(body) - len(body.lstrip(_SPACES))
+    return _value_at(body, position)[0] if position < len(body) else None
 
 
 def values(text: bytes) -> Iterator[object]:
@@ -66,31 +73,41 @@ def values(text: bytes) -> Iterator[object]:
 
     Raises WrongJson at the first invalid value, and TooManyValues, usually before the first value.
     """
-    # Counting takes little time. Values of type bytes are base64, which has none of these characters.
-    if sum(map(text.count, (b"{", b"[", b","))) > MAX_VALUES:
-        raise TooManyValues(f"more than {MAX_VALUES} values")
-    try:
-        body = text.decode()
-    except UnicodeDecodeError as error:
-        raise WrongJson(f"byte {error.start} is not UTF-8{curly_quotes(text)}") from None
+    body = _decoded(text)
     position, number = _after_space(body, 0), 0
     while position < len(body):
         number += 1
         if number > MAX_VALUES:
             raise TooManyValues(f"more than {MAX_VALUES} values")
-        try:
-            value, position = _DECODER.raw_decode(body, position)
-        except json.JSONDecodeError as error:
-            place = f"line {error.lineno}, column {error.colno}"
-            raise WrongJson(f"not JSON at {place}: {error.msg}{curly_quotes(text)}") from None
-        except RecursionError:
-            raise WrongJson("nested too deeply") from None
-        except WrongJson:
-            raise
-        except ValueError:  # an integer of more digits than the interpreter converts
-            raise WrongJson("a number has too many digits") from None
+        value, position = _value_at(body, position)
         yield value
         position = _after_space(body, position)
+
+
+def _decoded(text: bytes) -> str:
+    """A body as a string. Raises WrongJson, and TooManyValues."""
+    # Counting takes little time. Values of type bytes are base64, which has none of these characters.
+    if len(text) > MAX_VALUES and sum(map(text.count, (b"{", b"[", b","))) > MAX_VALUES:
+        raise TooManyValues(f"more than {MAX_VALUES} values")
+    try:
+        return text.decode()
+    except UnicodeDecodeError as error:
+        raise WrongJson(f"byte {error.start} is not UTF-8{curly_quotes(text)}") from None
+
+
+def _value_at(body: str, position: int) -> tuple[object, int]:
+    """The JSON value that begins at this position, and the position of its end. Raises WrongJson."""
+    try:
+        return _DECODER.raw_decode(body, position)
+    except json.JSONDecodeError as error:
+        place = f"line {error.lineno}, column {error.colno}"
+        raise WrongJson(f"not JSON at {place}: {error.msg}{curly_quotes(body.encode())}") from None
+    except RecursionError:
+        raise WrongJson("nested too deeply") from None
+    except WrongJson:
+        raise
+    except ValueError:  # an integer of more digits than the interpreter converts
+        raise WrongJson("a number has too many digits") from None
 
 
 def curly_quotes(body: bytes) -> str:
@@ -123,7 +140,8 @@ def dump(value: object) -> bytes:
 # --- JSON to messages ---------------------------------------------------------------------------------------
 
 _CURLY_QUOTE = re.compile("[\u2018-\u201f]")
-_SPACE = re.compile(r"[ \t\r\n]*")
+_SPACES = " \t\r\n"
+_SPACE = re.compile(f"[{_SPACES}]*")
 _INTEGER = re.compile(r"\s*(-?[0-9]{1,20})\s*", re.ASCII)
 _BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 _TO_STANDARD_ALPHABET = str.maketrans("-_", "+/", "\r\n")
@@ -159,7 +177,7 @@ def _fill(message: Message, value: object, where: str, depth: int) -> None:
         raise _expected(where, "an object", value)
     if depth == 0:
         raise WrongJson("nested too deeply")
-    fields = _READ[message.DESCRIPTOR.full_name]
+    fields = _READ[message.DESCRIPTOR]
     given: dict[str, str] = {}
     for key, item in value.items():
         field = fields.get(key)
@@ -308,7 +326,7 @@ def _field(descriptor: FieldDescriptor) -> _Field:
 def _described(field: FieldDescriptor) -> tuple[int, str, int, dict[int, str], int, bool, bool]:
     """Describe a field for JsonWriter."""
     names = {value.number: value.name for value in field.enum_type.values} if field.enum_type else {}
-    message = _POSITIONS[field.message_type.full_name] if field.message_type else 0
+    message = _POSITIONS[field.message_type] if field.message_type else 0
     return field.number, field.name, field.type, names, message, field.is_repeated, field.has_presence
 
 
@@ -327,9 +345,10 @@ def _messages() -> dict[str, Descriptor]:
 
 
 _MESSAGES = _messages()
-_POSITIONS = {name: position for position, name in enumerate(_MESSAGES)}
-_READ = {
-    full_name: {name: _field(field) for field in message.fields for name in (field.name, field.json_name)}
-    for full_name, message in _MESSAGES.items()
+# The keys are descriptors, because their names would be built and hashed at each request.
+_POSITIONS: Mapping[object, int] = {message: position for position, message in enumerate(_MESSAGES.values())}
+_READ: Mapping[object, Mapping[str, _Field]] = {
+    message: {name: _field(field) for field in message.fields for name in (field.name, field.json_name)}
+    for message in _MESSAGES.values()
 }
 _WRITER = JsonWriter([sorted(map(_described, message.fields)) for message in _MESSAGES.values()])
