@@ -238,32 +238,25 @@ class Machine:
         requests = [getattr(command, kind) for command in commands]
         if kind == "put" and len(requests) > 1:
             writer.look_up([request.key for request in requests])
-        may_refuse = self.auth.enabled or bool(self.alarms)
+        # What holds for the first command holds for the whole group.
+        requirement = requirement_of(kind, commands[0]) if self.auth.enabled else None
+        authorized, keys_of_lease, has_alarms = self.auth.authorized, self.leases.keys, bool(self.alarms)
         outcomes: list[Outcome] = []
         for command, request in zip(commands, requests, strict=True):
-            refusal = self._refusal(kind, command, request) if may_refuse else None
-            if (note := command.note) and len(note.encode()) > errors.MAX_NOTE_BYTES:
-                refusal = errors.NoteTooLong()
-            writer.author = (time_s, command.user, note) if time_s else NO_AUTHOR
+            user, note = command.user, command.note
+            writer.author = (time_s, user, note) if time_s else NO_AUTHOR
             try:
+                if note and len(note.encode()) > errors.MAX_NOTE_BYTES:
+                    raise errors.NoteTooLong
+                if requirement is not None and not command.by_member:
+                    requirement(authorized(user, command.auth_revision), request, keys_of_lease)
+                refusal = self.alarms.refusal(kind, request) if has_alarms else None
                 outcomes.append(refusal or handler(request))
             except errors.ClientError as error:
                 outcomes.append(error)
         writer.flush()
         self.observer.applied(kind, requests, outcomes)
         return outcomes
-
-    def _refusal(self, kind: str, command: command_pb2.Command, request: Any) -> errors.EtcdError | None:
-        """Why the permissions of its user, as of now, or an alarm forbid a command; or None."""
-        requirement = requirement_of(kind, command) if self.auth.enabled else None
-        if requirement is not None:
-            try:
-                requirement(
-                    self.auth.authorized(command.user, command.auth_revision), request, self.leases.keys
-                )
-            except errors.EtcdError as error:
-                return error
-        return self.alarms.refusal(kind, request) if self.alarms else None
 
     # --- commands, by the fields of etcdpy.Command ------------------------------------------------
 

@@ -176,8 +176,9 @@ REQUIREMENTS: Mapping[str, Requirement | None] = {
 """By the fields of etcdpy.Command; None: no user is needed."""
 
 
-def requirement_of(kind: str | None, command: command_pb2.Command) -> Requirement | None:
-    """What the user of a command must be permitted to do; None: no user is needed. kind: the set field."""
+def requirement_of(kind: str, command: command_pb2.Command) -> Requirement | None:
+    """What the user of such a command must be permitted to do, unless a member has proposed it for itself.
+    None: no user is needed. kind: the set field."""
     if kind == "auth" and command.auth.HasField("login"):
         return None  # The password has been checked; it is how a user becomes known.
-    return None if command.by_member or kind is None else REQUIREMENTS.get(kind)
+    return REQUIREMENTS.get(kind)
