@@ -88,6 +88,9 @@ bench-agent: setup-bench ## measure the agent: from a put to file and reload, id
 bench-fleet: setup-bench ## a rollout with 30, 300 and 3,000 hosts: time, calls and events
 	@$(PYTHON) -m benchmarks.fleet $(ARGS)
 
+bench-instructions: setup-bench ## count the instructions of a put, a get, an event and more; fails at a tenth more than the last release
+	@programs=$$($(PYTHON) -m tests.upgrade.optimised $(FROM)) && $(PYTHON) -m benchmarks.instructions --against "$$programs"
+
 bench-growth: setup-bench ## the cost of template functions and commands at ten times the usual input
 	@$(PYTHON) -m benchmarks.growth $(ARGS)
 

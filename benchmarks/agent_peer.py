@@ -32,7 +32,7 @@ class Figures(NamedTuple):
     memory_mib: float
 
 
-def _agent(program: str, folder: Path, url: str, prefix: str) -> list[str]:
+def configure_agent(program: str, folder: Path, url: str, prefix: str) -> list[str]:
     (folder / "agent.toml").write_text(
         f'nodes = ["{url}"]\nstate_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\n'
     )
@@ -45,7 +45,7 @@ def _agent(program: str, folder: Path, url: str, prefix: str) -> list[str]:
     return [program, "--config", f"{folder}/agent.toml", "run"]
 
 
-def _confd(program: str, folder: Path, url: str, prefix: str) -> list[str]:
+def configure_confd(program: str, folder: Path, url: str, prefix: str) -> list[str]:
     (folder / "conf.d/r.toml").write_text(
         f'[template]\nkeys = ["{prefix}"]\nsrc = "t"\ndest = "{folder}/out"\n'
     )
@@ -57,22 +57,22 @@ def _confd(program: str, folder: Path, url: str, prefix: str) -> list[str]:
     return [program, *places, "-backend", "etcdv3", "-node", url, "-watch"]
 
 
-def _family(pid: int) -> Iterator[Path]:
+def family(pid: int) -> Iterator[Path]:
     """The folders in /proc of a process and its descendants."""
     yield (folder := Path(f"/proc/{pid}"))
     for children in folder.glob("task/*/children"):
         with suppress(OSError):  # the thread has ended
             for child in children.read_text().split():
-                yield from _family(int(child))
+                yield from family(int(child))
 
 
 def family_cpu_s(pid: int) -> float:
     """By the clocks of the processes, which are exact, unlike the ticks in /proc."""
-    return sum(time.clock_gettime((~int(each.name) << 3) | 2) for each in _family(pid))
+    return sum(time.clock_gettime((~int(each.name) << 3) | 2) for each in family(pid))
 
 
 def pss_mib(pid: int) -> float:
-    texts = ((each / "smaps_rollup").read_text() for each in _family(pid))
+    texts = ((each / "smaps_rollup").read_text() for each in family(pid))
     return sum(int(re.findall(r"(?m)^Pss: +(\d+)", text)[0]) for text in texts) * 1024 / MIB
 
 
@@ -100,7 +100,7 @@ def _changes(client: Client, keys: list[str], out: Path, pid: int, count: int) -
 
 def measure(program: str, server: Server, size: int, changes: int) -> Figures:
     """program: confd, if its name says so. Each start is that of a new host."""
-    configure = _confd if "confd" in os.path.basename(program) else _agent
+    configure = configure_confd if "confd" in os.path.basename(program) else configure_agent
     keys, starts = [f"/list{size}/{number:05}" for number in range(size)], []
     with Client(server.url) as client:
         for at in range(0, size, 100):

@@ -5,6 +5,7 @@ memory of the server. `startup` measures the cost of a large key space instead.
 """
 
 import json
+import shutil
 import subprocess
 import time
 import urllib.request
@@ -50,6 +51,16 @@ class Sample:
 
     figures: Mapping[str, float]
     error: str = ""
+
+
+def build_loadgen() -> None:
+    """Build the load generator; cargo does nothing if it is up to date."""
+    cargo = shutil.which("cargo") or shutil.which(str(Path.home() / ".cargo/bin/cargo"))
+    if cargo is None:
+        raise BenchError("cargo is missing: install Rust to build the load generator")
+    built = subprocess.run([cargo, "build", "--release", "--quiet", "--locked"], cwd=LOADGEN, check=False)
+    if built.returncode != 0:
+        raise BenchError("the load generator does not build")
 
 
 def command_of(server: Measured, workload: str, options: Mapping[str, object]) -> list[str]:
@@ -333,8 +344,9 @@ def event_latency(watchers: int) -> Callable[[Server, Scale], Sample]:
 def watch_beside_ranges(server: Server, scale: Scale) -> Sample:
     """Events of one key while ten clients read 5 MB at a time."""
     with beside_ranges(server):
-        load(server, "watch", prefix="e", total=10, watchers=1)
-        return measured(server, "watch", scale, 500, prefix="e", watchers=1)
+        # A hundred events would be over before the first ranges are answered.
+        load(server, "watch", prefix="e", total=1_000_000, seconds=1, watchers=1)
+        return measured(server, "watch", scale, 10_000, prefix="e", watchers=1)
 
 
 def range_100k(server: Server, scale: Scale) -> Sample:

@@ -102,7 +102,7 @@ ROWS = (
         "watch-beside-ranges",
         "events while ten clients read 5 MB at a time",
         loads.watch_beside_ranges,
-        figure="p99_us",
+        (*faster(1.0), *HALF_P99),
     ),
     Row("range-100k", "range of 100,000 keys", loads.range_100k, faster(2.0)),
     Row("stream-100k", "RangeStream of 100,000 keys", loads.stream_100k, faster(2.0)),

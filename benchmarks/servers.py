@@ -46,11 +46,13 @@ class Memory:
 
 @dataclass(frozen=True)
 class Binary:
-    """A server program, and its name in the table. cores: the processors that it may use; empty: all."""
+    """A server program, and its name in the table. cores: the processors that it may use; empty: all.
+    wrapper: a command that runs it."""
 
     path: Path
     name: str
     cores: tuple[int, ...] = ()
+    wrapper: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, path: str) -> "Binary":
@@ -129,7 +131,7 @@ class Server:
         self.certificates = certificates
         self.token = ""
         self.flags: dict[str, str] = {}
-        """Further flags, for the next start."""
+        """Further flags, for the next start. A switch has an empty value."""
         self._number = number
         self._log_path = data_dir.with_suffix(".log")
         self._process: subprocess.Popen[bytes] | None = None
@@ -162,7 +164,8 @@ class Server:
         if self.certificates is not None:
             arguments["--cert-file"] = str(self.certificates.certificate)
             arguments["--key-file"] = str(self.certificates.key)
-        command = [str(self.binary.path), *(word for pair in arguments.items() for word in pair)]
+        flags = [word for pair in arguments.items() for word in pair if word]
+        command = [*self.binary.wrapper, str(self.binary.path), *flags]
         if self.binary.cores:
             command = ["taskset", "--cpu-list", ",".join(map(str, self.binary.cores)), *command]
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}

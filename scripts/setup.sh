@@ -42,6 +42,7 @@ php php-cli php-cli test-all
 php:pdo_mysql php-mysql php-mysqlnd test-all
 php:pdo_pgsql php-pgsql php-pgsql test-all
 etcd etcd-server etcd test-all,packages,bench
+valgrind valgrind valgrind bench
 javac default-jdk-headless java-devel test-all
 groff groff-base groff-base test-all
 openssl openssl openssl test-all

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import bench
+from benchmarks import bench, instructions
 from benchmarks.cluster import running_three
 from benchmarks.delay import delayed
 from benchmarks.loads import Sample, Scale
@@ -146,3 +146,10 @@ def test_the_median_of_the_rounds_is_used() -> None:
 
 def test_row_names_are_unique() -> None:
     assert len({row.name for row in ROWS}) == len(ROWS)
+
+
+@pytest.mark.parametrize(("put", "is_within"), [(50, True), (109, True), (110, False)])
+def test_a_tenth_more_instructions_in_any_row_fail(put, is_within):
+    lines, verdict = instructions.compare({"put": put, "get": 90}, {"put": 100, "get": 100})
+    assert verdict == is_within
+    assert ["expected less" in line for line in lines] == [False, not is_within, False]
