@@ -9,6 +9,7 @@ An agent follows a server; both are new and on the same disk. Rows:
     idle                     the agent's CPU time with a thousand unchanged resources
     for-each                 a file for each of 5,000 keys: from the start of the agent until the first
                              reload, and from a change of one key, and of all, until the next reload
+    nginx                    from the start of a put until nginx has new workers, with probe, check and reload
     probes                   what `[probe]` adds to a change of nginx and of a DSN, and to an idle agent
     commands                 the CPU time of frequent commands, most of which goes to imports
     watchers                 a server with a thousand connections that have a watch each, and its events
@@ -56,7 +57,7 @@ PEER_RATIOS = {"change_s": (1.0, 2.0, 3.0), "cpu_s": (0.5, 2.0, 3.0), "memory_mi
 PROBE_LIMITS_S = {"nginx": 0.02, "dsn": 0.5}
 PROBE_LIMIT_MIB = 1.0
 """Two agents with the same configuration can differ by that much."""
-ROWS = ("peer", "latency", "coalesced", "idle", "for-each", "probes", "commands", "watchers")
+ROWS = ("peer", "latency", "coalesced", "idle", "for-each", "nginx", "probes", "commands", "watchers")
 COMMAND_RUNS = 5
 
 _AGENT = """\
@@ -280,6 +281,15 @@ def peer(program: Path, confd: str | None, server: Server, changes: int) -> Iter
             yield line
 
 
+def nginx(program: Path, server: Server, changes: int) -> Iterator[Line]:
+    """A change of an upstream, as an administrator sees it."""
+    if not os.path.exists(agent_probes.NGINX):
+        yield Line("nginx", "needs nginx", "not measured", reached=False)
+        return
+    times_s = agent_probes.measure_reloads(program, server, changes)
+    yield Line("nginx", "put to new workers, p50", _ms(statistics.median(times_s)))
+
+
 def probes(program: Path, server: Server, changes: int, idle_s: float) -> Iterator[Line]:
     """Each figure without and with a probe, and the difference."""
     programs = agent_probes.postgresql_programs()
@@ -384,6 +394,8 @@ def _rows(options: argparse.Namespace, folder: Path) -> Iterator[Line]:
                 yield from latency(agent, options.puts) if "latency" in rows else ()
         if "for-each" in rows:
             yield from for_each(Agent(program, (folder / "each").resolve(), server, 0, SETTLE_S), FILES)
+        if "nginx" in rows:
+            yield from nginx(program, server, max(1, options.puts // 10))
         if "probes" in rows:
             yield from probes(program, server, max(1, options.puts // 10), options.idle_s)
         if "commands" in rows:

@@ -1,7 +1,8 @@
-"""The row `probes` of `make bench-agent`: what `[probe]` adds to a good change, and to an idle agent.
+"""The rows of `make bench-agent` with real services: `nginx`, and what `[probe]` adds to a good change.
 
-Two agents differ only in that line. Each has a real nginx, and writes the login to a real PostgreSQL, which
-asks for SCRAM. They get their changes in turn, so that other load on the machine slows both alike.
+For the latter, two agents differ only in that line. Each has a real nginx, and writes the login to a real
+PostgreSQL, which asks for SCRAM. They get their changes in turn, so that other load on the machine slows both
+alike.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from benchmarks.agent_peer import family_cpu_s, pss_mib, seconds_until
+from benchmarks.agent_peer import family, family_cpu_s, pss_mib, seconds_until
 from benchmarks.servers import BenchError, Server, free_ports
 from etcd_client import Client
 
@@ -100,6 +101,17 @@ class _Agent:
         time.sleep(_REST_S + took_s)  # The rest of the pass must not slow the next change.
         return took_s
 
+    def reload(self, client: Client, backend: str) -> float:
+        """Return the time from the start of a put until nginx has a new worker, which uses this backend."""
+        master = int((self.folder / "nginx.pid").read_text())
+        former, begun_s = set(family(master)), time.monotonic()
+        client.put(f"/{self.folder.name}{_KEYS['nginx']}", backend)
+        took_s = seconds_until(lambda: not former.issuperset(family(master)), begun_s, "nginx reloads")
+        if backend not in (self.folder / "out/nginx").read_text():
+            raise BenchError(f"nginx was reloaded without {backend}")
+        time.sleep(_REST_S + took_s)
+        return took_s
+
     def cpu_s(self) -> float:
         """Return its CPU time with that of its children, also of those that have ended."""
         ticks = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()[13:15]
@@ -170,6 +182,18 @@ def _connections(backends: Sequence[socket.socket], log: Path) -> int:
                 backend.accept()[0].close()
                 count += 1
     return count
+
+
+def measure_reloads(program: Path, server: Server, changes: int) -> list[float]:
+    """Return the time of each change of nginx, with the probe, nginx's check and its reload."""
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=server.data_dir.parent))).resolve()
+        client = stack.enter_context(Client(server.url))
+        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
+        backends = [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
+        agent = stack.enter_context(_agent(program, folder / "reloading", server.url, "[probe]\n"))
+        agent.change(client, "nginx", backends[0])
+        return [agent.reload(client, backends[number % 2]) for number in range(1, changes + 1)]
 
 
 def measure(program: Path, programs: Path, server: Server, changes: int, idle_s: float) -> Figures:

@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-from benchmarks.agent import SETTLE_S, Agent, coalesced, for_each, latency, probes
+from benchmarks.agent import SETTLE_S, Agent, coalesced, for_each, latency, nginx, probes
 from benchmarks.servers import Binary, running
 
 PROGRAMS = Path(sys.executable).parent
@@ -25,6 +25,13 @@ def test_latencies_and_bursts_of_one_agent(tmp_path: Path) -> None:
         process = agent._process
         assert len(list(for_each(Agent(agent.program, tmp_path / "each", server, 0, SETTLE_S), 3))) == 3
     assert process.returncode == 0
+
+
+def test_the_time_until_nginx_has_reloaded(tmp_path: Path) -> None:
+    """The row fails by itself unless each change is reloaded."""
+    with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
+        (line,) = nginx(PROGRAMS / "etcd-py-agent", server, 2)
+    assert float(line.value.removesuffix(" ms")) > 0
 
 
 def test_the_cost_of_probes(tmp_path: Path) -> None:
