@@ -40,43 +40,56 @@ MAX_FETCHES = 8
 _REFUSALS_OF_A_HEALTHY_MEMBER = (errors.PermissionDenied.text, errors.UserNameEmpty.text)
 
 
+class Measured(NamedTuple):
+    """The parts of the proxy that have its metrics."""
+
+    relay: Relay
+    pool: Pool
+    transport: Transport
+
+
 class Measure(NamedTuple):
     """A metric of the proxy."""
 
     type: str
     help: str
-    value: Callable[[Relay, Pool], int]
+    value: Callable[[Measured], int]
 
 
 METRICS = {
     "etcd_grpc_proxy_watchers_coalescing_total": Measure(
         "gauge",
         "Watches that need no watch of their own at a member.",
-        lambda relay, _: relay.watches.watchers - relay.watches.feeds,
+        lambda of: of.relay.watches.watchers - of.relay.watches.feeds,
     ),
     "etcd_grpc_proxy_events_coalescing_total": Measure(
-        "counter", "Events that no member had to send.", lambda relay, _: relay.watches.coalesced_events_total
+        "counter", "Events that no member had to send.", lambda of: of.relay.watches.coalesced_events_total
     ),
     "etcd_grpc_proxy_cache_keys_total": Measure(
-        "gauge", "Answers in the cache.", lambda relay, _: len(relay.cache)
+        "gauge", "Answers in the cache.", lambda of: len(of.relay.cache)
     ),
     "etcd_grpc_proxy_cache_hits_total": Measure(
-        "gauge", "Serializable reads that the cache has answered.", lambda relay, _: relay.cache.hits_total
+        "gauge", "Serializable reads that the cache has answered.", lambda of: of.relay.cache.hits_total
     ),
     "etcd_grpc_proxy_cache_misses_total": Measure(
-        "gauge", "Serializable reads that went to a member.", lambda relay, _: relay.cache.misses_total
+        "gauge", "Serializable reads that went to a member.", lambda of: of.relay.cache.misses_total
     ),
     "etcdpy_proxy_renewals_coalesced_total": Measure(
-        "counter", "Renewals of leases that shared an answer.", lambda relay, _: relay.leases.coalesced_total
+        "counter", "Renewals of leases that shared an answer.", lambda of: of.relay.leases.coalesced_total
     ),
     "etcdpy_proxy_member_watches": Measure(
-        "gauge", "Watches of the proxy at members.", lambda relay, _: relay.watches.feeds
+        "gauge", "Watches of the proxy at members.", lambda of: of.relay.watches.feeds
     ),
     "etcdpy_proxy_member_calls": Measure(
-        "gauge", "Open calls and streams at members.", lambda relay, _: len(relay.calls)
+        "gauge", "Open calls and streams at members.", lambda of: len(of.relay.calls)
     ),
     "etcdpy_proxy_members_connected": Measure(
-        "gauge", "Members to which the proxy has a connection.", lambda _, pool: len(pool.connected)
+        "gauge", "Members to which the proxy has a connection.", lambda of: len(of.pool.connected)
+    ),
+    "etcdpy_streams_reset_total": Measure(
+        "counter",
+        "HTTP/2 streams reset with an error.",
+        lambda of: of.transport.statistics()["streams_reset_total"],
     ),
 }
 
@@ -127,11 +140,10 @@ class Pages:
 
     def collect(self) -> Iterator[Metric]:
         """The proxy's metrics, for prometheus_client."""
+        measured = Measured(self._relay, self._pool, self._transport)
         for name, measure in METRICS.items():
             family = GaugeMetricFamily if measure.type == "gauge" else CounterMetricFamily
-            yield family(name, measure.help, measure.value(self._relay, self._pool))
-        resets = self._transport.statistics()["streams_reset_total"]
-        yield CounterMetricFamily("etcdpy_streams_reset_total", "HTTP/2 streams reset with an error.", resets)
+            yield family(name, measure.help, measure.value(measured))
         labels = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"]
         handled = CounterMetricFamily("grpc_server_handled_total", "Calls that have ended.", labels=labels)
         for (path, code), total in self._transport.counts.handled.items():
