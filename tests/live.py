@@ -57,6 +57,11 @@ LEASES = "/etcdserverpb.Lease/LeaseLeases"
 STATUS = "/etcdserverpb.Maintenance/Status"
 
 
+def messages_of(log: str) -> list[dict[str, Any]]:
+    """The lines of a log that are JSON. The last one is left out while it is being written."""
+    return [json.loads(line) for line in log.split("\n")[:-1] if line.startswith("{")]
+
+
 class Calls:
     """A gRPC channel to one server."""
 
@@ -235,7 +240,7 @@ class LiveServer(EtcdPy):
     @property
     def log(self) -> list[dict[str, Any]]:
         """The messages of the log, which are JSON; other output is left out."""
-        return [json.loads(line) for line in self.output.splitlines() if line.startswith("{")]
+        return messages_of(self.output)
 
     @property
     def warnings(self) -> list[str]:

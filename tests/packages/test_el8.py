@@ -25,7 +25,7 @@ UNITS = sorted(path.name for path in (ROOT / "systemd").glob("*.service"))
 IGNORED_BY_239 = {"ProtectClock", "ProtectHostname", "ProtectKernelLogs", "ProtectProc", "ProcSubset"}
 """They only restrict, so a unit works without them."""
 KNOWN_TO_239 = """
-Before ConditionPathExists Conflicts DefaultDependencies Requires RestartPreventExitStatus
+Before ConditionPathExists Conflicts DefaultDependencies ExecStopPost Requires RestartPreventExitStatus
 After CapabilityBoundingSet Description Documentation Environment EnvironmentFile ExecReload ExecStart Group
 IOSchedulingClass KeyringMode KillMode LimitNOFILE LockPersonality LogsDirectory LogsDirectoryMode
 MemoryDenyWriteExecute Nice NoNewPrivileges NotifyAccess PrivateDevices PrivateNetwork PrivateTmp PrivateUsers

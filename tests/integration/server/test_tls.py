@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 import threading
 from collections.abc import Iterator
@@ -15,7 +14,7 @@ import requests
 from etcd_client.certificates.issue import Use
 from tests.etcd_programs import programs
 from tests.limits import etcdctl_command, expiring
-from tests.live import LiveServer
+from tests.live import LiveServer, messages_of
 from tests.servers import available_servers, free_ports
 from tests.tls import Issuer
 from tests.waiting import WAIT_S, wait_until
@@ -54,7 +53,7 @@ class SecureServer(LiveServer):
 
     def rejections(self) -> list[str]:
         """Why connections were refused, from the log."""
-        lines = [json.loads(line) for line in self.log_path.read_text().splitlines() if line[:1] == "{"]
+        lines = messages_of(self.log_path.read_text())
         return [line["error"] for line in lines if line["msg"].startswith("rejected connection on")]
 
     def count(self, text: str) -> int:
