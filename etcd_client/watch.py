@@ -98,6 +98,7 @@ class BaseWatch(Scope, ForkAware):
         self.cluster_id = 0
         self.connected = False
         self.last_error: EtcdError | None = None
+        self._has_logged_diagnosis = False
         self._seen_revision = 0
         self._session = session
         self._replacements = session.history.position.replacements
@@ -256,7 +257,8 @@ class BaseWatch(Scope, ForkAware):
             stream.response.close()
 
     def _note(self, trouble: EtcdError, level: int) -> None:
-        if trouble.diagnosis and not (self.last_error and self.last_error.diagnosis):
+        if trouble.diagnosis and not self._has_logged_diagnosis:
+            self._has_logged_diagnosis = True
             logger.warning("the watch waits: %s", trouble.diagnosis)
         self.last_error = trouble
         logger.log(level, "watch: %s; resuming at revision %s", trouble, self.next_revision or "now")
@@ -312,7 +314,7 @@ class BaseWatch(Scope, ForkAware):
         if result.get("created"):
             self.connected = True
             self.last_error = None
-            self._token_renewed = self._awaits_password = False
+            self._token_renewed = self._awaits_password = self._has_logged_diagnosis = False
             # header.revision is the store's revision when the watch was made: what follows is newer.
             self.next_revision = self.next_revision or header.revision + 1
             self._seen_revision = header.revision

@@ -14,6 +14,7 @@ import requests
 from etcd_client import Client, aio
 from etcd_client.admin.users import Users
 from etcd_client.connection.quorum import describe
+from etcd_client.connection.session import Session
 from etcd_client.errors import EtcdError, NotNow, OutcomeUnknown, Unavailable
 from etcd_client.types import Member
 from etcd_client.v2.watch import WatchV2
@@ -83,6 +84,25 @@ def test_a_watch_says_why_it_waits(alone: Server, caplog: pytest.LogCaptureFixtu
     ):
         threading.Thread(target=next, args=(watch, None), daemon=True).start()
         wait_until(lambda: NEVER_STARTED in str(watch.last_error), "the diagnosis")
+    assert caplog.text.count(NEVER_STARTED) == 1
+
+
+def test_a_watch_says_it_once_although_a_probe_in_between_gets_no_answer(alone, caplog, monkeypatch):
+    explain, diagnoses = Session.explain, []
+
+    async def explain_every_other(session, error):
+        if not (diagnoses and diagnoses[-1]):
+            await explain(session, error)
+        diagnoses.append(error.diagnosis)
+
+    monkeypatch.setattr(Session, "explain", explain_every_other)
+    with (
+        caplog.at_level(logging.WARNING),
+        Client(alone.url, timeout_s=expiring(5)) as client,
+        client.watch("a") as watch,
+    ):
+        threading.Thread(target=next, args=(watch, None), daemon=True).start()
+        wait_until(lambda: sum(map(bool, diagnoses[:-1])) >= 2, "a second diagnosis")
     assert caplog.text.count(NEVER_STARTED) == 1
 
 
