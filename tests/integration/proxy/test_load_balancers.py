@@ -83,6 +83,21 @@ def serving(address, *command):
         yield f"http://{address}"
 
 
+@contextmanager
+def haproxy(folder, address, text, capfd):
+    """Waits for the first checks of the members that are down, which end the sessions that had tried them."""
+    log = []
+
+    def has_checked():
+        log.append(capfd.readouterr().err)
+        return all(f"etcd/{name} is DOWN" in "".join(log) for name in ("m1", "m2"))
+
+    (folder / "haproxy.cfg").write_text(text)
+    with serving(address, HAPROXY, "-db", "-f", folder / "haproxy.cfg") as url:
+        wait_until(has_checked, "HAProxy's checks")
+        yield url
+
+
 def nginx(folder, address, *, top="", http=""):
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     paths = "".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)
@@ -111,14 +126,13 @@ def watch_works(url):
 
 
 @pytest.mark.parametrize("heading", CONFIGURATIONS)
-def test_the_configurations_of_the_manual(tmp_path, member, heading):
+def test_the_configurations_of_the_manual(tmp_path, member, heading, capfd):
     """Two of the three members are down."""
     text, address = CONFIGURATIONS[heading], free_address()
     for name, real in {100: address, 1: free_address(), 2: free_address(), 3: member.address}.items():
         text = text.replace(f"10.0.0.{name}:2379", real)
     if heading == "HAProxy":
-        (tmp_path / "haproxy.cfg").write_text(text)
-        front = serving(address, HAPROXY, "-db", "-f", tmp_path / "haproxy.cfg")
+        front = haproxy(tmp_path, address, text, capfd)
     else:
         front = nginx(tmp_path, address, **{"http" if "HTTP" in heading else "top": text})
     with front as url, Client(url) as client:
