@@ -26,9 +26,9 @@ from etcd_client import Client, ops
 
 MOST_RATIO = 1.1
 _LIMIT_S = 600.0
-_KEYS = 5_000
+_KEYS = 3_000
 _MANY = {**loads.MANY, "total": _KEYS}
-_WATCHERS, _CHANGES = 1_000, 50
+_WATCHERS, _CHANGES = 1_000, 30
 _PASSES, _KEYS_OF_A_PASS = 10, 100
 _RARE_TIMERS = {
     # Everything is fifty times as slow, so each request would get fifty times its share of commits and ticks.
@@ -89,8 +89,10 @@ def count_server(programs: Path, folder: Path) -> Iterator[tuple[str, float]]:
     server = Server(replace(Binary.of(str(programs / "etcd-py")), wrapper=callgrind.command), folder / "data")
     server.flags.update(_RARE_TIMERS)
 
-    def count(workload: str, **options: object) -> int:
-        return callgrind.count(server.pid, partial(_load, server, workload, **options))
+    def count(workload: str, prefix: str, **options: object) -> int:
+        """The lower of two counts: a first run, a tick or a checkpoint can add a tenth."""
+        runs = (partial(_load, server, workload, prefix=f"{prefix}{number}", **options) for number in (1, 2))
+        return min(callgrind.count(server.pid, run) for run in runs)
 
     server.start()
     try:
