@@ -76,10 +76,10 @@ def pss_mib(pid: int) -> float:
     return sum(int(re.findall(r"(?m)^Pss: +(\d+)", text)[0]) for text in texts) * 1024 / MIB
 
 
-def seconds_until(is_so: Callable[[], bool], begun_s: float, what: str) -> float:
+def seconds_until(is_so: Callable[[], bool], begun_s: float, what: str, limit_s: float = _LIMIT_S) -> float:
     while not is_so():
-        if time.monotonic() > begun_s + _LIMIT_S:
-            raise BenchError(f"not within {_LIMIT_S:g} s: {what}")
+        if time.monotonic() > begun_s + limit_s:
+            raise BenchError(f"not within {limit_s:g} s: {what}")
         time.sleep(_LOOK_S)
     return time.monotonic() - begun_s
 

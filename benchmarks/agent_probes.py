@@ -184,12 +184,17 @@ def _connections(backends: Sequence[socket.socket], log: Path) -> int:
     return count
 
 
+def _prepare(stack: ExitStack, server: Server) -> tuple[Path, Client, list[socket.socket]]:
+    """Return a new folder, a client and two listening backends, all of which end with the stack."""
+    folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=server.data_dir.parent))).resolve()
+    backends = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
+    return folder, stack.enter_context(Client(server.url)), backends
+
+
 def measure_reloads(program: Path, server: Server, changes: int) -> list[float]:
     """Return the time of each change of nginx, with the probe, nginx's check and its reload."""
     with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=server.data_dir.parent))).resolve()
-        client = stack.enter_context(Client(server.url))
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
+        folder, client, sockets = _prepare(stack, server)
         backends = [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
         agent = stack.enter_context(_agent(program, folder / "reloading", server.url, "[probe]\n"))
         agent.change(client, "nginx", backends[0])
@@ -199,10 +204,9 @@ def measure_reloads(program: Path, server: Server, changes: int) -> list[float]:
 def measure(program: Path, programs: Path, server: Server, changes: int, idle_s: float) -> Figures:
     """Return the median time and the mean CPU time of ``changes`` for each resource and agent."""
     with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=server.data_dir.parent))).resolve()
-        client, log, (port,) = stack.enter_context(Client(server.url)), folder / "logins", free_ports(1)
+        folder, client, backends = _prepare(stack, server)
+        log, (port,) = folder / "logins", free_ports(1)
         stack.enter_context(_postgresql(programs, port, log))
-        backends = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
         values = {
             "nginx": [f"127.0.0.1:{backend.getsockname()[1]}" for backend in backends],
             "dsn": [f"postgresql://app:secret@127.0.0.1:{port}/{name}" for name in _DATABASES],

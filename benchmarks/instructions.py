@@ -134,11 +134,9 @@ def count_agent(programs: Path, folder: Path) -> Iterator[tuple[str, float]]:
 
 
 def _wait_for_text(path: Path, text: str) -> None:
-    deadline_s = time.monotonic() + _LIMIT_S
-    while not (path.exists() and text in path.read_text()):
-        if time.monotonic() > deadline_s:
-            raise BenchError(f"{path} lacks {text!r} after {_LIMIT_S:g} s")
-        time.sleep(0.05)
+    agent_peer.seconds_until(
+        lambda: path.exists() and text in path.read_text(), time.monotonic(), f"{path} has {text!r}", _LIMIT_S
+    )
 
 
 def _wait_until_idle(pid: int) -> None:
