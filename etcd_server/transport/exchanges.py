@@ -11,7 +11,7 @@ from etcd_server.api.errors import EtcdError
 from etcd_server.services.turn.caller import SELF, Caller
 from etcd_server.services.turn.events import Batch, Response, whole
 from etcd_server.transport.answers import Headers, HttpAnswer, error_text
-from etcd_server.transport.grpc import AnswerFunction, Transport
+from etcd_server.transport.grpc import AnswerFunction, PartsFunction, Transport
 
 Beside = Callable[[Callable[[], Callable[[], None]]], None]
 """Runs a function in another thread; the loop then calls the function that it returns."""
@@ -63,22 +63,21 @@ class Exchange:
     ) -> int:
         """Add a call that this request needs; returns its id. `function` gets the answer. An exception in it
         ends only this request."""
+        return self.ask_for_parts(batch, path, request, lambda answer: function(whole(answer)), caller)
 
-        def answered(answer: bytes | EtcdError) -> None:
-            try:
-                function(answer)
-            except Exception as error:
-                self.fail(error)
-
-        return self.transport.call(batch, path, request, answered, caller)
+    def ask_for_parts(
+        self, batch: Batch, path: str, request: Message, function: PartsFunction, caller: Caller
+    ) -> int:
+        """As `ask`, but the parts of a large answer are not joined."""
+        return self.transport.call_for_parts(batch, path, request, partial(self._answered, function), caller)
 
     def relay(self, batch: Batch, path: str, request: Message, convert: Convert, caller: Caller) -> None:
         """Add the one call that this request needs, and respond with its converted answer."""
-        self.transport.call_for_parts(batch, path, request, partial(self._relayed, convert), caller)
+        self.ask_for_parts(batch, path, request, lambda answer: self.respond(convert(whole(answer))), caller)
 
-    def _relayed(self, convert: Convert, answer: Response | EtcdError) -> None:
+    def _answered(self, function: PartsFunction, answer: Response | EtcdError) -> None:
         try:
-            self.respond(convert(whole(answer)))
+            function(answer)
         except Exception as error:
             self.fail(error)
 

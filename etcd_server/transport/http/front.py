@@ -332,7 +332,7 @@ class _Unary:
 
     def ask(self, batch: Batch, request: Message, caller: Caller) -> None:
         exchange, path = self._exchange, self._rpc.path
-        self.call_id = exchange.transport.call_for_parts(batch, path, request, self._answer, caller)
+        self.call_id = exchange.ask_for_parts(batch, path, request, self._answer, caller)
         self._calls[exchange.exchange_id] = self
         exchange.transport.counts.started[path] += 1
 
@@ -341,20 +341,17 @@ class _Unary:
         self._exchange.transport.counts.ended(self._arrival, code, time.monotonic())
 
     def _answer(self, answer: Response | EtcdError) -> None:
-        """Respond with the engine's answer. An exception ends only this request."""
+        """Respond with the engine's answer."""
         exchange = self._exchange
-        try:
-            if isinstance(answer, EtcdError):
-                self._end(int(answer.code))
-                exchange.respond(gateway.failure(answer))
-                return
-            self._end(_OK)
-            if isinstance(answer, bytes) and len(answer) < LARGE_ANSWER_BYTES:
-                exchange.respond(gateway.answer(self._rpc, answer))
-            else:
-                exchange.respond_beside(self._beside, partial(gateway.answer, self._rpc, answer))
-        except Exception as error:
-            exchange.fail(error)
+        if isinstance(answer, EtcdError):
+            self._end(int(answer.code))
+            exchange.respond(gateway.failure(answer))
+            return
+        self._end(_OK)
+        if isinstance(answer, bytes) and len(answer) < LARGE_ANSWER_BYTES:
+            exchange.respond(gateway.answer(self._rpc, answer))
+        else:
+            exchange.respond_beside(self._beside, partial(gateway.answer, self._rpc, answer))
 
     def cancel(self, batch: Batch, code: Code) -> None:
         self._exchange.transport.end_call(batch, self.call_id)

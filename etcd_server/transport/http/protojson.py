@@ -64,7 +64,7 @@ def written(kind: type[Message], parts: Sequence[bytes]) -> bytes:
 def first_value(text: bytes) -> object:
     """The first JSON value in `text`; None if it has none. Raises WrongJson."""
     body = _decoded(text)
-    position = len(body) - len(body.lstrip(_SPACES))
+    position = _after_space(body, 0)
     return _value_at(body, position)[0] if position < len(body) else None
 
 
@@ -140,8 +140,7 @@ def dump(value: object) -> bytes:
 # --- JSON to messages ---------------------------------------------------------------------------------------
 
 _CURLY_QUOTE = re.compile("[\u2018-\u201f]")
-_SPACES = " \t\r\n"
-_SPACE = re.compile(f"[{_SPACES}]*")
+_SPACE = re.compile(r"[ \t\r\n]*")
 _INTEGER = re.compile(r"\s*(-?[0-9]{1,20})\s*", re.ASCII)
 _BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 _TO_STANDARD_ALPHABET = str.maketrans("-_", "+/", "\r\n")
