@@ -34,7 +34,7 @@ from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault, is_down
 from etcd_ctl.hints import reason
 from etcd_ctl.settings import Settings
 from etcd_fleet.protocol.codes import State
-from etcd_fleet.protocol.reports import hosts_of
+from etcd_fleet.protocol.reports import hosts_of, warnings_of
 
 _HASH_S = 60.0
 _ELECTION_S = 3.0
@@ -348,9 +348,7 @@ def _agents(client: Client, prefix: str) -> dict[str, Agent]:
             if report.get("state") == State.APPLYING and report.get("error")
         ]
         warnings = [
-            (name, str(found[0]))
-            for name, report in host.resources.items()
-            if isinstance(found := report.get("warnings"), list) and found
+            (name, found[0]) for name, report in host.resources.items() if (found := warnings_of(report))
         ]
         agents[host.name] = Agent(
             host.is_alive,

@@ -49,6 +49,8 @@ def replace(settings: Settings, *, name: str, peer_urls: str, wait_s: float, yes
     Checks the quorum, removes the member, adds a learner, prints the settings of the new host, and promotes
     it when it has caught up. After an interruption, run it again.
 
+    In a cluster from `etcd-py setup`, use `revoke member` and `invite member` instead.
+
     \b
     Example:
       etcd-pyctl member replace m3 --peer-urls https://10.0.0.9:2380

@@ -93,6 +93,8 @@ class Waiter:
         if self._delivery.require_all and outcome.result is Result.APPLIED and reach.absent:
             reason = f"these hosts read the keys, and have no running agent: {_some(reach.absent)}"
             outcome = outcome._replace(result=Result.FAILED, reason=reason)
+        for warning, hosts in outcome.warnings[:MOST_NAMES]:
+            echo(f"warning: {_some(hosts)}: {warning}", err=True)
         if self._settings.write_out == "json":
             result = {"result": outcome.result.value, "reason": outcome.reason, "next": advice}
             write_json(

@@ -31,7 +31,8 @@ class Doubt:
 
 
 NO_READER = Doubt(
-    "no running host reports that it reads these keys; an agent needs `enabled = true` in [report] for that",
+    "no running host reports that it reads these keys: check their spelling, "
+    "and that the agents run with `enabled = true` in [report]",
     _MOMENT_S,
 )
 

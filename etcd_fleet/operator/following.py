@@ -11,7 +11,7 @@ from typing import NamedTuple
 from etcd_client import Client
 from etcd_fleet.operator.doubts import NO_READER, Doubt, doubt_about_report, find_doubts
 from etcd_fleet.operator.queries import read_group, read_hosts
-from etcd_fleet.operator.reach import FileHashes, Reach, file_hashes, reach_of
+from etcd_fleet.operator.reach import FileHashes, Reach, file_hashes, hosts_by_warning, reach_of
 from etcd_fleet.operator.review import changes_of
 from etcd_fleet.operator.status import GroupView, view_of
 from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys, read_entries
@@ -45,6 +45,8 @@ class Outcome(NamedTuple):
     reach: Reach = Reach()
     other_changes: Sequence[Change] = ()
     """The other writes in its unfinished rollouts. The advised command moves those too."""
+    warnings: Sequence[tuple[str, Sequence[str]]] = ()
+    """Those of the resources that read the keys, each with its hosts."""
 
 
 class ChangeFollower:
@@ -96,7 +98,7 @@ class ChangeFollower:
     def _completed(
         self, outcome: Outcome, views: Sequence[GroupView], hosts: Sequence[HostReports]
     ) -> Outcome:
-        """Add to an outcome how many hosts have the change, and which other changes go with it."""
+        """Add to an outcome how many hosts have the change, their warnings, and the other changes."""
         groups, before = [view.group for view in views], self._files_before or {}
         reach = reach_of(groups, hosts, self._is_in_scope, before, self._values, self._revision)
         own = {self._revision, *self._written_at.values()}
@@ -106,7 +108,8 @@ class ChangeFollower:
             for change in carried
             if change.revision not in own and not self._values.keys() >= set(change.keys)
         ]
-        return outcome._replace(reach=reach, other_changes=others)
+        warnings = list(hosts_by_warning(hosts, self._is_in_scope).items())
+        return outcome._replace(reach=reach, other_changes=others, warnings=warnings)
 
     def _is_in_scope(self, roots: Iterable[str]) -> bool:
         """Whether a resource that follows these roots is waited for."""

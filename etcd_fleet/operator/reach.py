@@ -1,4 +1,4 @@
-"""Counts the hosts that a change has reached, and names those that are absent. No I/O."""
+"""Counts the hosts that a change has reached, and names those that are absent or warn. No I/O."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import NamedTuple
 from etcd_fleet.protocol.codes import HostState, State
 from etcd_fleet.protocol.entries import in_subtree
 from etcd_fleet.protocol.records import HostStatus
-from etcd_fleet.protocol.reports import HostReports, roots_read
+from etcd_fleet.protocol.reports import HostReports, roots_read, warnings_of
 from etcd_fleet.protocol.subtrees import is_urgent, subtree_of
 from etcd_fleet.state.group import Group
 
@@ -68,6 +68,19 @@ def reach_of(
     behind &= living
     changed = (changed & living) - behind
     return Reach(len(changed), len(living - changed - behind), len(behind), tuple(sorted(absent - living)))
+
+
+def hosts_by_warning(
+    hosts: Iterable[HostReports], is_in_scope: Callable[[Iterable[str]], bool]
+) -> dict[str, list[str]]:
+    """Return the living readers' warnings, each after its resource's name, with the hosts that give it."""
+    found: dict[str, list[str]] = {}
+    for host in hosts:
+        for resource, report in host.resources.items():
+            if host.is_alive and is_in_scope(roots_read(report)):
+                for warning in warnings_of(report):
+                    found.setdefault(f"{resource}: {warning}", []).append(host.name)
+    return found
 
 
 def _has_changed(status: HostStatus, keys: Collection[str], revision: int, *, has_report: bool) -> bool:

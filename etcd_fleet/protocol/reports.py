@@ -83,6 +83,12 @@ def roots_read(report: ResourceReport) -> list[str]:
     return list(map(str, roots)) if isinstance(roots, list) else []
 
 
+def warnings_of(report: ResourceReport) -> list[str]:
+    """Return the warnings about the applied files, such as that of a dead server beside working ones."""
+    warnings = report.get("warnings")
+    return list(map(str, warnings)) if isinstance(warnings, list) else []
+
+
 def keys_read(report: ResourceReport, keys: Iterable[str]) -> list[str]:
     """Return those of the keys that the reported resource follows."""
     roots = roots_read(report)

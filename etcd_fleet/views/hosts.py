@@ -10,7 +10,7 @@ from etcd_common.display import printable
 from etcd_common.display.columns import padded, widths
 from etcd_common.display.streams import Styled, joined, styled
 from etcd_fleet.protocol.codes import State
-from etcd_fleet.protocol.reports import HostReports, ResourceReport
+from etcd_fleet.protocol.reports import HostReports, ResourceReport, warnings_of
 
 _COLOURS = {
     State.APPLIED: "green",
@@ -75,8 +75,7 @@ def _note(report: ResourceReport) -> str:
         notes.append("reload pending")
     if isinstance(report.get("drift"), list | tuple) and report["drift"]:
         notes.append(f"changed externally: {', '.join(map(str, report['drift']))}")
-    if isinstance(report.get("warnings"), list):
-        notes += map(str, report["warnings"])
+    notes += warnings_of(report)
     return "; ".join(filter(None, notes))
 
 

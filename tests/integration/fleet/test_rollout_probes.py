@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import ExitStack
 
 from etcd_client import Client
@@ -54,7 +55,8 @@ def test_a_change_waits_at_the_first_host(tmp_path):
 
         waited = ctl("put", "/app/value", "early", "--wait")
         assert waited.returncode and "waits for its probe: command" in waited.stdout
-        assert "next: etcd-pyctl rollout undo web --resource app" in waited.stdout
+        assert re.search("next: etcd-pyctl rollout undo web --resource app .*--keys", waited.stdout)
+        assert "warning" not in waited.stderr
         wait_until(lambda: ctl("fleet").stdout.count("WAITING_PROBE  ") == 1, "the report")
         assert "the change waits for its probe" in ctl("doctor").stdout
         probes = (tmp_path / "probes").read_text().splitlines()
@@ -70,6 +72,10 @@ def test_a_change_waits_at_the_first_host(tmp_path):
         wait_until(lambda: "change   revision" in ctl("rollout", "force", "web").stderr, "the force")
         wait_until(lambda: "the probe fails" in ctl("doctor").stdout, "the note")
         reach("done", "meant ab")
+        warned = ctl("put", "/app/value", "meant", "--wait")
+        assert warned.returncode == 0 and re.search(
+            "warning: h00, h01, h02: app: .*probe fails", warned.stderr
+        )
         client.put("/app/value", "later")
         reach("blocked", "meant ab")
         group = read_group(client, PATHS)

@@ -171,8 +171,8 @@ def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
     advice = decision.command("promote" if _would_promotion_help(stage.tally, obstacle) else "undo")
     text = obstacle.text
     if obstacle.reason is Reason.PROBE_FAILS:  # The advice must be harmless for a typo.
-        advice = decision.command("undo")
-        text += "; correct the key, or start what it names. `rollout force` causes this outage on all hosts"
+        advice = f"{decision.command('undo')} --keys"
+        text += "; correct the key, or start what it names. `rollout force` would break it on all hosts"
     decision.set_phase(RolloutPhase.BLOCKED, obstacle.reason, text, advice=advice, waiting=obstacle.hosts)
 
 
