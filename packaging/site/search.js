@@ -77,7 +77,7 @@ function show(query) {
     document.getElementById("results").append(item);
   }
   document.getElementById("found").textContent = results.length ? `The best matches for “${query}”:` : `Nothing matches “${query}”.`;
-  document.querySelector("input[name=q]").value = query;
+  for (const field of document.querySelectorAll("input[name=q]")) field.value = query;
 }
 
 show(new URLSearchParams(location.search).get("q") ?? "");

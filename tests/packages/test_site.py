@@ -74,9 +74,9 @@ def test_the_search_works_from_files_alone(site: Path) -> None:
         page.on("request", lambda request: requested.append(request.url))
 
         def found(query: str) -> list[str]:
-            page.fill("input[name=q]", query)
+            page.locator("input[name=q]").last.fill(query)
             with page.expect_navigation():
-                page.press("input[name=q]", "Enter")
+                page.keyboard.press("Enter")
             assert f"“{query}”" in page.inner_text("#found")
             return [" ".join(each.split()) for each in page.locator("#results li").all_inner_texts()]
 
