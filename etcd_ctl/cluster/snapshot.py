@@ -22,7 +22,7 @@ def snapshot() -> None:
 
     \b
     Example:
-      etcd-pyctl snapshot save backup.db
+      etcd-pyctl --endpoints https://10.0.0.1:2379 snapshot save backup.db
     """
 
 
@@ -36,7 +36,7 @@ def save(settings: Settings, file: str) -> None:
 
     \b
     Example:
-      etcd-pyctl --endpoints http://10.0.0.1:2379 snapshot save backup.db
+      etcd-pyctl --endpoints https://10.0.0.1:2379 snapshot save backup.db
     """
     endpoints = settings.listed()
     if len(endpoints) != 1:

@@ -350,8 +350,8 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
         _switch(
             "cheap-invited-logins",
             "false",
-            "Hash the long random passwords of invited users with the cost 4 instead of --bcrypt-cost, and "
-            "replace their slower hashes at the next login.",
+            "Hash the long random passwords of invited users with the cost 4, and replace their slower "
+            "hashes at the next login. Without effect if --bcrypt-cost is set.",
         ),
     ),
     "Security": (

@@ -386,6 +386,8 @@ def _build(
         fields[new] = fields.pop(old)
     if values["debug"] and "log-level" not in given:
         fields["log_level"] = "debug"
+    if given.get("bcrypt-cost", ("", ""))[1]:  # Whoever sets a cost expects it of all hashes.
+        fields["cheap_invited_logins"] = False
     fields["log_rotation"] = _log_rotation(values)
     config = Config(**fields)  # type: ignore[arg-type]
     _check_logging(config)

@@ -112,12 +112,9 @@ class Unit:
         metrics = host.metrics_address(self.metrics_sources, METRICS_PORT)
         if not self.metrics_sources:
             metrics = _written(NAME, "ETCD_LISTEN_METRICS_URLS=http://") or metrics
-        # An administrator who has chosen a cost expects it of all hashes.
-        logins = (
-            "" if "ETCD_BCRYPT_COST" in self.variables else "Environment=ETCD_CHEAP_INVITED_LOGINS=true\n"
-        )
         return (
-            f"{_written_archive_setting()}Environment=ETCD_AUDIT_LOG=/var/log/etcd-py/audit.log\n{logins}"
+            f"{_written_archive_setting()}Environment=ETCD_AUDIT_LOG=/var/log/etcd-py/audit.log\n"
+            "Environment=ETCD_CHEAP_INVITED_LOGINS=true\n"
             f"Environment=ETCD_LISTEN_METRICS_URLS=http://{metrics}\nEnvironmentFile={settings}\n"
             # Removing the package disables the timers; a member that is started again still needs them.
             f"[Unit]\nWants={' '.join(TIMERS)}\n"

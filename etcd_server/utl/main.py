@@ -40,7 +40,7 @@ def commands() -> None:
 
     \b
     Examples:
-      etcd-pyctl snapshot save backup.db
+      etcd-pyctl --endpoints https://10.0.0.1:2379 snapshot save backup.db
       etcd-pyutl snapshot status backup.db -w table
       etcd-pyutl snapshot restore backup.db --data-dir /var/lib/etcd-py
       etcd-pyutl import /var/lib/etcd --data-dir /var/lib/etcd-py

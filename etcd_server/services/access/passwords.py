@@ -20,6 +20,7 @@ MAX_PASSWORD_BYTES = 72
 """bcrypt ignores further bytes. etcd refuses to hash a longer password, but accepts one when checking."""
 LARGEST_COST = 31
 SMALLEST_COST = 4
+_CHOSEN = "$2a$"
 
 FREE_FAILURES = 5
 LONGEST_WAIT_S = 60.0
@@ -47,6 +48,16 @@ def perform(work: PasswordWork) -> PasswordResult:
 def cost_of(password_hash: str) -> int:
     """The cost in a valid bcrypt hash."""
     return int(password_hash.split("$")[2])
+
+
+def marked_as_chosen(password_hash: str) -> str:
+    """The same hash with the prefix that etcd writes. Both prefixes stand for the same algorithm."""
+    return _CHOSEN + password_hash[len(_CHOSEN) :]
+
+
+def is_chosen(password_hash: str) -> bool:
+    """Whether a hash is from `marked_as_chosen` or from etcd, and so not of an invitation's password."""
+    return password_hash.startswith(_CHOSEN)
 
 
 def unknown_user_hash(cost: int) -> str:

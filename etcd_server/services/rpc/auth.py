@@ -4,7 +4,8 @@ Changes go through the log (`machine/auth/store.py`). Passwords do not: another 
 (`access/passwords.py`), and only the hash or the login enters the log. Reads are linearizable.
 
 The password of an invited user is too long to be guessed. With `--cheap-invited-logins` its hash has the
-smallest cost, and a slower hash is replaced at the next login.
+smallest cost, and a slower hash is replaced at the next login. Invitations only add users, so a changed
+password is one that a person has chosen, whatever its form.
 
 Source: etcd server/etcdserver/v3_server.go (Authenticate, UserAdd, UserChangePassword).
 """
@@ -23,7 +24,14 @@ from etcd_server.api.levels import FOURTH_LEVEL
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.auth.store import decode_hash, encode_hash
 from etcd_server.machine.mvcc import Outcome
-from etcd_server.services.access.passwords import MAX_PASSWORD_BYTES, SMALLEST_COST, cost_of, is_hash
+from etcd_server.services.access.passwords import (
+    MAX_PASSWORD_BYTES,
+    SMALLEST_COST,
+    cost_of,
+    is_chosen,
+    is_hash,
+    marked_as_chosen,
+)
 from etcd_server.services.access.tokens import random_letters
 from etcd_server.services.service import Calls, Handler, Parts, Service
 from etcd_server.services.turn.caller import SELF, Caller
@@ -78,7 +86,7 @@ class Auth(Service):
                 self._propose(kind, request, call_id, caller)
             else:
                 request.password = ""
-                is_cheap = self._gets_cheap_hash(request.name, password)
+                is_cheap = kind == "user_add" and self._gets_cheap_hash(request.name, password)
                 cost = SMALLEST_COST if is_cheap else self._state.settings.bcrypt_cost
                 hashed = partial(self._hashed, kind, request, call_id, caller)
                 self._logins.hash(call_id, password, hashed, cost=cost)
@@ -92,6 +100,8 @@ class Auth(Service):
     def _hashed(
         self, kind: str, request: WithPassword, call_id: int, caller: Caller, password_hash: str
     ) -> None:
+        if kind == "user_change_password":
+            password_hash = marked_as_chosen(password_hash)
         request.hashedPassword = encode_hash(password_hash)
         self._propose(kind, request, call_id, caller)
 
@@ -122,10 +132,12 @@ class Auth(Service):
         request, _ = received
         user, password = request.name, request.password.encode()
         issue_token = partial(self._issue_token, call_id, received, revision)
-        is_needlessly_slow = cost_of(password_hash) > SMALLEST_COST and self._gets_cheap_hash(user, password)
+        # A hash above this member's cost is from a member whose administrator has set a higher one.
+        is_slow = SMALLEST_COST < cost_of(password_hash) <= self._state.settings.bcrypt_cost
+        may_be_cheap = not is_chosen(password_hash) and self._gets_cheap_hash(user, password)
         # Each change of a user ends all signed tokens, so their hosts would log in again and again.
         may_replace = self._state.gate.permits(FOURTH_LEVEL) and self._access.signed_tokens is None
-        if is_needlessly_slow and may_replace:
+        if is_slow and may_be_cheap and may_replace:
             replace = partial(self._replace_hash, user, revision, issue_token)
             self._logins.hash(call_id, password, replace, cost=SMALLEST_COST)
         else:

@@ -555,3 +555,8 @@ def test_the_table_is_consistent() -> None:
     for flag in FLAGS.values():
         assert flag.help.endswith((".", ".)")) and "\n" not in flag.help, flag.name
         assert flag.environment_name == "ETCD_" + flag.name.replace("-", "_").upper()
+
+
+@pytest.mark.parametrize(("cost", "is_cheap"), [("", True), ("10", False), ("12", False)])
+def test_a_cost_that_is_set_outranks_cheap_invited_logins(cost, is_cheap):
+    assert config(ETCD_CHEAP_INVITED_LOGINS="true", ETCD_BCRYPT_COST=cost).cheap_invited_logins == is_cheap

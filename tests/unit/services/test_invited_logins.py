@@ -55,8 +55,8 @@ class Users:
         return {cost_of(member.engine.state.machine.auth.password_hash(name)) for member in members}
 
 
-def slow_hash(password):
-    return encode_hash(bcrypt.hashpw(password.encode(), bcrypt.gensalt(COST)).decode())
+def slow_hash(password, cost=COST):
+    return encode_hash(bcrypt.hashpw(password.encode(), bcrypt.gensalt(cost)).decode())
 
 
 @pytest.fixture
@@ -79,6 +79,20 @@ def test_only_the_generated_password_of_an_invited_user_is_cheap(users, is_invit
     assert users.costs("ann") == {cost}
     users.change("UserChangePassword", name="ann", password="her own")
     assert users.costs("ann") == {COST}
+
+
+def test_a_changed_password_keeps_the_cost_whatever_its_form(users):
+    users.invite_as_before()
+    users.change("UserChangePassword", name=HOST, password="a" * len(PASSWORD))
+    users.log_in(HOST, "a" * len(PASSWORD))
+    assert users.costs(HOST) == {COST}
+
+
+def test_the_hash_of_a_member_with_a_higher_cost_stays(users):
+    users.change("RoleAdd", name=own_role(HOST))
+    users.change("UserAdd", name=HOST, hashedPassword=slow_hash(PASSWORD, COST + 1))
+    users.log_in(HOST, PASSWORD)
+    assert users.costs(HOST) == {COST + 1}
 
 
 def test_without_the_flag_all_hashes_have_and_keep_the_cost(tmp_path):

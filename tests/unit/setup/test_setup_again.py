@@ -1,7 +1,6 @@
 """`etcd-py setup` and `join` with the files of an earlier run, and with addresses of other machines."""
 
 import shutil
-from dataclasses import replace
 from datetime import UTC, datetime
 from unittest.mock import Mock
 
@@ -51,10 +50,9 @@ def test_the_metrics_stay_on_the_network(unit_at, tmp_path):
         assert f"=http://{address}:2381\n" in (tmp_path / "etcd-py.service.d/setup.conf").read_text()
 
 
-@pytest.mark.parametrize(("variables", "is_cheap"), [({}, True), ({"ETCD_BCRYPT_COST": "12"}, False)])
-def test_invited_logins_are_cheap_unless_a_cost_is_set(unit_at, variables, is_cheap):
-    lines = replace(unit_at("10.0.0.1"), variables=variables).drop_in_text(unit.SETTINGS).splitlines()
-    assert ("Environment=ETCD_CHEAP_INVITED_LOGINS=true" in lines) == is_cheap
+def test_a_new_member_has_cheap_invited_logins(unit_at):
+    lines = unit_at("10.0.0.1").drop_in_text(unit.SETTINGS).splitlines()
+    assert "Environment=ETCD_CHEAP_INVITED_LOGINS=true" in lines
 
 
 @pytest.mark.parametrize(("second", "address"), [("203.0.113.5", "0.0.0.0"), ("127.0.0.2", "127.0.0.2")])
