@@ -251,6 +251,8 @@ def _new_password(request: WithPassword) -> bytes | None:
         if not is_hash(decode_hash(request.hashedPassword)):
             raise errors.InvalidRequest("etcdserver: hashedPassword is not a hash of bcrypt, in base64")
         return None
+    if isinstance(request, rpc_pb2.AuthUserChangePasswordRequest) and not request.password:
+        return None  # As in etcd, no password matches then: a misspelt field must not admit everybody.
     password = request.password.encode()
     if len(password) > MAX_PASSWORD_BYTES:
         raise errors.InvalidRequest(f"etcdserver: the password is longer than {MAX_PASSWORD_BYTES} bytes")

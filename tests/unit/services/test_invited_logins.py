@@ -88,6 +88,14 @@ def test_a_changed_password_keeps_the_cost_whatever_its_form(users):
     assert users.costs(HOST) == {COST}
 
 
+def test_a_change_without_a_password_admits_nobody(users):
+    users.invite_as_before()
+    users.change("UserChangePassword", name=HOST)
+    for password in ("", PASSWORD):
+        with pytest.raises(errors.AuthenticationFailed):
+            users.log_in(HOST, password)
+
+
 def test_the_hash_of_a_member_with_a_higher_cost_stays(users):
     users.change("RoleAdd", name=own_role(HOST))
     users.change("UserAdd", name=HOST, hashedPassword=slow_hash(PASSWORD, COST + 1))
