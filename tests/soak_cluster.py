@@ -42,6 +42,14 @@ FLAGS = (
     *("--auto-compaction-retention", f"{KEPT_S}s"),
     *("--bcrypt-cost", "4", "--auth-token-ttl", "30"),
 )
+SHORT_SEGMENTS = """
+import sys
+from etcd_server.cli import main
+from etcd_server.storage.archive import appender
+appender.SEGMENT_BYTES = 256 * 1024
+sys.exit(main(sys.argv[1:]))
+"""
+"""Only whole segments of the archive are pruned, and one of the usual size fills in half an hour."""
 AGENT = """\
 nodes = {nodes}
 client_cakeys = "{ca}"
@@ -84,6 +92,7 @@ def start_members(cluster: LiveCluster, issuer: Issuer) -> None:
             *("--archive-dir", f"{member.folder}/archive", "--audit-log", f"{member.folder}/audit"),
         )
         (member.folder / "archive").mkdir()
+        member.run_through("-c", SHORT_SEGMENTS)
         member.launch()
     wait_until(lambda: all("ready to serve" in member.output for member in cluster.members), "the start")
 

@@ -40,10 +40,13 @@ class ArchiveFiles:
         else:
             del data[position : position + draw.randrange(1, 100)]
         self._path.write_bytes(data)
-        found = list(read(str(self._path)))
-        if found != self._records[: len(found)]:
+        found, scanned = list(read(str(self._path))), scan(str(self._path))
+        if found != [record for record in self._records if record in found]:
             raise Fault("a record was read that was not written")
-        for run in scan(str(self._path)).runs:
+        # The bytes that were cut out can be exactly one record.
+        if found and found[-1].index - found[0].index >= len(found) and not scanned.damage:
+            raise Fault("a missing record was not noticed")
+        for run in scanned.runs:
             if run.first not in self._records or run.last not in self._records:
                 raise Fault("a record was found behind damage that was not written")
         self._cut += len(found) < len(self._records)
