@@ -58,7 +58,7 @@ BYTES_PER_RESPONSE = 1_048_576
 """No more history is added to a response that exceeds this; older clients accept at most 4 MiB."""
 ROWS_PER_READ = 128
 MOST_VERSIONS_SEARCHED = 5_000
-"""For the first change that a new watch needs. It takes about a millisecond."""
+"""For the next change that a watch needs. It takes about a millisecond."""
 GRPC_OVERHEAD_BYTES = 512 * 1024
 MINIMUM_PROGRESS_INTERVAL_S = 0.1
 
@@ -193,8 +193,8 @@ class WatchHub:
             else:
                 self._groups.settle(watcher)
 
-    def _first_needed(self, watched: Interval, start: int) -> int:
-        """Return the position of a new watch: its start, or the first later change of its keys.
+    def _first_needed(self, watched: Interval, start: int, most_rows: int = MOST_VERSIONS_SEARCHED) -> int:
+        """Return the position of a watch that is behind: `start`, or the first later change of its keys.
 
         A client reopens an idle watch at the revision of its last event. The versions of its own keys are
         then far fewer than the changes of all keys since, which `catch_up` would read.
@@ -203,7 +203,7 @@ class WatchHub:
         # A compaction removes the versions that its own revision has deleted, but not these events.
         if behind <= 0 or start <= self._history.compacted_revision:
             return start
-        first = self._history.unchanged_before(watched, start, min(behind, MOST_VERSIONS_SEARCHED))
+        first = self._history.unchanged_before(watched, start, min(behind, most_rows))
         return min(first, self._groups.revision + 1)
 
     def refuse(self, stream_id: int, reason: str) -> None:
@@ -392,6 +392,10 @@ class WatchHub:
                 if group in wanted:
                     wanted[group].append(event)
 
+        # The groups share one limit, so that many of them cannot make a section slow.
+        most_rows = MOST_VERSIONS_SEARCHED // len(wanted)
+        following = {group: self._first_needed(group.interval, read_to + 1, most_rows) for group in wanted}
+
         encoder = EventEncoder(self._history, previous_from=floor)
         header = self._header(self._groups.revision)
         for first, watchers in waiting.items():
@@ -410,7 +414,7 @@ class WatchHub:
                 self._pending_events += event_count
                 watcher.was_sent_events = watcher.was_sent_events or event_count > 0
                 self._groups.leave(watcher)
-                watcher.position = read_to + 1
+                watcher.position = following[watcher.group]
                 self._groups.settle(watcher)
                 self._answer_progress(watcher.stream)
         return cost

@@ -340,6 +340,18 @@ def test_an_idle_watch_that_is_reopened_reads_no_changes_of_other_keys(world: Wo
     assert (seen(world.take(8)), world.history.rows_read) == ([(deleted_at, "-idle")], 1)
 
 
+def test_a_watch_that_has_missed_an_old_change_skips_the_changes_of_other_keys(world: World) -> None:
+    missed_at = world.put(b"idle")
+    for _ in range(100):
+        world.put(b"busy")
+    deleted_at = world.delete(b"idle")
+    world.watch(7, b"idle", start_revision=missed_at)
+    while world.hub.catch_up(10):
+        pass
+    assert [revision for revision, _ in seen(world.take(7))] == [missed_at, deleted_at]
+    assert world.history.rows_read == 11
+
+
 def test_watches_that_are_behind_share_the_reads_of_the_history(world: World) -> None:
     for number in range(100):
         world.put(b"a", b"%d" % number)
