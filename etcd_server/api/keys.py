@@ -67,6 +67,10 @@ class IntervalSet:
         high = self._highs[at]
         return high is None or key < high
 
+    def end_after(self, key: bytes) -> bytes | None:
+        """The end of the interval that has this key of the set; None if it has no end."""
+        return self._highs[bisect_right(self._lows, key) - 1]
+
     def covers(self, span: Interval) -> bool:
         """Whether every key of an interval is in the set."""
         at = bisect_right(self._lows, span.low) - 1

@@ -240,7 +240,7 @@ class Machine:
             writer.look_up([request.key for request in requests])
         # What holds for the first command holds for the whole group.
         requirement = requirement_of(kind, commands[0]) if self.auth.enabled else None
-        authorized, keys_of_lease, has_alarms = self.auth.authorized, self.leases.keys, bool(self.alarms)
+        authorized, next_key, has_alarms = self.auth.authorized, self.leases.next_key, bool(self.alarms)
         outcomes: list[Outcome] = []
         for command, request in zip(commands, requests, strict=True):
             user, note = command.user, command.note
@@ -249,7 +249,7 @@ class Machine:
                 if note and len(note.encode()) > errors.MAX_NOTE_BYTES:
                     raise errors.NoteTooLong
                 if requirement is not None and not command.by_member:
-                    requirement(authorized(user, command.auth_revision), request, keys_of_lease)
+                    requirement(authorized(user, command.auth_revision), request, next_key)
                 refusal = self.alarms.refusal(kind, request) if has_alarms else None
                 outcomes.append(refusal or handler(request))
             except errors.ClientError as error:

@@ -36,6 +36,10 @@ class Leases:
         """The keys attached to a lease, sorted."""
         return self._store.tables.keys_of_lease(lease_id)
 
+    def next_key(self, lease_id: int, low: bytes) -> bytes | None:
+        """The first key attached to a lease that is not below `low`; None if there is none."""
+        return self._store.tables.next_key_of_lease(lease_id, low)
+
     def all(self) -> list[tuple[int, int]]:
         """(id, TTL in seconds) of every lease, by id."""
         return self._small.leases()

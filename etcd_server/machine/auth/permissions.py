@@ -10,7 +10,7 @@ server/auth/range_perm_cache.go.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -18,8 +18,8 @@ from etcd_server.api import errors
 from etcd_server.api.keys import FROM_KEY, IntervalSet, interval
 from etcd_server.api.proto import auth_pb2, command_pb2, rpc_pb2
 
-KeysOfLease = Callable[[int], Iterable[bytes]]
-"""The keys that are attached to a lease; none for an unknown lease."""
+NextKeyOfLease = Callable[[int, bytes], bytes | None]
+"""The first key of a lease that is not below the given one; None if there is none, or no such lease."""
 
 _READS = frozenset((auth_pb2.Permission.READ, auth_pb2.Permission.READWRITE))
 _WRITES = frozenset((auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE))
@@ -85,7 +85,7 @@ def check_range(user: Permissions, request: rpc_pb2.RangeRequest) -> None:
     user.check_read(request.key, request.range_end)
 
 
-def check_put(user: Permissions, request: rpc_pb2.PutRequest, keys_of_lease: KeysOfLease) -> None:
+def check_put(user: Permissions, request: rpc_pb2.PutRequest, next_key: NextKeyOfLease) -> None:
     """Require the permissions for a put.
 
     A put with prev_kv reads, too. Who attaches a key to a lease must be able to revoke the lease.
@@ -94,7 +94,7 @@ def check_put(user: Permissions, request: rpc_pb2.PutRequest, keys_of_lease: Key
     """
     user.check_write(request.key)
     if request.lease:
-        check_lease_write(user, request.lease, keys_of_lease)
+        check_lease_write(user, request.lease, next_key)
     if request.prev_kv:
         user.check_read(request.key)
 
@@ -106,7 +106,7 @@ def check_delete_range(user: Permissions, request: rpc_pb2.DeleteRangeRequest) -
         user.check_read(request.key, request.range_end)
 
 
-def check_txn(user: Permissions, request: rpc_pb2.TxnRequest, keys_of_lease: KeysOfLease) -> None:
+def check_txn(user: Permissions, request: rpc_pb2.TxnRequest, next_key: NextKeyOfLease) -> None:
     """Check all compares and the operations of both branches, at every depth: what is executed must not
     depend on keys that the user may not read. Raises PermissionDenied."""
     if user.is_root:
@@ -118,55 +118,65 @@ def check_txn(user: Permissions, request: rpc_pb2.TxnRequest, keys_of_lease: Key
             case "request_range":
                 check_range(user, operation.request_range)
             case "request_put":
-                check_put(user, operation.request_put, keys_of_lease)
+                check_put(user, operation.request_put, next_key)
             case "request_delete_range":
                 check_delete_range(user, operation.request_delete_range)
             case "request_txn":
-                check_txn(user, operation.request_txn, keys_of_lease)
+                check_txn(user, operation.request_txn, next_key)
 
 
-def check_lease_write(user: Permissions, lease_id: int, keys_of_lease: KeysOfLease) -> None:
+def check_lease_write(user: Permissions, lease_id: int, next_key: NextKeyOfLease) -> None:
     """Require the permission to write each key of a lease.
 
     Revoking a lease deletes its keys. Raises PermissionDenied.
     """
     if not user.is_root:
-        for key in keys_of_lease(lease_id):
-            user.check_write(key)
+        _check_lease(user.writable, lease_id, next_key)
 
 
-def check_lease_read(user: Permissions, lease_id: int, keys_of_lease: KeysOfLease) -> None:
+def check_lease_read(user: Permissions, lease_id: int, next_key: NextKeyOfLease) -> None:
     """Require the permission to read each key of a lease. Raises PermissionDenied."""
     if not user.is_root:
-        for key in keys_of_lease(lease_id):
-            user.check_read(key)
+        _check_lease(user.readable, lease_id, next_key)
+
+
+def _check_lease(granted: IntervalSet, lease_id: int, next_key: NextKeyOfLease) -> None:
+    """Raises PermissionDenied unless all keys of a lease are granted.
+
+    One key stands for all in its interval: a rollout's coordinator has a key for each host on one lease.
+    """
+    low: bytes | None = b""
+    while low is not None and (key := next_key(lease_id, low)) is not None:
+        if key not in granted:
+            raise errors.PermissionDenied
+        low = granted.end_after(key)
 
 
 # --- commands of the log ----------------------------------------------------------------------------------
 
-Requirement = Callable[[Permissions, Any, KeysOfLease], None]
+Requirement = Callable[[Permissions, Any, NextKeyOfLease], None]
 
 
-def _nothing(user: Permissions, request: object, keys_of_lease: KeysOfLease) -> None:
+def _nothing(user: Permissions, request: object, next_key: NextKeyOfLease) -> None:
     """Every user that exists may do it."""
 
 
-def _root(user: Permissions, request: object, keys_of_lease: KeysOfLease) -> None:
+def _root(user: Permissions, request: object, next_key: NextKeyOfLease) -> None:
     user.check_root()
 
 
-def _alarm(user: Permissions, request: rpc_pb2.AlarmRequest, keys_of_lease: KeysOfLease) -> None:
+def _alarm(user: Permissions, request: rpc_pb2.AlarmRequest, next_key: NextKeyOfLease) -> None:
     if request.action != rpc_pb2.AlarmRequest.GET:
         user.check_root()
 
 
 REQUIREMENTS: Mapping[str, Requirement | None] = {
     "put": check_put,
-    "delete_range": lambda user, request, keys_of_lease: check_delete_range(user, request),
+    "delete_range": lambda user, request, next_key: check_delete_range(user, request),
     "txn": check_txn,
     "compaction": _root,
     "lease_grant": _nothing,
-    "lease_revoke": lambda user, request, keys_of_lease: check_lease_write(user, request.ID, keys_of_lease),
+    "lease_revoke": lambda user, request, next_key: check_lease_write(user, request.ID, next_key),
     "alarm": _alarm,
     "auth": _root,
     "v2": _root,

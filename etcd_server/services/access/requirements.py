@@ -83,14 +83,14 @@ def _root(user: User, request: object, machine: Machine) -> None:
 
 
 def _txn(user: User, request: rpc_pb2.TxnRequest, machine: Machine) -> None:
-    permissions.check_txn(user.permissions, request, machine.leases.keys)
+    permissions.check_txn(user.permissions, request, machine.leases.next_key)
 
 
 def _put(user: User, request: rpc_pb2.PutRequest, machine: Machine) -> None:
     granted = user.permissions
     # The condition is a shortcut for the usual request.
     if request.lease or request.prev_kv or request.key not in granted.writable:
-        permissions.check_put(granted, request, machine.leases.keys)
+        permissions.check_put(granted, request, machine.leases.next_key)
 
 
 def _delete_range(user: User, request: rpc_pb2.DeleteRangeRequest, machine: Machine) -> None:
@@ -116,19 +116,19 @@ def _watch(user: User, request: rpc_pb2.WatchCreateRequest, machine: Machine) ->
 def _lease_write(
     user: User, request: rpc_pb2.LeaseRevokeRequest | rpc_pb2.LeaseKeepAliveRequest, machine: Machine
 ) -> None:
-    permissions.check_lease_write(user.permissions, request.ID, machine.leases.keys)
+    permissions.check_lease_write(user.permissions, request.ID, machine.leases.next_key)
 
 
 def _time_to_live(user: User, request: rpc_pb2.LeaseTimeToLiveRequest, machine: Machine) -> None:
     if request.keys:
-        permissions.check_lease_read(user.permissions, request.ID, machine.leases.keys)
+        permissions.check_lease_read(user.permissions, request.ID, machine.leases.next_key)
 
 
 def _leases(user: User, request: object, machine: Machine) -> None:
     """Requires the permission to read all keys that are attached to a lease."""
     if not user.permissions.is_root:
         for lease_id, _ in machine.leases.all():
-            permissions.check_lease_read(user.permissions, lease_id, machine.leases.keys)
+            permissions.check_lease_read(user.permissions, lease_id, machine.leases.next_key)
 
 
 def _alarm(user: User, request: rpc_pb2.AlarmRequest, machine: Machine) -> None:

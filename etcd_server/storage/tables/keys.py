@@ -363,6 +363,12 @@ class KeyTables:
         )
         return [key for (key,) in rows]
 
+    def next_key_of_lease(self, lease_id: int, low: bytes) -> bytes | None:
+        """The first live key from `low` on that is attached to a lease; through the partial index."""
+        statement = "SELECT min(key) FROM current WHERE lease = ? AND lease <> 0 AND key >= ?"
+        key: bytes | None = self._execute(statement, (lease_id, low)).get
+        return key
+
     def revisions(self, first: int, last: int, limit: int) -> list[RevisionRow]:
         """Up to `limit` rows with first <= packed revision <= last, in order."""
         rows: list[RevisionRow] = self._execute(

@@ -1,6 +1,7 @@
 """Commands while authentication is on: each needs the permission of its user when it is applied."""
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -127,6 +128,20 @@ def test_a_lease_that_gets_a_foreign_key_in_the_same_entry(secured: Secured) -> 
         command_pb2.Command(put=Put(key=b"w2", lease=1), user="eve", auth_revision=revision),
     )
     assert isinstance(outcomes[1], errors.PermissionDenied)
+
+
+@pytest.mark.parametrize("foreign", [b"a", b"x", b"xx"])
+def test_one_key_of_a_lease_is_read_for_each_granted_range(secured: Secured, monkeypatch, foreign) -> None:
+    secured.change(grant("role", WRITE, b"y", b"\0"))
+    keys = [prefix + b"%d" % number for prefix in (b"w", b"y") for number in range(20)]
+    secured.do("root", txn=txn(then=[put(key, lease=1) for key in keys]))
+    leases = secured.lab.machine.leases
+    monkeypatch.setattr(leases, "next_key", next_key := Mock(wraps=leases.next_key))
+    secured.do("eve", put=Put(key=b"w", lease=1))
+    assert next_key.call_count == 2
+    secured.do("root", put=Put(key=foreign, lease=1))
+    with pytest.raises(errors.PermissionDenied):
+        secured.do("eve", put=Put(key=b"w", lease=1))
 
 
 def test_a_user_that_was_created_again_is_another(secured: Secured) -> None:
