@@ -1,10 +1,9 @@
 """Measures a rollout in a large group: `make bench-fleet`, or `python -m benchmarks.fleet --help`.
 
-Each host is the agent's gate, reporter and client, with their threads and connections; many share a process.
-The clients send with http.client: with requests, 3,000 idle ones would keep a whole core busy.
-Applying and baking take no time, so all of a rollout's time is that of the protocol. The waves are one host,
-10 %, 50 % and all, with a tenth of the hosts at once. Calls and events are those that the server counts; the
-renewals of leases are among them. One more event for each host stands for its watch of the keys.
+The member has TLS and users, each host has the login of an invitation, and the group has the default policy.
+Applying and baking take no time, so all of a rollout's time is that of the protocol. Calls and events are
+those that the server counts; the renewals of leases are among them. One more event for each host stands for
+its watch of the keys.
 
 History is the growth of the pages that count against the quota. The idle hour is shortened: the hosts make
 its periodic passes one after the other, and the clock of their reporters moves on by the interval each time.
@@ -13,8 +12,6 @@ its periodic passes one after the other, and the clock of their reporters moves 
 from __future__ import annotations
 
 import argparse
-import hashlib
-import logging
 import multiprocessing
 import os
 import re
@@ -27,136 +24,45 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
+from itertools import pairwise
 from multiprocessing.connection import Connection
 from pathlib import Path
 
 import requests
 
-from benchmarks.servers import MIB, BenchError, Binary, Server, places
+from benchmarks import fleet_hosts
+from benchmarks.invited import GROUP, SecuredMember
+from benchmarks.servers import MIB, BenchError, Binary, Certificates, Server, places
 from etcd_agent.config.agent_file import load
-from etcd_agent.errors import AgentError
-from etcd_agent.fleet.report import StoreReporter
-from etcd_agent.model.gate import ApplyKind, ApplyStep, HostFiles
-from etcd_agent.model.results import APPLIED, UNCHANGED, WAITING, PassOutcome, ResourceStatus, Snapshot, State
-from etcd_agent.model.settings import AgentConfig
-from etcd_agent.rollout.gate import FleetGate
-from etcd_agent.store.follower import connect
-from etcd_client import Client, EtcdError, Follow, Listing
-from etcd_client.connection.plain import PlainTransport
+from etcd_client import Client, EtcdError
 from etcd_fleet.protocol.codec import load as load_record
 from etcd_fleet.protocol.codes import RolloutResult
-from etcd_fleet.protocol.entries import entries_of, revisions_of
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 
 HOSTS_OF_A_PROCESS = 200
-LIMIT_S = 120.0
+HOSTS_AT_ONCE, LOGINS_OF_EACH = 30, 50
+LIMIT_S = 600.0
 SETTLE_S = 1.0
 """Time for the writes that follow a pass."""
 _AGENT = """\
-nodes = ["{url}"]
+nodes = ["{member.url}"]
+client_cakeys = "{member.ca_file}"
 state_dir = "{folder}/state"
 [report]
 enabled = true
 [rollout]
-group = "web"
-max_concurrent = "10%"
-waves = ["1", "10%", "50%", "100%"]
+group = "{group}"
 """
 _RESOURCE = '[resource]\nkeys = ["/app"]\n[[template]]\ncontents = ""\ndest = "{folder}/out"\n'
+_RENEWAL_S = 10.0
+"""Most hosts make a call within this time."""
+_COMMANDS = {"fleet": ["fleet"], "rollout status": ["rollout", "status", GROUP]}
+_SPAWN = multiprocessing.get_context("spawn")
+_BUSY = [sys.executable, "-c", "while True: pass"]
 _REPORTS = "/_agents/status/"
-_PATHS = Paths("/_agents/rollout", "web")
-
-
-class Host:
-    """Its file has the revisions of its keys, and is kept in memory, like its record of them."""
-
-    def __init__(self, config: AgentConfig, pool: ThreadPoolExecutor, latest: Callable[[], Snapshot]) -> None:
-        transport = PlainTransport(keep=True)
-        client = Client(config.nodes, timeout_s=config.backend.request_timeout_s, transport=transport)
-        self._resource, self._pool, self._latest = config.resources[0], pool, latest
-        self._gate = FleetGate(config, client, lambda name: self.wake(), lambda name: self)
-        self._skipped_s = 0.0
-        self._reporter = StoreReporter(config, client, clock=lambda: time.monotonic() + self._skipped_s)
-        self._files, self._record = HostFiles(), b""
-        self._lock = threading.Lock()
-
-    def wake(self) -> None:
-        self._pool.submit(self._pass)
-
-    def pass_after(self, interval_s: float) -> None:
-        """Make a periodic pass, as if its interval had gone by."""
-        self._skipped_s += interval_s
-        self._pass()
-
-    def read(self) -> bytes:
-        return self._record
-
-    def write(self, content: bytes) -> None:
-        self._record = content
-
-    def _pass(self) -> None:
-        with self._lock:
-            name, snapshot = self._resource.name, self._latest()
-            result = self._gate.reconcile(self._resource, snapshot, lambda: self._files, self._apply)
-            if isinstance(result, AgentError):
-                threading.Timer(1.0, self.wake).start()
-                return
-            state = State.WAITING_SLOT if result.kind == WAITING else State.APPLIED
-            revision = snapshot.revision if state is State.APPLIED else self._files.revision
-            files_hash = _hash_of(self._files.keys)
-            self._reporter.changed(ResourceStatus(name, state, revision, time.time(), hash=files_hash))
-            self._reporter.saw_keys(name, snapshot.data_revision)
-
-    def _apply(self, step: ApplyStep) -> PassOutcome | AgentError:
-        keys = revisions_of(step.snapshot.entries) if step.snapshot else self._files.keys
-        self._gate.rendered(self._resource, _hash_of(keys))
-        if step.snapshot is None or keys == self._files.keys:
-            return PassOutcome(UNCHANGED, self._files.revision)
-        revision = step.snapshot.revision
-        try:
-            if step.kind is not ApplyKind.FIRST_FILES and self._gate.acquire(self._resource, revision):
-                return PassOutcome(WAITING, revision)
-        except AgentError as error:
-            return error
-        self._files = HostFiles(_hash_of(keys), keys, revision)
-        return PassOutcome(APPLIED, revision)
-
-
-def _hash_of(keys: object) -> str:
-    return hashlib.sha256(repr(keys).encode()).hexdigest()
-
-
-def _serve(path: str, numbers: range, pipe: Connection) -> None:
-    """Run these hosts. One watch of the keys serves them all; ``pipe`` brings orders for periodic passes."""
-    logging.disable(logging.WARNING)
-    threading.stack_size(512 << 10)
-    # Real hosts have processors of their own. Here, thousands of threads would starve the server, and each
-    # would wake every 5 ms to ask for the interpreter lock.
-    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
-    sys.setswitchinterval(1.0)
-    config = load(path)
-    client = connect(config)
-    latest = [Snapshot(0, 0, {})]
-    pool = ThreadPoolExecutor(64)
-    hosts = [Host(replace(config, host_id=f"h{number}"), pool, lambda: latest[0]) for number in numbers]
-
-    def pass_when_told() -> None:
-        while revision := pipe.recv():
-            latest[0] = replace(latest[0], revision=revision)
-            for host in hosts:
-                host.pass_after(config.interval_s)
-            pipe.send(revision)
-
-    threading.Thread(target=pass_when_told, daemon=True).start()
-    for item in Follow(client, "/app/"):
-        kvs = item.kvs if isinstance(item, Listing) else [event.kv for event in item.events]
-        if kvs:
-            latest[0] = Snapshot(item.cluster_id, item.revision, entries_of([kvs]))
-            for host in hosts:
-                host.wake()
+_PATHS = Paths("/_agents/rollout", GROUP)
 
 
 def _seconds_until(condition: Callable[[], bool], what: str) -> float:
@@ -176,37 +82,52 @@ def _have_reported(client: Client, hosts: int) -> bool:
     return sum(b'"APPLIED"' in kv.value for kv in client.get_prefix(_REPORTS).kvs) == hosts
 
 
-def _total(url: str, name: str) -> float:
-    text = requests.get(f"{url}/metrics", timeout=60).text
-    return sum(map(float, re.findall(rf"^{name}(?:{{.*}})? (\S+)$", text, re.MULTILINE)))
+def _total(member: SecuredMember, name: str, label: str = "") -> float:
+    """The sum of a metric's samples, or of those with this label."""
+    text = requests.get(f"{member.url}/metrics", timeout=60, verify=member.ca_file).text
+    samples = re.findall(rf"^{name}({{.*}})? (\S+)$", text, re.MULTILINE)
+    return sum(float(value) for labels, value in samples if label in labels)
 
 
-def measure(binary: Binary, folder: Path, size: int) -> Iterator[tuple[str, float]]:
-    """The figures of one size."""
-    server = Server(binary, folder / "data", places(["bench"]))
+def measure(binary: Binary, folder: Path, size: int, rollouts: int) -> Iterator[tuple[str, float]]:
+    """The figures of one size. rollouts: how many follow the restart, beside a busy core."""
+    server = Server(binary, folder / "data", places(["bench"]), certificates=Certificates.create(folder))
     (folder / "archive").mkdir()
     server.flags["--archive-dir"] = str(folder / "archive")
+    server.flags["--cheap-invited-logins"] = ""
     processes, pipes = [], []
     try:
         server.start()
+        member = SecuredMember(server)
         (folder / "conf.d").mkdir()
         (folder / "conf.d/app.toml").write_text(_RESOURCE.format(folder=folder))
-        (path := folder / "agent.toml").write_text(_AGENT.format(url=server.url, folder=folder))
-        with Client(server.url, timeout_s=60) as client:
+        (path := folder / "agent.toml").write_text(_AGENT.format(member=member, folder=folder, group=GROUP))
+        with member.root_client() as client:
             client.put("/app/value", "first")
-            for first in range(0, size, HOSTS_OF_A_PROCESS):
-                numbers = range(first, min(size, first + HOSTS_OF_A_PROCESS))
-                ours, theirs = multiprocessing.Pipe()
+            passwords = member.add_hosts(size)
+            yield "CPU of the member for a login, ms", _login_ms(server, member, passwords)
+            # The first host becomes the coordinator, and has a process of its own.
+            for first, end in pairwise([0, *range(1, size, HOSTS_OF_A_PROCESS), size]):
+                some = {number: passwords[number] for number in range(first, end)}
+                ours, theirs = _SPAWN.Pipe()
                 pipes.append(ours)
-                processes.append(multiprocessing.Process(target=_serve, args=(str(path), numbers, theirs)))
+                processes.append(_SPAWN.Process(target=fleet_hosts.serve, args=(str(path), some, theirs)))
                 processes[-1].start()
-                _seconds_until(partial(_have_reported, client, numbers.stop), "the first value")
-            yield from _figures(server, client, path, size, pipes)
+                _seconds_until(partial(_have_reported, client, end), "the first value")
+            yield from _figures(server, member, client, path, size, pipes)
+            yield from _after_a_restart(server, member, client, size, rollouts)
     finally:
         for process in processes:
             process.kill()
             process.join()
         server.stop()
+
+
+def _login_ms(server: Server, member: SecuredMember, passwords: Sequence[str]) -> float:
+    """The member's CPU time for the login of an invited host, while others log in too."""
+    some, before_s = passwords[:HOSTS_AT_ONCE], server.cpu_s()
+    member.log_in_at_once(some, LOGINS_OF_EACH)
+    return 1000 * (server.cpu_s() - before_s) / (len(some) * LOGINS_OF_EACH)
 
 
 def _periodic_passes(client: Client, pipes: Sequence[Connection], count: int) -> None:
@@ -221,35 +142,45 @@ def _periodic_passes(client: Client, pipes: Sequence[Connection], count: int) ->
         time.sleep(SETTLE_S)
 
 
-def _figures(
-    server: Server, client: Client, path: Path, size: int, pipes: Sequence[Connection]
-) -> Iterator[tuple[str, float]]:
-    def count(prefix: str) -> int:
-        return client.get_prefix(prefix, count_only=True).count
+def _slowest_login_s(member: SecuredMember, ended: threading.Event) -> float:
+    """Log in as root and read a key every few seconds, until the event; returns the longest time."""
+    durations_s: list[float] = []
+    while not (durations_s and ended.wait(2.0)):
+        began_s = time.monotonic()
+        with member.root_client() as client:
+            client.get("/app/value")
+        durations_s.append(time.monotonic() - began_s)
+    return max(durations_s)
 
-    def is_done(revision: int) -> bool:
+
+def _roll_out(client: Client, size: int, value: str) -> float:
+    """Change the hosts' key; returns the seconds until all of them have applied it."""
+    wanted = (client.put("/app/value", value).revision, RolloutResult.COMPLETED, size)
+
+    def is_done() -> bool:
         found = client.get(_PATHS.key("state", "app"))
         progress = load_record(Progress, found.value if found else b"")
-        return (progress.revision, progress.result, progress.done) == (
-            revision,
-            RolloutResult.COMPLETED,
-            size,
-        )
+        return (progress.revision, progress.result, progress.done) == wanted
 
+    return _seconds_until(is_done, f"the rollout of {value!r}")
+
+
+def _figures(
+    server: Server, member: SecuredMember, client: Client, path: Path, size: int, pipes: Sequence[Connection]
+) -> Iterator[tuple[str, float]]:
     def history_bytes() -> float:
-        return _total(server.url, "etcd_mvcc_db_total_size_in_use_in_bytes")
+        return _total(member, "etcd_mvcc_db_total_size_in_use_in_bytes")
 
     def archive_bytes() -> float:
         return sum(file.stat().st_size for file in Path(server.flags["--archive-dir"]).rglob("*"))
 
     def totals() -> list[float]:
         names = ("grpc_server_started_total", "etcd_debugging_mvcc_events_total")
-        return [_total(server.url, name) for name in names]
+        return [_total(member, name) for name in names]
 
     time.sleep(2)
     before, first_history, first_archive = totals(), history_bytes(), archive_bytes()
-    revision = client.put("/app/value", "second").revision
-    yield "rollout, s", _seconds_until(lambda: is_done(revision), "the rollout")
+    yield "rollout, s", _roll_out(client, size, "second")
     _seconds_until(partial(_have_reported, client, size), "the reports")
     calls, events = ((after - earlier) / size for after, earlier in zip(totals(), before, strict=True))
     yield "calls for each host", calls
@@ -262,26 +193,53 @@ def _figures(
     yield "history of an idle hour, bytes", history_bytes() - history
     yield "memory of the member, MiB", server.memory().resident / MIB
     yield "descriptors of the member", len(os.listdir(f"/proc/{server.pid}/fd"))
-    for command in ("fleet", "rollout status"):
+    logins = partial(_total, member, "grpc_server_started_total", '"Authenticate"')
+    for name, command in _COMMANDS.items():
         began_s = time.monotonic()
-        program = [sys.executable, "-m", "etcd_agent.cli", "--config", str(path)]
-        subprocess.run([*program, *command.split()], check=True, stdout=subprocess.DEVNULL)
-        yield f"{command}, s", time.monotonic() - began_s
+        member.run(*command)
+        yield f"{name}, s", time.monotonic() - began_s
+
+    earlier_logins = logins()
+    member.run("invite", "agent", "one-more", "--group", GROUP)
+    time.sleep(_RENEWAL_S)
+    yield "logins of hosts after an invite", logins() - earlier_logins - 1
+
+
+def _after_a_restart(
+    server: Server, member: SecuredMember, client: Client, size: int, rollouts: int
+) -> Iterator[tuple[str, float]]:
+    """Restart the member: the figures of the hosts' return, and of rollouts beside a busy core."""
+
+    def count(prefix: str) -> int:
+        return client.get_prefix(prefix, count_only=True).count
 
     def are_back() -> bool:
-        is_watched = _total(server.url, "etcd_debugging_mvcc_watcher_total") >= size
+        is_watched = _total(member, "etcd_debugging_mvcc_watcher_total") >= size
         return is_watched and count(_PATHS.key("member", "")) == count(_PATHS.assignment("")) == size
 
     server.stop()
     server.start()
-    yield "back after a restart, s", _seconds_until(are_back, "all hosts are back")
-    revision = client.put("/app/value", "third").revision
-    yield "the next rollout, s", _seconds_until(lambda: is_done(revision), "the rollout after the restart")
+    started_cpu_s = server.cpu_s()
+    with ThreadPoolExecutor(1) as pool:
+        slowest_login = pool.submit(_slowest_login_s, member, are_all_back := threading.Event())
+        try:
+            yield "back after a restart, s", _seconds_until(are_back, "all hosts are back")
+        finally:
+            are_all_back.set()
+    yield "  CPU for each host, ms", 1000 * (server.cpu_s() - started_cpu_s) / size
+    yield "  slowest login of a person, s", slowest_login.result()
+    with subprocess.Popen(_BUSY) as busy:
+        try:
+            for number in range(rollouts):
+                yield "rollout beside a busy core, s", _roll_out(client, size, f"further {number}")
+        finally:
+            busy.kill()
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="bench-fleet", description=__doc__)
     parser.add_argument("--hosts", type=int, nargs="+", default=[30, 300, 3000], metavar="N")
+    parser.add_argument("--rollouts", type=int, default=1, metavar="N", help="beside a busy core")
     parser.add_argument("--server", default=str(Path(sys.executable).with_name("etcd-py")), metavar="PROGRAM")
     parser.add_argument("--directory", default="build", metavar="DIR", help="where all data go")
     options = parser.parse_args(arguments)
@@ -291,8 +249,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         for size in options.hosts:
             with tempfile.TemporaryDirectory(dir=options.directory, prefix="bench-fleet-") as folder:
-                for figure, value in measure(Binary.of(options.server), Path(folder).resolve(), size):
-                    print(f"{size:>5} hosts  {figure:<30} {value:>7.1f}", flush=True)
+                figures = measure(Binary.of(options.server), Path(folder).resolve(), size, options.rollouts)
+                for figure, value in figures:
+                    print(f"{size:>5} hosts  {figure:<34} {value:>7.1f}", flush=True)
     except BenchError as error:
         print(f"bench-fleet: {error}", file=sys.stderr)
         return 1

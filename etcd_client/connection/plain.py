@@ -42,7 +42,7 @@ class PlainTransport(ForkAware):
         parts = urlsplit(request.url)
         connection = self._idle_one(parts.netloc)
         if connection is None:
-            connection = HTTPConnection(parts.hostname or "", parts.port, timeout=request.connect_timeout_s)
+            connection = self._new_connection(parts.hostname or "", parts.port, request.connect_timeout_s)
             try:
                 connection.connect()
             except OSError as error:
@@ -73,6 +73,9 @@ class PlainTransport(ForkAware):
 
     def _reset_in_child(self) -> None:
         self._idle = defaultdict(list)
+
+    def _new_connection(self, host: str, port: int | None, timeout_s: float) -> HTTPConnection:
+        return HTTPConnection(host, port, timeout=timeout_s)
 
     def _idle_one(self, address: str) -> HTTPConnection | None:
         """A kept connection that the server has not closed."""
