@@ -4,6 +4,7 @@ import json
 import os
 import shlex
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -20,11 +21,13 @@ from etcd_client.v2.keys import KeysV2
 
 WITHOUT_KEYS = {
     "ctl": """alarm audit auth cert check cluster-health compaction completion defrag discovery doctor
-        downgrade elect endpoint lock member move-leader options role secret snapshot status top user
-        version""",
-    "agent": "accept-cluster check-config completion convert fleet init plugin plugins roles rollout schema",
+        downgrade elect endpoint fleet grant group invite join lock member move-leader options profile revoke
+        role rollout secret snapshot status top user version""",
+    "agent": """accept-cluster adopt check-config completion convert fleet init join plugin plugins reload
+        roles rollout schema""",
 }
-"""The commands that neither read nor write the contents of keys."""
+"""The commands that set something up or only handle the programs' own records. `fleet.py` times those of
+a large fleet."""
 _VALUES = ("bytes", "lines")
 _LOOP = """{% for name in lsdir("/s") %}{% for pair in gets("/s/" ~ name ~ "/*") %}{{ pair.key }}
 {{ pair.value }}
@@ -72,6 +75,22 @@ def _leased(job: Job) -> None:
         lease = client.lease(3600).lease_id
     _put(job, job.values(), _top(job), lease)
     _note(lease=f"{lease:x}")
+
+
+def _proposed(job: Job) -> None:
+    """A proposal to change all keys. Its number is the revision that has stored it."""
+    _put(job, job.values(), f"{_top(job)}/target")
+    _put(job, job.values(1) | {"/new": ""}, f"{_top(job)}/source")
+    with suppress(SystemExit):
+        _ctl("copy {top}/source/ {top}/target/ --propose --yes", job)
+    with Client(job.url) as client:
+        _note(number=client.range("/").revision)
+
+
+def _registered(job: Job) -> None:
+    instances = {f"/i{at}": json.dumps({"address": "10.0.0.1", "port": at + 1}) for at in range(job.keys)}
+    _put(job, instances, f"/services{_top(job)}")
+    _note(service=job.folder.name)
 
 
 def _value_as_input(job: Job) -> None:
@@ -141,6 +160,10 @@ def _ctl_rows() -> Iterator[Row]:
     yield row("diff", "diff --rev {revision} {top}/", _changed)
     yield row("log", "log -p {top}/", _changed)
     yield row("revert", "revert {top}/ --to {revision} --yes", _changed)
+    # A copy and a proposal have at most the keys of one transaction.
+    yield row("copy", "copy {top}/s/ {top}/copy/ --yes", _stored, dimensions=_VALUES)
+    yield row("proposal", "proposal show {number}", _proposed, dimensions=_VALUES)
+    yield row("service", "service list {service}", _registered, dimensions=["keys"])
     yield row("grep", "grep {top} {top}/", _stored)
     yield row("tree", "tree {top}/", _stored)
     for form in WRITERS:

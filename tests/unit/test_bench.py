@@ -12,6 +12,7 @@ import pytest
 from benchmarks import bench, instructions
 from benchmarks.cluster import running_three
 from benchmarks.delay import delayed
+from benchmarks.growth import commands, templates
 from benchmarks.loads import Sample, Scale
 from benchmarks.rows import CORES, ROWS, Row, Target
 from benchmarks.servers import BenchError, Binary, Server, running
@@ -153,3 +154,8 @@ def test_a_tenth_more_instructions_in_any_row_fail(put, is_within):
     lines, verdict = instructions.compare({"put": put, "get": 90}, {"put": 100, "get": 100})
     assert verdict == is_within
     assert ["expected less" in line for line in lines] == [False, not is_within, False]
+
+
+def test_each_command_and_function_has_a_row_of_growth():
+    names = {row.name for row in (*commands.rows(), *templates.rows())}
+    assert {"ctl copy", "agent plan", "function getv"} <= names
