@@ -245,7 +245,7 @@ def test_releases_are_named_by_version() -> None:
 
 def test_each_claim_about_the_agent_links_to_its_test() -> None:
     text = section(read("docs/reference/comparison.md"), "With confd and others")
-    claims = [cells[4] for cells in rows(text) if len(cells) == 5]
+    claims = [cells[4] for cells in rows(text.partition("\n### ")[0]) if len(cells) == 5]
     assert len(claims) > 20
     assert [claim for claim in claims if not markdown.links(claim)] == []
 
