@@ -160,9 +160,9 @@ def _ctl_rows() -> Iterator[Row]:
     yield row("diff", "diff --rev {revision} {top}/", _changed)
     yield row("log", "log -p {top}/", _changed)
     yield row("revert", "revert {top}/ --to {revision} --yes", _changed)
-    # A copy and a proposal have at most the keys of one transaction.
+    # A copy has at most the keys of one transaction, and a proposal also at most 500,000 bytes.
     yield row("copy", "copy {top}/s/ {top}/copy/ --yes", _stored, dimensions=_VALUES)
-    yield row("proposal", "proposal show {number}", _proposed, dimensions=_VALUES)
+    yield row("proposal", "proposal show {number}", _proposed, dimensions=["lines"])
     yield row("service", "service list {service}", _registered, dimensions=["keys"])
     yield row("grep", "grep {top} {top}/", _stored)
     yield row("tree", "tree {top}/", _stored)
