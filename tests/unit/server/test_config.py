@@ -559,4 +559,8 @@ def test_the_table_is_consistent() -> None:
 
 @pytest.mark.parametrize(("cost", "is_cheap"), [("", True), ("10", False), ("12", False)])
 def test_a_cost_that_is_set_outranks_cheap_invited_logins(cost, is_cheap):
-    assert config(ETCD_CHEAP_INVITED_LOGINS="true", ETCD_BCRYPT_COST=cost).cheap_invited_logins == is_cheap
+    both = {"ETCD_CHEAP_INVITED_LOGINS": "true", "ETCD_BCRYPT_COST": cost}
+    assert config(**both).cheap_invited_logins == is_cheap
+    ignored = [fields["ignored"] for _, fields in warnings(**both)]
+    assert ignored == ([] if is_cheap else ["--cheap-invited-logins"])
+    assert warnings(ETCD_BCRYPT_COST=cost) == []
