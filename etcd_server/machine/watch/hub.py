@@ -199,11 +199,11 @@ class WatchHub:
         A client reopens an idle watch at the revision of its last event. The versions of its own keys are
         then far fewer than the changes of all keys since, which `catch_up` would read.
         """
-        behind = self._groups.revision + 1 - start
+        limit_rows = min(self._groups.revision + 1 - start, most_rows)
         # A compaction removes the versions that its own revision has deleted, but not these events.
-        if behind <= 0 or start <= self._history.compacted_revision:
+        if limit_rows <= 0 or start <= self._history.compacted_revision:
             return start
-        first = self._history.unchanged_before(watched, start, min(behind, most_rows))
+        first = self._history.unchanged_before(watched, start, limit_rows)
         return min(first, self._groups.revision + 1)
 
     def refuse(self, stream_id: int, reason: str) -> None:

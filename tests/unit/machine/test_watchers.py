@@ -352,6 +352,16 @@ def test_a_watch_that_has_missed_an_old_change_skips_the_changes_of_other_keys(w
     assert world.history.rows_read == 11
 
 
+def test_more_watches_than_the_index_is_searched_for_still_catch_up(world: World, monkeypatch) -> None:
+    monkeypatch.setattr("etcd_server.machine.watch.hub.MOST_VERSIONS_SEARCHED", 1)
+    revisions = [world.put(key) for key in [b"a", b"b"] * 10]
+    world.watch(7, b"a", start_revision=revisions[0])
+    world.watch(7, b"b", start_revision=revisions[0])
+    while world.hub.catch_up(4):
+        pass
+    assert sorted(revision for revision, _ in seen(world.take(7))) == revisions
+
+
 def test_watches_that_are_behind_share_the_reads_of_the_history(world: World) -> None:
     for number in range(100):
         world.put(b"a", b"%d" % number)

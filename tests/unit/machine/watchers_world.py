@@ -71,6 +71,7 @@ class MemoryHistory:
         return found
 
     def unchanged_before(self, keys, first, limit_rows):
+        assert limit_rows > 0
         versions = [row.packed_revision >> 24 for row in self.rows if keys.contains(row.key)]
         if len(versions) >= limit_rows:
             return first
