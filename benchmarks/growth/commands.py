@@ -4,7 +4,6 @@ import json
 import os
 import shlex
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -81,8 +80,11 @@ def _proposed(job: Job) -> None:
     """A proposal to change all keys. Its number is the revision that has stored it."""
     _put(job, job.values(), f"{_top(job)}/target")
     _put(job, job.values(1) | {"/new": ""}, f"{_top(job)}/source")
-    with suppress(SystemExit):
+    try:
         _ctl("copy {top}/source/ {top}/target/ --propose --yes", job)
+    except SystemExit as ended:
+        if ended.code:
+            raise
     with Client(job.url) as client:
         _note(number=client.range("/").revision)
 

@@ -6,7 +6,7 @@ import random
 from collections.abc import Mapping
 from pathlib import Path
 
-from etcd_server.storage.archive.segments import Record, Writer, read, scan
+from etcd_server.storage.archive.segments import TIME_ONLY, Label, Record, Writer, read, scan
 from tests.fuzz.frame import Fault
 
 
@@ -19,7 +19,9 @@ class ArchiveFiles:
 
     def start(self) -> None:
         draw = random.Random(0)
-        self._records = [
+        # The label is longer than any cut, as in a real segment, so the first entry cannot go unnoticed.
+        label = Label("a" * 32, Label.new_segment_id("b" * 32, None))
+        self._records = [Record(0, 1, 1, TIME_ONLY, label.to_bytes())] + [
             Record(index, 1, 1000 * index, 0, draw.randbytes(draw.randrange(200))) for index in range(1, 50)
         ]
         writer = Writer(str(self._path))
@@ -44,7 +46,7 @@ class ArchiveFiles:
         if found != [record for record in self._records if record in found]:
             raise Fault("a record was read that was not written")
         # The bytes that were cut out can be exactly one record.
-        if found and found[-1].index - found[0].index >= len(found) and not scanned.damage:
+        if found != self._records[: len(found)] and not scanned.damage:
             raise Fault("a missing record was not noticed")
         for run in scanned.runs:
             if run.first not in self._records or run.last not in self._records:
