@@ -7,6 +7,8 @@ import http.client
 import socket
 import ssl
 from collections.abc import Iterator
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,7 @@ import grpc
 import pytest
 
 from etcd_client.certificates.issue import Use
+from etcd_server.runtime.descriptors import raise_descriptor_limit
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import WireError
 from tests.integration.wire_support import ECHO, Owner, owner, read_to_end
@@ -203,6 +206,20 @@ def test_a_slow_handshake_ends(secure: Secure) -> None:
         plain.sendall(b"\x16\x03\x01")
         assert read_to_end(plain) == b""
     assert secure.reason() == "it has not finished the TLS handshake within 1s"
+
+
+def test_a_handshake_is_not_ended_because_thousands_begin_with_it(secure: Secure) -> None:
+    """As when all hosts of a fleet come back after a restart."""
+    raise_descriptor_limit()
+    context = secure.issuer.context(secure.issuer.issue("alice"))
+    with ExitStack() as stack:
+        connect = partial(socket.create_connection, ("127.0.0.1", secure.port), WAIT_S)
+        first, *others = (stack.enter_context(connect()) for _ in range(1_500))
+        secure.owner.wait_statistic("connections_total", lambda count: count > len(others))
+        with context.wrap_socket(first, server_hostname="127.0.0.1") as connection:
+            connection.sendall(b"POST /echo HTTP/1.0\r\nContent-Length: 5\r\n\r\nfirst")
+            assert b" 200 " in connection.recv(100)
+    assert secure.owner.wire.statistics()["handshakes_refused_total"] == 0
 
 
 @impatient

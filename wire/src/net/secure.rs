@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Instant;
 
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::AsyncWriteExt;
@@ -52,9 +53,9 @@ pub async fn accept(
 ) -> Result<(Socket, Option<String>), Refused> {
     let missing = || Refused::because("the listener has no TLS configuration".to_owned());
     let tls = shared.tls.server(name).ok_or_else(missing)?;
-    let (_entry, ended) = shared.handshakes.begin();
-    let handshake = TlsAcceptor::from(Arc::clone(&tls.config)).accept(socket).into_fallible();
     let timeout = shared.settings.header_timeout;
+    let (_entry, ended) = shared.handshakes.begin(Instant::now(), timeout / 2);
+    let handshake = TlsAcceptor::from(Arc::clone(&tls.config)).accept(socket).into_fallible();
     let stream = tokio::select! {
         result = tokio::time::timeout(timeout, handshake) => match result {
             Ok(result) => result.map_err(|(error, socket)| Refused {

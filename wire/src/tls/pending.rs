@@ -1,16 +1,18 @@
-//! Limits the handshakes that run at the same time. At the limit, the oldest one ends: clients finish theirs within
-//! milliseconds, so the oldest one belongs to a client that has stopped, perhaps on purpose.
+//! Limits the handshakes of clients that have stopped, perhaps on purpose. Above the limit, the oldest ones end.
+//!
+//! Young ones are spared. After a restart thousands of hosts connect at once, and each one that is cut off comes again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
 #[derive(Default)]
 struct State {
     next: u64,
-    /// Dropping a sender ends its handshake.
-    running: BTreeMap<u64, oneshot::Sender<()>>,
+    /// When each has begun. Dropping a sender ends its handshake.
+    running: BTreeMap<u64, (Instant, oneshot::Sender<()>)>,
 }
 
 /// The running handshakes.
@@ -31,14 +33,16 @@ impl Handshakes {
     /// The limit.
     pub const MAX: usize = 1024;
 
-    /// Adds a handshake. The receiver is ready when it must end.
-    pub fn begin(&self) -> (Entry<'_>, oneshot::Receiver<()>) {
+    /// Adds a handshake. The receiver is ready when it must end. Those younger than `grace` do not end.
+    pub fn begin(&self, now: Instant, grace: Duration) -> (Entry<'_>, oneshot::Receiver<()>) {
         let (sender, ended) = oneshot::channel();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.next += 1;
         let number = state.next;
-        state.running.insert(number, sender);
-        if state.running.len() > Self::MAX {
+        state.running.insert(number, (now, sender));
+        while state.running.len() > Self::MAX
+            && state.running.first_key_value().is_some_and(|(_, (begun, _))| now - *begun >= grace)
+        {
             state.running.pop_first();
         }
         (Entry { all: self, number }, ended)
@@ -55,18 +59,33 @@ impl Drop for Entry<'_> {
 mod tests {
     use super::*;
 
+    const GRACE: Duration = Duration::from_secs(3);
+
     #[test]
     fn at_the_limit_the_oldest_handshake_ends() {
-        let all = Handshakes::default();
-        let mut running: Vec<_> = (0..Handshakes::MAX).map(|_| all.begin()).collect();
+        let (all, now) = (Handshakes::default(), Instant::now());
+        let mut running: Vec<_> = (0..Handshakes::MAX).map(|_| all.begin(now, GRACE)).collect();
         assert!(
             running.iter_mut().all(|(_, ended)| ended.try_recv() == Err(oneshot::error::TryRecvError::Empty))
         );
         drop(running.remove(5));
-        let _sixth = all.begin();
+        let _sixth = all.begin(now + GRACE, GRACE);
         assert_eq!(running[0].1.try_recv(), Err(oneshot::error::TryRecvError::Empty));
-        let _seventh = all.begin();
+        let _seventh = all.begin(now + GRACE, GRACE);
         assert_eq!(running[0].1.try_recv(), Err(oneshot::error::TryRecvError::Closed));
         assert_eq!(running[1].1.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+    }
+
+    #[test]
+    fn handshakes_above_the_limit_end_only_after_the_grace() {
+        let (all, now) = (Handshakes::default(), Instant::now());
+        let mut running: Vec<_> = (0..3 * Handshakes::MAX).map(|_| all.begin(now, GRACE)).collect();
+        let mut count_ended = || {
+            let ended = running.iter_mut().map(|(_, ended)| ended.try_recv());
+            ended.filter(|result| *result == Err(oneshot::error::TryRecvError::Closed)).count()
+        };
+        assert_eq!(count_ended(), 0);
+        let _later = all.begin(now + GRACE, GRACE);
+        assert_eq!(count_ended(), 2 * Handshakes::MAX + 1);
     }
 }
