@@ -12,6 +12,7 @@ its periodic passes one after the other, and the clock of their reporters moves 
 from __future__ import annotations
 
 import argparse
+import json
 import multiprocessing
 import os
 import re
@@ -31,8 +32,8 @@ from pathlib import Path
 
 import requests
 
-from benchmarks import fleet_hosts
-from benchmarks.invited import GROUP, SecuredMember
+from benchmarks import fleet_hosts, loads
+from benchmarks.invited import GROUP, SecuredMember, login_of
 from benchmarks.servers import MIB, BenchError, Binary, Certificates, Server, places
 from etcd_agent.config.agent_file import load
 from etcd_client import Client, EtcdError
@@ -106,6 +107,7 @@ def measure(binary: Binary, folder: Path, size: int, rollouts: int) -> Iterator[
             client.put("/app/value", "first")
             passwords = member.add_hosts(size)
             yield "CPU of the member for a login, ms", _login_ms(server, member, passwords)
+            yield "light hosts back after a restart, s", _light_hosts_back_s(server, folder, passwords)
             # The first host becomes the coordinator, and has a process of its own.
             for first, end in pairwise([0, *range(1, size, HOSTS_OF_A_PROCESS), size]):
                 some = {number: passwords[number] for number in range(first, end)}
@@ -128,6 +130,18 @@ def _login_ms(server: Server, member: SecuredMember, passwords: Sequence[str]) -
     some, before_s = passwords[:HOSTS_AT_ONCE], server.cpu_s()
     member.log_in_at_once(some, LOGINS_OF_EACH)
     return 1000 * (server.cpu_s() - before_s) / (len(some) * LOGINS_OF_EACH)
+
+
+def _light_hosts_back_s(server: Server, folder: Path, passwords: Sequence[str]) -> float:
+    """Restart the member, and have the load generator make the calls of all hosts at the same moment."""
+    logins = folder / "logins"
+    logins.write_text("".join(json.dumps(login_of(*host)) + "\n" for host in enumerate(passwords)))
+    server.stop()
+    server.start()
+    report = loads.load(server, "hosts", logins=logins, prefix="/app/value")
+    if report["errors"]:
+        raise BenchError(f"{report['errors']} hosts have not come back: {report['first_error']}")
+    return float(report["seconds"])
 
 
 def _periodic_passes(client: Client, pipes: Sequence[Connection], count: int) -> None:
@@ -247,11 +261,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     most_files = limits.getrlimit(limits.RLIMIT_NOFILE)[1]
     limits.setrlimit(limits.RLIMIT_NOFILE, (most_files, most_files))
     try:
+        loads.build_loadgen()
         for size in options.hosts:
             with tempfile.TemporaryDirectory(dir=options.directory, prefix="bench-fleet-") as folder:
                 figures = measure(Binary.of(options.server), Path(folder).resolve(), size, options.rollouts)
                 for figure, value in figures:
-                    print(f"{size:>5} hosts  {figure:<34} {value:>7.1f}", flush=True)
+                    print(f"{size:>5} hosts  {figure:<36} {value:>7.1f}", flush=True)
     except BenchError as error:
         print(f"bench-fleet: {error}", file=sys.stderr)
         return 1

@@ -59,6 +59,11 @@ def name_of(number: int) -> str:
     return f"h{number}"
 
 
+def login_of(number: int, password: str) -> dict[str, str]:
+    """The body of a host's Authenticate call."""
+    return {"name": Kind.AGENT.user(name_of(number)), "password": password}
+
+
 def address_of(number: int) -> str:
     """The loopback address of a host. Each has its own, because a member queues logins by address."""
     return str(IPv4Address("127.1.0.1") + number)
@@ -114,11 +119,10 @@ class SecuredMember:
         """Have the first hosts, which have these passwords, log in so many times, each on one connection."""
 
         def log_in(number: int, password: str) -> None:
-            login = {"name": Kind.AGENT.user(name_of(number)), "password": password}
             transport = TlsTransport(self.ca_file, address_of(number))
             with Client(self.url, timeout_s=60, transport=transport) as client:
                 for _ in range(times):
-                    call(client, "Authenticate", login)
+                    call(client, "Authenticate", login_of(number, password))
 
         with ThreadPoolExecutor(len(passwords)) as pool:
             list(pool.map(log_in, range(len(passwords)), passwords))

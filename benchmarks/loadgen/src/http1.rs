@@ -96,7 +96,7 @@ pub fn run(
 }
 
 /// The status of an answer that has arrived completely.
-fn complete(received: &[u8]) -> Result<Option<u16>, String> {
+pub fn complete(received: &[u8]) -> Result<Option<u16>, String> {
     let mut headers = [httparse::EMPTY_HEADER; 16];
     let mut answer = httparse::Response::new(&mut headers);
     let httparse::Status::Complete(head_bytes) = answer.parse(received).map_err(|error| error.to_string())?

@@ -3,6 +3,7 @@
 
 mod driver;
 mod gateway;
+mod hosts;
 mod http1;
 mod http2;
 mod kubernetes;
@@ -49,6 +50,7 @@ fn run(options: &Options) -> Result<String, String> {
         "gateway-put" => gateway::put(options),
         "gateway-range" => gateway::range(options),
         "agents" => gateway::agents(options),
+        "hosts" => hosts::run(options),
         "v2-set" => v2::set(options),
         "v2-get" => v2::get(options),
         "lease-keepalive" => streams::lease_keep_alive(options),

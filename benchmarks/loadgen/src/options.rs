@@ -19,6 +19,7 @@ Workloads; each prints one line of JSON:
   gateway-put      puts of distinct keys through the JSON gateway, on a connection for each client
   gateway-range    reads of the first --keys keys, likewise
   agents           each client reads these keys once, and then watches them
+  hosts            each host of --logins comes back after a restart: it logs in, and watches the key --prefix
   v2-set           puts of distinct keys of the v2 API, on a connection for each client
   v2-get           reads of single keys that v2-set has written
   fill             puts --total keys, --txn-ops in a transaction
@@ -38,6 +39,7 @@ Options:
   --txn-ops N        puts in a transaction of fill (100)
   --ca FILE          use TLS, and check the server with these certificates
   --token TEXT       token of a user, for all calls
+  --logins FILE      the JSON body of an Authenticate call on each line
 ";
 
 /// The options, as USAGE explains them.
@@ -58,6 +60,7 @@ pub struct Options {
     pub txn_ops: u64,
     pub ca: Option<String>,
     pub token: Option<String>,
+    pub logins: Option<String>,
 }
 
 impl Options {
@@ -80,6 +83,7 @@ impl Options {
             txn_ops: 100,
             ca: None,
             token: None,
+            logins: None,
         };
         let mut parser = lexopt::Parser::from_iter(arguments);
         while let Some(argument) = parser.next().map_err(|error| error.to_string())? {
@@ -115,6 +119,7 @@ impl Options {
             "watchers" => self.watchers = number(name, &value)? as usize,
             "ca" => self.ca = Some(value),
             "token" => self.token = Some(value),
+            "logins" => self.logins = Some(value),
             "txn-ops" => self.txn_ops = number(name, &value)?,
             _ => return Err(format!("--{name}: no such option; --help lists them")),
         }
