@@ -86,9 +86,7 @@ def test_the_same_ports_can_be_used_again_at_once(server: LiveServer) -> None:
 
 @pytest.mark.parametrize("port", ["client_port", "peer_port"])
 def test_a_port_in_use_creates_no_files(server: LiveServer, port: str) -> None:
-    with socket.socket() as other:
-        other.bind(("127.0.0.1", getattr(server, port)))
-        other.listen()
+    with socket.create_server(("127.0.0.1", getattr(server, port))):
         done = server.run_to_the_end()
     assert done.returncode == 1
     assert_one_line(done.stderr, f"127.0.0.1:{getattr(server, port)}", "[Aa]ddress (already )?in use")
