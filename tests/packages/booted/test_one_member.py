@@ -106,6 +106,29 @@ def test_data_of_root_with_the_key_as_a_credential(m1):
     assert "alone" in m1.shell("etcd-pyctl get /tried")
 
 
+def test_moving_the_data_to_another_disk(m1):
+    """The machine has no devices, so a bound folder stands for the disk."""
+    text = markdown.section(
+        markdown.read("docs/how-to/install.md"), "Moving the data directory to another disk"
+    )
+    steps = markdown.blocks(text)[0].text.replace("/dev/vdb1", "/srv/disk")
+    steps = steps.replace("mount /srv", "mount --bind /srv").replace("nofail 0 2", "nofail,bind")
+    m1.refuses(steps)  # a mistyped device
+    m1.shell("systemctl is-active etcd-py && ! grep etcd-py /etc/fstab")
+    m1.shell("mkdir -p /srv/disk/lost+found")
+    m1.shell(steps)
+    assert "alone" in m1.shell("etcd-pyctl get /tried")
+
+    m1.shell("systemctl stop etcd-py var-lib-etcd\\\\x2dpy.mount")
+    assert m1.shell("ls -A /var/lib/etcd-py") == ""
+    m1.refuses("echo new | etcd-pyutl reset-root-password --data-dir /var/lib/etcd-py")
+    m1.shell("mv /srv/disk /srv/unplugged && touch /srv/disk")
+    m1.refuses("systemctl start etcd-py")
+    m1.shell("rm /srv/disk && mv /srv/unplugged /srv/disk")
+    m1.shell("systemctl start etcd-py etcd-py-backup etcd-py-renew")
+    assert "alone" in m1.shell("etcd-pyctl get /tried")
+
+
 def test_the_role_with_an_agent_that_has_no_files_and_changes_its_group(m1, make, network):
     m1.shut_down()
     network.hosts[0].plug_in()
