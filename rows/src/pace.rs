@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 /// The time between two yields while no other thread wants the processor. A yield then takes less than 1 µs.
-const INTERVAL: Duration = Duration::from_micros(150);
+const INTERVAL: Duration = Duration::from_micros(50);
 /// After a yield, the read runs for at least one part in so many of the time that it has waited. Otherwise a
 /// program that never sleeps would get a whole time slice for each `INTERVAL` of the read.
 const WAIT_PER_RUN: u32 = 4;
@@ -47,8 +47,8 @@ mod tests {
 
     #[test]
     fn a_read_yields_once_in_each_interval() {
-        assert_eq!(read_with_yields_of(Duration::ZERO).0, 200);
-        assert_eq!(read_with_yields_of(Duration::from_micros(100)).0, 200);
+        assert_eq!(read_with_yields_of(Duration::ZERO).0, 600);
+        assert_eq!(read_with_yields_of(Duration::from_micros(100)).0, 600);
     }
 
     #[test]
