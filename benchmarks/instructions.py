@@ -19,7 +19,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from statistics import median
 
 from benchmarks import agent_peer, loads
 from benchmarks.servers import BenchError, Binary, Server, running
@@ -110,10 +109,7 @@ def count_server(programs: Path, folder: Path) -> Iterator[tuple[str, float]]:
 
 
 def count_agent(programs: Path, folder: Path) -> Iterator[tuple[str, float]]:
-    """The row of an agent: a pass for one changed key of a template that lists a hundred.
-
-    It is the median of three counts, because a single one can be off by a fifth on a loaded machine.
-    """
+    """The row of an agent: a pass for one changed key of a template that lists a hundred."""
     callgrind, out = Callgrind(folder), folder / "out"
     for part in ("conf.d", "templates"):
         (folder / part).mkdir()
@@ -131,8 +127,7 @@ def count_agent(programs: Path, folder: Path) -> Iterator[tuple[str, float]]:
         with subprocess.Popen([*callgrind.command, *command], stderr=subprocess.DEVNULL) as agent:
             try:
                 change(range(_PASSES))
-                later = (range(run * _PASSES, (run + 1) * _PASSES) for run in (1, 2, 3))
-                total = median(callgrind.count(agent.pid, partial(change, numbers)) for numbers in later)
+                total = callgrind.count(agent.pid, partial(change, range(_PASSES, 2 * _PASSES)))
             finally:
                 agent.terminate()
     yield "pass of an agent", total / _PASSES
