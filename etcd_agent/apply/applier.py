@@ -266,7 +266,7 @@ class ResourceApplier:
     def _announced(self, one_pass: Pass, run: Callable[[Pass, Manifest], PassOutcome]) -> PassResult:
         """Run and end the pass. Returns its outcome or error without secrets, and tells plugins and logs."""
         started_s, resource = time.monotonic(), one_pass.resource
-        with self._concealed(resource, one_pass.snapshot):
+        with self._context.state(resource).in_pass(), self._concealed(resource, one_pass.snapshot):
             before = self.manifest(resource)
             result: PassResult
             try:

@@ -8,8 +8,9 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import cache
 from typing import TypeVar
 
 from etcd_agent.disk import record_file, side_files
@@ -56,10 +57,29 @@ class StateFolder:
         self._owners = owners
         self._path = path = f"{state_dir}/resources/{folder or name}"
         self._stored: _Stored | None = None
+        self._is_in_pass = False
+        self._read_once: Callable[[], _Stored] = self._read_stored
         self.stage = Stage(files, f"{path}/stage")
         self.destinations = FileCache(files)
         self.generations = Generations(files, f"{path}/generations")
         self.acls = SavedAcls(files, f"{path}/acls")
+
+    @contextlib.contextmanager
+    def in_pass(self) -> Iterator[None]:
+        """During the context, read manifest and record again only after a ``save``.
+
+        A pass asks for them at each step, and no other agent writes them (``StateLock``).
+        """
+        self._forget_reading()
+        self._is_in_pass = True
+        try:
+            yield
+        finally:
+            self._is_in_pass = False
+
+    def _forget_reading(self) -> None:
+        # A new cache, because another thread may still be filling the old one with older texts.
+        self._read_once = cache(self._read_stored)
 
     def saved_targets(self, *, most: int = 1, keeps_logins: bool = False) -> SavedTargets:
         """What the latest contents of the files point to. The arguments matter only for saving."""
@@ -95,7 +115,13 @@ class StateFolder:
 
     def save(self, manifest: Manifest, record: ServiceRecord) -> None:
         """Write manifest and record durably, as far as they have changed."""
-        before = self._load()
+        try:
+            self._save(manifest, record)
+        finally:
+            self._forget_reading()
+
+    def _save(self, manifest: Manifest, record: ServiceRecord) -> None:
+        before = self._read_stored()
         if before.side_texts:
             before = self._migrate(before)
         is_manifest_same = (
@@ -126,6 +152,10 @@ class StateFolder:
         return record
 
     def _load(self) -> _Stored:
+        """Return manifest and record, from the disk unless the running pass has read them."""
+        return self._read_once() if self._is_in_pass else self._read_stored()
+
+    def _read_stored(self) -> _Stored:
         """Read manifest and record. A damaged manifest is set aside, and its replacement is owed a reload."""
         manifest_text, service_text = self._read(_MANIFEST), self._read(_SERVICE) or _NO_RECORD
         known = self._stored
