@@ -92,7 +92,7 @@ def dump(address: str, metadata: Mapping[str, Any]) -> str:
 def parse(name: str, value: BytesLike, *, has_lease: bool = False) -> Endpoint:
     """The endpoint in a key's value: `host:port`, or JSON in a known format. Raises ValueError.
 
-    has_lease: the key has one, so the value is no setting, even with fields that its format does not have.
+    has_lease: the key has a lease, so the value is no setting, even with a field such as `user`.
     """
     check(name=name, value=value, has_lease=has_lease)
     return _endpoint(name, formats.decode(_text(to_bytes(value)), has_lease=has_lease))

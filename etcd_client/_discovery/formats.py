@@ -1,7 +1,7 @@
 """Reads the value of a registration, in the formats of etcd and of the common frameworks. Pure.
 
-A service may keep settings beside its registrations, such as the host and port of its database. So a value
-without a lease counts as a framework's only if that framework could have written it.
+A service may keep settings beside its registrations, such as the host and port of its database. A value is such
+a setting if it has no lease, and a field beyond its format that only settings have, such as a user.
 
 Invariant: any text gives an address and metadata, or a ValueError.
 """
@@ -13,6 +13,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
+
+from etcd_client._discovery.connection_settings import telling_field
 
 _WHOLE_NUMBER = re.compile(r"\s*([0-9]{1,18})(?:\.0*)?\s*")
 _EXPECTED = 'expected {"Addr": "host:port", ...}, or a registration of Kratos, go-micro, Kitex or SkyDNS'
@@ -34,23 +36,20 @@ class Decoded(NamedTuple):
     """What a value says. The address has not been checked.
 
     framework: whose JSON it is; empty for etcd's own, and for `host:port`.
-    misfit: what that framework would not have written, if anything.
+    further: the fields that the framework would not have written.
     """
 
     address: str
     metadata: dict[str, Any]
     framework: str = ""
-    misfit: str = ""
+    further: Mapping[str, Any] = {}
 
 
 def decode(text: str, *, has_lease: bool) -> Decoded:
     """Read a value in any known format. Raises ValueError, or its subclass Setting."""
     decoded = _read(text)
-    if decoded.misfit and not has_lease:
-        raise Setting(
-            f"a setting, because it has no lease and, unlike a registration of {decoded.framework}, "
-            f"{decoded.misfit}"
-        )
+    if not has_lease and (field := telling_field(decoded.further)):
+        raise Setting(f"a setting of a connection, because it has the field {field!r:.50} and no lease")
     return decoded
 
 
@@ -62,36 +61,31 @@ def _read(text: str) -> Decoded:
     match document := document_of(text):
         case {"Addr": str(address)}:  # etcd's clientv3/naming
             return Decoded(address, _table(document.get("Metadata")))
-        case {"nodes": [{"address": str(address)} as node, *others]}:
+        case {"nodes": [{"address": str(address)} as node, *_]}:  # go-micro gives each node its own key.
             address = _joined(address, node["port"]) if node.get("port") else address
             metadata = _version_and_metadata(document) | _table(node.get("metadata"))
-            misfit = _foreign(document, _GO_MICRO) or _foreign(node, _GO_MICRO_NODE) or _nameless(document)
-            # go-micro gives each node its own key.
-            return Decoded(address, metadata, "go-micro", "several nodes" if others else misfit)
+            further = _beyond(document, _GO_MICRO) | _beyond(node, _GO_MICRO_NODE)
+            return Decoded(address, metadata, "go-micro", further)
         case {"endpoints": [str(), *_] as urls}:
             metadata = _version_and_metadata(document) | {"endpoints": urls}
-            misfit = _foreign(document, _KRATOS) or _nameless(document)
-            return Decoded(_preferred_address(urls), metadata, "Kratos", misfit)
+            # Kratos always describes its service. Without that, the URLs may be those of a database.
+            further = document if _DESCRIPTION.isdisjoint(document) else _beyond(document, _KRATOS)
+            return Decoded(_preferred_address(urls), metadata, "Kratos", further)
         case {"address": str(address), "network": str()}:  # also Hertz
             metadata = _table(document.get("tags")) | _positive(document, "weight")
-            return Decoded(address, metadata, "Kitex", _foreign(document, _KITEX))
+            return Decoded(address, metadata, "Kitex", _beyond(document, _KITEX))
     # People write these by hand, and Go ignores the case of the fields.
     match record := {name.lower(): value for name, value in document.items()}:
         case {"host": str(host), "port": int(port)}:  # also CoreDNS
             address = _joined(host.removesuffix("."), port)
             metadata = _positive(record, "weight", "priority")
-            return Decoded(address, metadata, "SkyDNS", _foreign(record, _SKYDNS))
+            return Decoded(address, metadata, "SkyDNS", _beyond(record, _SKYDNS))
     raise ValueError(_EXPECTED)
 
 
-def _foreign(document: Mapping[str, Any], known: set[str]) -> str:
-    """Name the first field that a format does not have, if there is one."""
-    return next((f"the field {name!r:.50}" for name in document if name not in known), "")
-
-
-def _nameless(document: Mapping[str, Any]) -> str:
-    """Say that a document does not describe a service, if that is so."""
-    return "no name, version or metadata" if _DESCRIPTION.isdisjoint(document) else ""
+def _beyond(document: Mapping[str, Any], known: set[str]) -> dict[str, Any]:
+    """Return the fields that a format does not have."""
+    return {name: value for name, value in document.items() if name not in known}
 
 
 def document_of(text: str) -> dict[str, Any]:

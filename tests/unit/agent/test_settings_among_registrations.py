@@ -21,7 +21,7 @@ VALUES = {
 
 
 def view():
-    entries = {key: Entry(value.encode(), 1, key == INSTANCE) for key, value in VALUES.items()}
+    entries = {key: Entry(value.encode(), 1) for key, value in VALUES.items()}
     return View(resource_of("nginx", {"services": "/services"}), Snapshot(1, 1, entries))
 
 
@@ -40,7 +40,7 @@ def test_a_template_leaves_it_out():
 
 
 def test_the_command_lists_it_as_no_registration():
-    stored = [kv(SETTING, VALUES[SETTING], 2), kv(INSTANCE, VALUES[INSTANCE], 2) | {"lease": "7"}]
+    stored = [kv(SETTING, VALUES[SETTING], 2), kv(INSTANCE, VALUES[INSTANCE], 2)]
     listing = services._read(fake_client(FakeTransport(a=[ok(kvs=stored)]), A), "web")
     assert [instance.state for instance in listing.instances] == ["not a registration", "serving"]
 

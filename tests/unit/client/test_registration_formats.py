@@ -56,17 +56,22 @@ SETTINGS = [
     DATABASE,
     '{"Host": "db", "Port": 25, "From": "shop@example.com"}',
     '{"network": "tcp", "address": "db:6379", "password": "secret"}',
-    '{"endpoints": ["https://db:9200"]}',
     '{"name": "search", "endpoints": ["https://db:9200"], "index": "shop"}',
-    '{"nodes": [{"address": "db:6379"}]}',
-    '{"name": "cache", "nodes": [{"address": "db:6379"}, {"address": "db:6380"}]}',
-    '{"name": "cache", "nodes": [{"address": "db:6379", "role": "primary"}]}',
+    '{"name": "cache", "nodes": [{"address": "db:6379", "db": 0}]}',
+    '{"endpoints": ["redis://db:6379"]}',
+    '{"host": "db", "port": 5432, "zone": "a", "dbname": "shop"}',
+    '{"HOST": "db", "PORT": 5432, "ENGINE": "django.db.backends.postgresql"}',
+    '{"host": "db", "port": 5432, "DB_USER": "shop"}',
+    '{"host": "db", "port": 5432, "passwordFile": "/run/secret"}',
+    '{"host": "db", "port": 5432, "ssl-mode": "require"}',
+    '{"host": "db", "port": 5432, "auth": {"userName": "secret"}}',
+    '{"host": "db", "port": 5432, "url": "jdbc:postgresql://db/secret"}',
     '{"name": "cache", "nodes": [{"address": "db:6379"}], "password": "secret"}',
 ]
 
 
 @pytest.mark.parametrize("value", SETTINGS)
-def test_what_no_framework_writes_is_a_setting_unless_it_has_a_lease(value):
+def test_a_login_or_a_database_makes_a_setting_unless_it_has_a_lease(value):
     with pytest.raises(ValueError, match="a setting") as caught:
         parse("a", value)
     assert "secret" not in str(caught.value)
@@ -80,10 +85,36 @@ def test_what_no_framework_writes_is_a_setting_unless_it_has_a_lease(value):
         '{"host": "a", "port": 1, "priority": 1, "text": "", "mail": false, "TTL": 9, "targetstrip": 1,'
         ' "group": "g"}',
         '{"id": "1", "name": "web", "version": "", "metadata": null, "endpoints": ["grpc://a:1"]}',
+        '{"Addr": "a:1", "user": "shop"}',
+        '{"name": "cache", "metadata": {"user": "shop"}, "endpoints": ["redis://a:1"]}',
+        '{"network": "tcp", "address": "a:1", "tags": {"db": "shop"}}',
     ],
 )
 def test_the_further_fields_of_a_format_make_no_setting(value):
     assert parse("a", value).address == "a:1"
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        '{"host": "a", "port": 1, %s}',
+        '{"network": "tcp", "address": "a:1", %s}',
+        '{"endpoints": ["http://a:1"], %s}',
+        '{"nodes": [{"address": "a:1"}, {"address": "b:1"}], %s}',
+        '{"name": "web", "nodes": [{"address": "a:1", %s}]}',
+    ],
+)
+def test_an_instance_without_a_lease_may_have_further_fields(form):
+    further = (
+        '"zone": "a", "role": "primary", "owner": "ann", "index": 2, "pool": "blue", "from": "ansible",'
+        ' "user_agent": "x", "max_users": 9, "bypass": true, "engine": "docker", "schema": "https",'
+        ' "auth": "none", "url": "http://a:1/@me", "labels": {"user": "ann"}, "ssl": true, "timeout": 3'
+    )
+    assert parse("a", form % further).address == "a:1"
+
+
+def test_an_override_may_have_further_fields():
+    assert is_override('{"endpoints": ["http://a:1"], "metadata": {"weight": "0"}, "reason": "repair"}')
 
 
 STORED = [
