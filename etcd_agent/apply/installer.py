@@ -193,5 +193,6 @@ def _with_follow_up(outcome: PassOutcome, found: PassOutcome) -> PassOutcome:
     return outcome.with_findings(
         service=found.findings.service,
         unhealthy=found.findings.unhealthy,
+        has_service_ended=found.findings.has_service_ended,
         drift=outcome.findings.drift + found.findings.drift,
     )

@@ -33,6 +33,16 @@ class Baseline:
     failing_checks: tuple[str, ...] = ()
     """The plugins whose health check failed already. It says nothing about the change."""
 
+    @property
+    def was_stopped(self) -> bool:
+        """Whether services were observed, and none of them ran."""
+        return bool(self.stopped) and not self.running
+
+    @property
+    def was_broken(self) -> bool:
+        """Whether the service is known not to have worked."""
+        return self.was_stopped or bool(self.failing_checks)
+
     def with_started(self, states: Sequence[ServiceState]) -> Baseline:
         """Return the baseline with the services that have started since it was recorded."""
         running = dict.fromkeys((*self.running, *(state.name for state in states if state.is_running)))
@@ -50,6 +60,10 @@ class Baseline:
     def has_one_failed(self, states: Sequence[ServiceState]) -> bool:
         """Whether a service that ran before the change has failed, and has no process."""
         return any(state.activity is Activity.FAILED and state.name in self.running for state in states)
+
+    def has_one_ended(self, states: Sequence[ServiceState]) -> bool:
+        """Whether a service that ran before the change has stopped or failed, and nothing restarts it."""
+        return any(state.has_ended and state.name in self.running for state in states)
 
     def are_back(self, states: Sequence[ServiceState]) -> bool:
         """Whether services are observed, and all run that were not stopped before the change."""
@@ -80,7 +94,10 @@ class RollbackFacts:
 def judge(facts: RollbackFacts) -> Verdict:
     """Blame the content if the service has failed with it alone, or has failed with it twice."""
     speaks_against_content = (facts.broke or facts.old_files_work) and not facts.ignored_reload
-    if facts.was_interrupted or (facts.failed_before and not speaks_against_content):
+    if facts.was_interrupted:
+        is_lost = not facts.failed_before and facts.old_files_work is False
+        return Verdict.SUSPECT if is_lost else Verdict.SERVICE
+    if facts.failed_before and not speaks_against_content:
         return Verdict.SERVICE
     is_doubtful = facts.failed_before or facts.old_files_work is False or facts.may_have_other_cause
     if speaks_against_content and (facts.is_final or not is_doubtful):

@@ -247,6 +247,8 @@ class Findings:
     """Why the service is no test of the files: it is not running, or was unhealthy before them."""
     unhealthy: str = ""
     """The message of a health check that failed before the change and still fails."""
+    has_service_ended: bool = False
+    """A service that ran before the last change has no process now."""
 
     @property
     def service_problem(self) -> str:

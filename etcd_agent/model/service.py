@@ -89,6 +89,12 @@ class ServiceState:
             return self.restarts > 0 or not self.awaits_restart
         return self.restarts > 1
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether it has no process, and no start is under way."""
+        is_down = self.activity in (Activity.STOPPED, Activity.FAILED)
+        return is_down and not self.is_in_transition and not self.awaits_restart
+
     def has_worked_within(self, last_s: float) -> bool:
         """Whether a crashing unit is known to have run without a crash until less than ``last_s`` ago."""
         if self.age_s is None:

@@ -133,7 +133,9 @@ def watch(work: Work, seen: Seen, step: Watch) -> PassOutcome:
     drift = tuple(f"{each.name}: {each.drift}" for each in services if each.drift)
     outcome = seen.reloaded or PassOutcome(UNCHANGED, current.revision, hash=current.hash)
     return outcome.with_findings(
-        service=step.problem or "; ".join(absent), drift=() if work.resource.drift == "ignore" else drift
+        service=step.problem or "; ".join(absent),
+        has_service_ended=work.state.record().baseline.has_one_ended(services),
+        drift=() if work.resource.drift == "ignore" else drift,
     )
 
 

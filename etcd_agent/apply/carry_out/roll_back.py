@@ -84,7 +84,6 @@ def roll_back(work: Work, failure: Failure) -> PassOutcome:
     _note_attempt(work, failed.on_disk, attempt, message, old_files_fail=old_files_work is False)
 
     baseline = record.baseline
-    was_stopped = bool(baseline.stopped) and not baseline.running
     is_unhealthy = isinstance(error, HealthError)
     have_others_failed = work.reloads.failures_of_others(work.resource) != work.memory.failures_of_others
     # After a late crash a retry would look like a success, and then crash again. Only a health check, or a
@@ -93,8 +92,8 @@ def roll_back(work: Work, failure: Failure) -> PassOutcome:
         work.resource.health.configured and (is_unhealthy or not old_files_work)
     )
     facts = RollbackFacts(
-        failed_before=was_stopped or bool(baseline.failing_checks),
-        broke=(has_crashed or is_unhealthy) and not was_stopped,
+        failed_before=baseline.was_broken,
+        broke=(has_crashed or is_unhealthy) and not baseline.was_stopped,
         old_files_work=old_files_work,
         was_interrupted=not have_others_failed
         and reloading is not None
@@ -110,8 +109,12 @@ def complete_rollback(work: Work, failed: Manifest) -> PassOutcome:
     """Complete a rollback that a kill has interrupted. Its evidence is lost, so the new files get a retry."""
     attempts = work.state.record().attempts_with_keys_of(failed.on_disk)
     cause = attempts.error if attempts else INTERRUPTED
-    _, message = _restore(work, failed, cause, attempt=1)
-    return _record_verdict(work, failed, Verdict.SERVICE, Failure(FilesError(cause)), message)
+    failed_before = work.state.record().baseline.was_broken
+    old_files_work, message = _restore(work, failed, cause, attempt=1)
+    facts = RollbackFacts(
+        failed_before=failed_before, broke=False, old_files_work=old_files_work, was_interrupted=True
+    )
+    return _record_verdict(work, failed, judge(facts), Failure(FilesError(cause)), message)
 
 
 def _note_attempt(

@@ -39,6 +39,11 @@ def is_change_blamed(result: PassResult) -> bool:
     return type(result) in (ReloadError, HealthError)
 
 
+def has_service_ended(result: PassResult) -> bool:
+    """Whether a service that ran before the step is gone. A clean exit looks like a stop by a person."""
+    return isinstance(result, PassOutcome) and result.findings.has_service_ended
+
+
 def failure_text(result: PassResult, resource: Resource) -> str:
     """Return why the step's version was not applied, as others may read it; "" if nothing has failed."""
     if isinstance(result, AgentError):

@@ -14,7 +14,13 @@ from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, PassOutcome
 from etcd_agent.model.settings import Resource
 from etcd_agent.rollout.host.definitions import subtrees_of
-from etcd_agent.rollout.host.outcomes import failure_text, has_kind, is_change_blamed, is_healthy
+from etcd_agent.rollout.host.outcomes import (
+    failure_text,
+    has_kind,
+    has_service_ended,
+    is_change_blamed,
+    is_healthy,
+)
 from etcd_agent.rollout.host.version import HostVersion
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState
@@ -153,7 +159,7 @@ class OwnRecords:
             self._rollout_of_files = attempt.grant.rollout if attempt.kind is ApplyKind.CHANGE else 0
         if attempt.grant.verdict != GrantVerdict.GO:
             return
-        if is_change_blamed(result):
+        if is_change_blamed(result) or (attempt.kind is ApplyKind.CHANGE and has_service_ended(result)):
             self.unwritten_failure = self._failure_of(attempt, result, resource)
         if self.exposure is None or attempt.kind is not ApplyKind.CHANGE:
             return
@@ -172,14 +178,18 @@ class OwnRecords:
 
     def _failure_of(self, attempt: GrantInUse, result: PassResult, resource: Resource) -> HostFailure:
         """Return the record of a failed attempt."""
+        error, retries = failure_text(result, resource), True
+        if isinstance(result, PassOutcome):
+            error = error or result.findings.service_problem
+            retries = result.retry or result.kind != ROLLED_BACK
         return HostFailure(
             host=self.host,
             resource=resource.name,
             revision=attempt.revision,
             change=attempt.status.change,
-            error=failure_text(result, resource),
+            error=error,
             at=round(self._wall(), 3),
-            retries=result.retry if isinstance(result, PassOutcome) else True,
+            retries=retries,
             rollout=attempt.grant.rollout,
             template=attempt.status.template,
         )

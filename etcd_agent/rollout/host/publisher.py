@@ -37,12 +37,17 @@ class RecordPublisher:
         status, written = self._records.status, self._status
         return written is None or (status.keys, status.changes) != (written.keys, written.changes)
 
+    @property
+    def _has_recovered(self) -> bool:
+        """Whether the service works with the present version. Only that withdraws the host's failure."""
+        return self._records.status.state == HostState.DONE and not self._records.status.is_down
+
     def pending_writes(self, lease_id: int, *, repeats_status: bool) -> Iterator[ops.Operation]:
         """Yield the writes of the failure, the exposure and the status. The last needs the member's lease."""
         records, paths = self._records, self._paths
         if records.unwritten_failure is not None:
             yield ops.put(paths.failure(self._resource, records.host), dump(records.unwritten_failure))
-        elif self._may_have_failure and records.status.state == HostState.DONE:
+        elif self._may_have_failure and self._has_recovered:
             yield ops.delete(paths.failure(self._resource, records.host))
         if records.exposure is not None and records.exposure != self._exposure:
             key = paths.exposure(self._resource, records.member)
@@ -62,7 +67,7 @@ class RecordPublisher:
         records = self._records
         if records.unwritten_failure is not None:
             self._may_have_failure = True
-        elif records.status.state == HostState.DONE:
+        elif self._has_recovered:
             self._may_have_failure = False
         records.unwritten_failure = records.unwritten_exposure = None
         self._status = records.status
