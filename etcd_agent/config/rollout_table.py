@@ -10,6 +10,7 @@ from etcd_agent.config import converters
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.toml_table import Table
 from etcd_agent.model.settings import Rollout, Wave
+from etcd_fleet.protocol.group_policy import with_stated
 from etcd_fleet.protocol.policy import check_waves
 
 _MOST = 10**6
@@ -64,7 +65,7 @@ def _shared(table: Table, default: Rollout) -> Rollout:
     elif "max_concurrent" in table:
         rollout = replace(rollout, max_concurrent=limit, concurrent_percent=0)
     table.finish()
-    return rollout
+    return with_stated(rollout, table.raw)
 
 
 class _Amount(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -20,7 +20,7 @@ from etcd_fleet.operator.groups import readable_groups
 from etcd_fleet.operator.queries import check_group_exists, read_group
 from etcd_fleet.operator.status import policy_warnings
 from etcd_fleet.protocol.codec import dump
-from etcd_fleet.protocol.group_policy import SETTINGS, GroupPolicy
+from etcd_fleet.protocol.group_policy import SETTINGS, GroupPolicy, is_stated
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.policies import policy_in, write_policy
@@ -123,7 +123,7 @@ def _option(name: str, metavar: str, parse: Callable[[str], Any], text: str) -> 
 
 @group.command("set")
 @click.argument("name", metavar="GROUP")
-@_option("--canary", "N|HOST,...", policies.parse_canary, "the hosts that change first")
+@_option("--canary", "N|HOST,...", policies.parse_canary, "the hosts that change first, or none")
 @_option("--waves", "HOSTS[:BAKE][:pause],...", policies.parse_waves, "the further stages, or none")
 @_option("--bake", "DURATION", policies.parse_duration, "how long a host must stay healthy")
 @_option("--reload-bake", "DURATION", policies.parse_duration, "with --bake: the time if nothing restarted")
@@ -158,8 +158,17 @@ def group_set(caller: Caller, name: str, unset: Sequence[str], note: str, yes: b
     echo(*policies.policy_lines(policy))
     if absent := sorted(set(policy.canary or ()) - records.living_hosts()):
         echo(f"warning: rollouts wait for canaries that are not in the group: {', '.join(absent)}", err=True)
-    for warning in policy_warnings(records):
+    for warning in (*_displaced_settings(records, policy, given), *policy_warnings(records)):
         echo(f"warning: {warning}", err=True)
+
+
+def _displaced_settings(records: Group, policy: GroupPolicy, given: Container[str]) -> Iterator[str]:
+    """Yield a line for each setting that was not given now, and takes the place of what a host states."""
+    hosts = {status.policy for name in records.resources for status in records.living(name).values()}
+    for setting, text in policies.held_texts(policy).items():
+        stated = {policies.setting_texts(own)[setting] for own in hosts if is_stated(own, setting)} - {text}
+        if stated and setting not in given:
+            yield f"the policy outranks {setting} = {min(stated)} of agent.toml; --unset {setting} ends that"
 
 
 def _review_stopped_rollouts(client: Client, caller: Caller, paths: Paths, *, is_sure: bool) -> None:

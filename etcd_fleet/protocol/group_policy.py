@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container, Sequence
 from dataclasses import dataclass, replace
 
 from etcd_fleet.protocol.codec import SparseRecord
@@ -46,23 +47,34 @@ class GroupPolicy(SparseRecord):
         """Return the policy that leaves one of ``SETTINGS`` to the hosts."""
         return replace(self, **dict.fromkeys(SETTINGS[setting]))  # type: ignore[arg-type]
 
-    def applied_to(self, own: Rollout) -> Rollout:
-        """Return a host's settings with those of the policy in their place.
+    def yielding_to(self, hosts: Sequence[Rollout]) -> GroupPolicy:
+        """Return what holds of the policy for these hosts: the default policy gives way to what they state.
 
-        The default policy replaces only the built-in values, and bake times that are shorter than its own.
+        No host takes the canary or the bake time away from hosts that state none.
         """
-        settings, built_in = own, Rollout()
-        for setting, fields in SETTINGS.items():
-            is_chosen = values_of(own, setting) != values_of(built_in, setting)
-            if not self.holds(setting) or (self.is_default and is_chosen and setting != "bake"):
-                continue
-            for field in fields:
-                value = getattr(self, field)
+        if not self.is_default:
+            return self
+        policy = replace(self, is_default=False)
+        for setting in SETTINGS:
+            hosts_needed = all if setting in ("canary", "bake") else any
+            if hosts_needed(is_stated(own, setting) for own in hosts):
+                policy = policy.without(setting)
+        if any(own.canary or own.canaries for own in hosts):
+            policy = policy.without("canary")
+        longest_s = max(own.bake_s for own in hosts)
+        if policy.bake_s is not None:
+            policy = replace(policy, bake_s=max(policy.bake_s, longest_s))
+        if policy.reload_bake_s is not None:
+            policy = replace(policy, reload_bake_s=max(policy.reload_bake_s, longest_s))
+        return policy
+
+    def applied_to(self, own: Rollout) -> Rollout:
+        """Return a host's settings with those of the policy in their place."""
+        policy, settings, built_in = self.yielding_to([own]), own, Rollout()
+        for setting in filter(policy.holds, SETTINGS):
+            for field in SETTINGS[setting]:
+                value = getattr(policy, field)
                 settings = replace(settings, **{field: getattr(built_in, field) if value is None else value})
-        if self.is_default and settings.reload_bake_s is not None:
-            settings = replace(settings, reload_bake_s=max(settings.reload_bake_s, own.bake_s))
-        if self.is_default:
-            settings = replace(settings, bake_s=max(settings.bake_s, own.bake_s))
         return settings
 
 
@@ -75,3 +87,19 @@ DEFAULT_POLICY = GroupPolicy(
 def values_of(settings: Rollout, setting: str) -> tuple[object, ...]:
     """Return the fields of one of ``SETTINGS``."""
     return tuple(getattr(settings, field) for field in SETTINGS[setting])
+
+
+def is_stated(own: Rollout, setting: str) -> bool:
+    """Whether a host's files state one of ``SETTINGS``."""
+    return setting in own.stated_defaults or not _is_built_in(own, setting)
+
+
+def with_stated(own: Rollout, names: Container[str]) -> Rollout:
+    """Return a host's settings, after a table with these names was read into them."""
+    stated = (setting for setting in SETTINGS if setting in names or setting in own.stated_defaults)
+    return replace(own, stated_defaults=tuple(setting for setting in stated if _is_built_in(own, setting)))
+
+
+def _is_built_in(settings: Rollout, setting: str) -> bool:
+    """Whether one of ``SETTINGS`` has its built-in value."""
+    return values_of(settings, setting) == values_of(Rollout(), setting)

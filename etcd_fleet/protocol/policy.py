@@ -68,6 +68,8 @@ class Rollout:
     """A pause also holds a rollout that changes no key."""
     reload_bake_s: float | None = None
     """The bake time if no service was restarted; None for ``bake_s``. Only a group's policy sets it."""
+    stated_defaults: tuple[str, ...] = ()
+    """The settings that the host's files state with their built-in values. Other values are always stated."""
 
     @property
     def longest_bake_s(self) -> float:

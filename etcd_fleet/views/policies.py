@@ -13,13 +13,15 @@ from etcd_fleet.protocol.policy import Rollout, Wave, check_waves
 
 _AMOUNT = re.compile(r"([1-9][0-9]{0,5})|(100|[1-9][0-9]?)%")
 _DURATION = durations.Syntax("ms|s|m|h|d", number=r"[0-9]{1,6}(?:\.[0-9]{1,3})?")
-_NO_WAVES = "none"
+_NONE = "none"
 
 # --- reading; each function raises ValueError ---
 
 
 def parse_canary(text: str) -> dict[str, Any]:
-    """Return the fields for a number of canaries, or for their names with commas."""
+    """Return the fields for a number of canaries, for their names with commas, or for "none"."""
+    if text.strip().lower() == _NONE:
+        return {"canaries": 0}
     if re.fullmatch(r"[0-9]{1,6}", text):
         return {"canaries": int(text)}
     names = tuple(name.strip() for name in text.split(","))
@@ -44,7 +46,7 @@ def parse_duration(text: str) -> float:
 
 def parse_waves(text: str) -> tuple[Wave, ...]:
     """Return the waves of a text such as ``10%:5m:pause,50%``."""
-    if text == _NO_WAVES:
+    if text == _NONE:
         return ()
     waves = tuple(_parse_wave(part.strip()) for part in text.split(","))
     check_waves(waves)
@@ -80,7 +82,7 @@ def waves_text(waves: tuple[Wave, ...]) -> str:
     for wave in waves:
         bake = "" if wave.bake_s is None else f":{durations.duration(wave.bake_s)}"
         texts.append(f"{wave.hosts}{'%' * wave.is_percent}{bake}{':pause' * wave.pause}")
-    return ",".join(texts) or _NO_WAVES
+    return ",".join(texts) or _NONE
 
 
 def setting_texts(settings: Rollout) -> dict[str, str]:

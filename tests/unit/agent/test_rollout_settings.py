@@ -9,16 +9,18 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
+from etcd_agent.config.rollout_table import group_settings, resource_settings
+from etcd_agent.config.toml_table import read_toml
 from etcd_agent.model.settings import Rollout, Wave
 from etcd_agent.rollout.coordinator.driver import Coordinator
 from etcd_client import PermissionDenied
 from etcd_fleet.operator.actions import forget_exposures
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.status import lacks_canary, policy_warnings
-from etcd_fleet.protocol.codec import dump
+from etcd_fleet.protocol.codec import dump, load
 from etcd_fleet.protocol.group_policy import DEFAULT_POLICY, GroupPolicy
 from etcd_fleet.protocol.records import Member
-from etcd_fleet.views.policies import parse_canary, parse_concurrency, parse_waves, waves_text
+from etcd_fleet.views.policies import parse_canary, parse_concurrency, parse_waves, setting_texts, waves_text
 from tests.properties.fleet_host import PATHS
 from tests.properties.fleet_world import URGENT
 from tests.properties.memory_client import MemoryClient
@@ -83,7 +85,7 @@ def test_a_policy_with_fewer_stages_releases_no_pause():
 
 
 def test_the_default_policy_stops_a_bad_value_at_one_host_and_then_takes_a_quarter():
-    world = group(hosts=8, max_concurrent=1)
+    world = group(hosts=8, max_concurrent=1, bake_s=0.0)
     world.store_policy(DEFAULT_POLICY)
     world.oracles, world.ran, world.began = {}, lambda *_: None, lambda host: None
     world.put("/app/a", "bad")
@@ -99,10 +101,54 @@ def test_the_default_policy_stops_a_bad_value_at_one_host_and_then_takes_a_quart
 
 def test_the_default_policy_keeps_what_was_chosen_for_the_hosts():
     own = Rollout("web", 2, ("h0",), bake_s=60.0, waves=PAUSE)
-    assert DEFAULT_POLICY.applied_to(own) == replace(own, reload_bake_s=60.0, on_failure="undo")
-    assert DEFAULT_POLICY.applied_to(replace(own, bake_s=1.0)).bake_s == 30
+    assert DEFAULT_POLICY.applied_to(own) == replace(own, on_failure="undo")
+    assert DEFAULT_POLICY.applied_to(replace(own, bake_s=1.0)).bake_s == 1
     chosen = replace(DEFAULT_POLICY, is_default=False).applied_to(own)
     assert (chosen.canary, chosen.canaries, chosen.bake_s, chosen.waves) == ((), 1, 30, PAUSE)
+
+
+def stating(tmp_path, text, *, in_resource=""):
+    """Return the settings of a host with these lines in [rollout], as the coordinator reads them."""
+    (tmp_path / "agent.toml").write_text(f'group = "web"\n{text}')
+    (tmp_path / "app.toml").write_text(in_resource)
+    of_host = group_settings(read_toml(str(tmp_path / "agent.toml")), {})
+    return load(Rollout, dump(resource_settings(read_toml(str(tmp_path / "app.toml")), of_host)).encode())
+
+
+@pytest.mark.parametrize(
+    ("texts", "in_force"),
+    [
+        (["", ""], {}),
+        (['on_failure = "halt"\nmax_concurrent = 1'] * 2, {"on_failure": "halt", "max_concurrent": "1"}),
+        (["", "", 'on_failure = "halt"'], {"on_failure": "halt"}),
+        (["canary = 0", "canary = []"], {"canary": "0"}),
+        (['bake = "0s"'] * 2, {"bake": "0s"}),
+        (['bake = "0s"', 'bake = "5s"'], {"bake": "5s"}),
+        (['canary = 0\nbake = "0s"', 'canary = 0\nbake = "0s"', ""], {}),
+        (["", "", 'canary = ["h1"]\nbake = "10s"'], {"canary": "h1", "bake": "30s; 10s after a reload"}),
+    ],
+)
+def test_stated_values_outrank_the_default_policy(tmp_path, texts, in_force):
+    world = group(hosts=len(texts))
+    world.store_policy(DEFAULT_POLICY)
+    for host, text in zip(world.hosts, texts, strict=True):
+        world.policy = stating(tmp_path, text)
+        host.configure(URGENT)
+        host.wake("app")
+    world.run(5)
+    found = records(world).resources["app"].settings.settings
+    assert setting_texts(found) == setting_texts(DEFAULT_POLICY.applied_to(Rollout())) | in_force
+
+
+def test_a_resource_file_states_values_too(tmp_path):
+    own = stating(tmp_path, 'on_failure = "halt"\nmax_concurrent = 3', in_resource="max_concurrent = 1")
+    found = setting_texts(DEFAULT_POLICY.applied_to(own))
+    assert (found["on_failure"], found["max_concurrent"], found["canary"]) == ("halt", "1", "1")
+
+
+@pytest.mark.parametrize("text", ["none", "None", "0"])
+def test_no_canary_is_not_the_name_of_a_host(text):
+    assert parse_canary(text) == {"canaries": 0}
 
 
 @pytest.mark.parametrize("are_first_hosts_down", [False, True])

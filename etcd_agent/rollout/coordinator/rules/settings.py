@@ -7,7 +7,7 @@ let new hosts release a paused change, so the canaries, pauses and bake time of 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.waves import EVERY_HOST, size_of
@@ -21,13 +21,12 @@ from etcd_fleet.state.group import Group
 def settings_in_force(group: Group, resource: str) -> SettingsInForce:
     """Return the settings for the next decision, and the hosts whose own ones are overruled by others'."""
     state, statuses = group.resources[resource], group.living(resource)
-    policy = group.policy or GroupPolicy()
-    votes = Counter(status.policy for status in statuses.values())
-    candidates = [own for own, _ in votes.most_common()] or [Rollout()]
+    candidates = _by_votes(status.policy for status in statuses.values()) or [Rollout()]
     settings = _most_careful(candidates, len(statuses))
     if state.progress.is_open and state.settings is not None:
         settings = _keeping_stages(settings, state.settings.settings, len(statuses))
-    settings = policy.applied_to(settings)
+    policy = (group.policy or GroupPolicy()).yielding_to([*candidates, settings])
+    settings = replace(policy.applied_to(settings), stated_defaults=())
 
     wishes = {own: _shared_values(policy.applied_to(own)) for own in candidates}
     other_templates = _other_templates(group, resource)
@@ -40,6 +39,15 @@ def settings_in_force(group: Group, resource: str) -> SettingsInForce:
     return SettingsInForce(
         settings, overruled=tuple(sorted(overruled)[:MOST_NAMES]), other_templates=other_templates
     )
+
+
+def _by_votes(of_hosts: Iterable[Rollout]) -> list[Rollout]:
+    """Return the different settings of hosts, those with the most common values first."""
+    counts = Counter(of_hosts)
+    votes: Counter[Rollout] = Counter()
+    for own, count in counts.items():
+        votes[replace(own, stated_defaults=())] += count
+    return sorted(counts, key=lambda own: -votes[replace(own, stated_defaults=())])
 
 
 def _other_templates(group: Group, resource: str) -> tuple[str, ...]:
