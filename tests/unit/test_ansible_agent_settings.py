@@ -13,7 +13,7 @@ import pytest
 TEMPLATE = Path(__file__).parents[2] / "packaging/ansible/etcd_py/templates/agent.toml.j2"
 
 
-def written(settings, *, setup=True):
+def written(settings, *, setup=True, version="0.6.0.post20270101000000"):
     environment = jinja2.Environment(trim_blocks=True, undefined=jinja2.StrictUndefined)
     environment.filters |= {
         "bool": bool,
@@ -23,6 +23,7 @@ def written(settings, *, setup=True):
     text = environment.from_string(TEMPLATE.read_text()).render(
         _member_addresses=["10.0.0.1"],
         _metrics_address="127.0.0.1",
+        _agent_version={"stdout": f"etcd-py-agent, version {version}"},
         inventory_hostname="web1",
         etcd_py_setup=setup,
         etcd_py_agent_group="web",
@@ -50,3 +51,9 @@ def test_an_invited_host_answers_plans_unless_its_settings_forbid_it(settings, a
 
 def test_a_host_with_certificates_gets_only_the_given_settings():
     assert written("[rollout]\ngroup = 'web'\n", setup=False)["rollout"] == {"group": "web"}
+
+
+@pytest.mark.parametrize("settings", ["", "[rollout]\ngroup = 'web'\n"])
+@pytest.mark.parametrize(("version", "is_known"), [("0.4.0.post1", False), ("0.5.0", True), ("0.10.1", True)])
+def test_a_host_gets_only_settings_that_its_agent_knows(settings, version, is_known):
+    assert ("answer_plans" in written(settings, version=version)["rollout"]) == is_known
