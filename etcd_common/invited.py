@@ -7,6 +7,8 @@ import secrets
 
 HOST_PREFIX = "agent-"
 """Begins the name of each invited host's user."""
+GROUP_ROLE_PREFIX = "group-"
+"""Begins the name of the role that the agents of a group share."""
 
 _PASSWORD_BYTES = 24
 _PASSWORD = re.compile(rb"[0-9a-f]{%d}" % (2 * _PASSWORD_BYTES))

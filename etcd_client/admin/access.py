@@ -19,6 +19,7 @@ from typing import Any
 
 from etcd_client.admin.permissions import KINDS, OPEN_END, ROOT, AccessError, Permission, Span
 from etcd_client.types import prefix_range_end
+from etcd_common.implied_permissions import implied_by
 from etcd_common.textfiles import TextError
 from etcd_common.textfiles.toml_text import parse_toml
 
@@ -57,7 +58,8 @@ def plan(now: Access, wanted: Access) -> list[Change]:
 
 
 def _of_roles(now: Access, wanted: Access) -> tuple[list[Change], list[Change]]:
-    added, removed = [], []
+    added: list[Change] = []
+    removed: list[Change] = []
     for role, permissions in sorted(wanted.roles.items()):
         before = now.roles.get(role)
         if before is None:
@@ -70,12 +72,21 @@ def _of_roles(now: Access, wanted: Access) -> tuple[list[Change], list[Change]]:
             former = kinds.get(each.span)
             text = f"~ role {role}: {each}, not {former}" if former else f"+ role {role}: {each}"
             added.append(Change("grant_permission", (role, each), text))
-        for each in sorted((before or frozenset()) - permissions):
-            if each.span not in spans:
-                removed.append(Change("revoke_permission", (role, each.span), f"- role {role}: {each}"))
+        revoked = sorted(each for each in before or () if each.span not in spans)
+        removed += _revocations(role, revoked, permissions)
     for role in sorted(now.roles.keys() - wanted.roles.keys() - {ROOT}):
         removed.append(Change("delete_role", (role,), f"- role {role}"))
     return added, removed
+
+
+def _revocations(role: str, revoked: Sequence[Permission], kept: frozenset[Permission]) -> Iterator[Change]:
+    """Revoke permissions, and grant again what the server takes away with them although it is to be kept."""
+    held = {(each.span.key, each.span.range_end): each.kind for each in (*revoked, *kept)}
+    for each in revoked:
+        yield Change("revoke_permission", (role, each.span), f"- role {role}: {each}")
+        for span in implied_by((each.span.key, each.span.range_end), role, held):
+            if (implied := Permission(held[span], Span(*span))) in kept:
+                yield Change("grant_permission", (role, implied), f"= role {role}: {implied}")
 
 
 def _of_users(now: Access, wanted: Access) -> tuple[list[Change], list[Change]]:

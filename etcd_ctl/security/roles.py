@@ -114,6 +114,8 @@ def revoke_permission(
 ) -> None:
     """Revoke a permission. The keys must be given as they were granted.
 
+    With a prefix, a role of `invite` also loses what was granted beside that prefix: its key and proposals.
+
     \b
     Example:
       etcd-pyctl --user root role revoke-permission reader --prefix /app/

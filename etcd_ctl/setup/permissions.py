@@ -1,4 +1,7 @@
-"""What groups, agents, programs and operators may do, with the default prefixes of agent.toml. Pure."""
+"""What groups, agents, programs and operators may do, with the default prefixes of agent.toml. Pure.
+
+What is granted beside a prefix must end with that prefix: see `etcd_common/implied_permissions.py`.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from etcd_client.admin.permissions import Permission, Span
 from etcd_client.internal_keys import AGENTS, LAST_GOOD, PROPOSALS, SCHEMAS
 from etcd_client.ops import prefix_of
+from etcd_common.invited import GROUP_ROLE_PREFIX
 from etcd_fleet.operator.roles import to_follow
 from etcd_fleet.protocol.paths import Paths, host_key, key_part, plan_requests
 from etcd_fleet.setup import SetupError
@@ -18,7 +22,7 @@ _PLANS = f"{AGENTS}/plan"
 
 
 def group_role(group: str) -> str:
-    return f"group-{checked_name(group)}"
+    return GROUP_ROLE_PREFIX + checked_name(group)
 
 
 def paths_of(group: str) -> Paths:

@@ -14,8 +14,11 @@ import requests
 from google.protobuf.message import Message
 
 from etcd_client import Client
+from etcd_client.admin.permissions import Span
 from etcd_client.admin.users import Users
 from etcd_common.invited import new_password, own_role
+from etcd_ctl.setup.permissions import of_group
+from etcd_fleet.setup.accounts import Accounts
 from etcd_server.api.levels import FIRST_LEVEL_NESTED
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.version import VERSION
@@ -337,3 +340,29 @@ def test_an_invited_host_gets_a_cheap_hash_and_can_go_back_with_it(earlier, tmp_
         assert error_of(server, f"{AUTH}/Authenticate", login) == ""
         assert server.stop() == 0
     assert has_cheap_hash()
+
+
+def test_members_of_both_releases_agree_on_a_revoked_prefix(earlier: list[str], tmp_path: Path) -> None:
+    def assert_all_hold(*prefixes: str) -> None:
+        for member in cluster.members:
+            with Client(member.url) as client:
+                assert set(Users(client).permissions_of("group-web")) == set(of_group("web", prefixes, []))
+
+    with cluster_of(earlier, tmp_path) as cluster:
+        new, old, _ = cluster.members
+        if not has_users(old):
+            return
+        restart(cluster, new, THIS)
+        make_leader(cluster, old)
+        with Client(new.url) as client:
+            Accounts(client).grant("group-web", of_group("web", ["/pay/", "/shop/"], []))
+            Users(client).revoke_permission("group-web", Span(b"/pay/", b"/pay0"))
+        assert_all_hold("/shop/")
+        make_leader(cluster, new)
+        with Client(old.url) as client:
+            users = Users(client)
+            for span in (Span(b"/shop/", b"/shop0"), Span(b"/shop")):
+                users.revoke_permission("group-web", span)
+            restart(cluster, old, THIS)
+            wait_until(lambda: "/shop" not in str(users.permissions_of("group-web")), "the last revocation")
+        assert_all_hold()

@@ -15,9 +15,11 @@ from __future__ import annotations
 
 import base64
 import binascii
+from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from etcd_common.implied_permissions import Held, Range, has_managed_name, implied_by, orphaned
 from etcd_server.api import errors
 from etcd_server.api.encoding import bytes_field
 from etcd_server.api.proto import auth_pb2, command_pb2, rpc_pb2
@@ -30,12 +32,18 @@ ROOT = "root"
 Session = tuple[str, str, int]
 """A simple token that has been assigned: (token, user, revision of the auth store)."""
 
+_KINDS: Mapping[int, str] = {number: name.lower() for name, number in auth_pb2.Permission.Type.items()}
+_MAX_REMEMBERED = 1000
+
 
 class AuthStore:
     """Users and roles as of the last applied entry.
 
     enabled: authentication is on. revision: counts the changes of users and roles; 1 in a new store, as in
     etcd. stamp: another number after each change of either.
+
+    lapsed: (role, range) of the latest implied permissions whose prefix was revoked. It is not stored,
+    so nothing that is applied may depend on it.
     """
 
     def __init__(self, tables: AuthTables) -> None:
@@ -45,6 +53,7 @@ class AuthStore:
         self.stamp = 2 * self.revision + self.enabled
         self._permissions: dict[str, Permissions] = {}
         self._sessions: list[Session] = []
+        self.lapsed: deque[tuple[str, Range]] = deque(maxlen=_MAX_REMEMBERED)
         self._handlers: Mapping[str, Callable[[Any], None]] = {
             "enable": self._enable,
             "disable": self._disable,
@@ -132,6 +141,10 @@ class AuthStore:
             )
             for row in self._tables.permissions(role)
         ]
+
+    def held_by(self, role: str) -> Held:
+        """The kind of each permission of a role, by range; empty for an unknown role."""
+        return {(row.key, row.range_end): _KINDS.get(row.kind, "") for row in self._tables.permissions(role)}
 
     def content(self) -> bytes:
         """Everything that is replicated, password hashes included, for comparing members."""
@@ -305,9 +318,16 @@ class AuthStore:
     def _role_revoke_permission(self, request: rpc_pb2.AuthRoleRevokePermissionRequest) -> None:
         """Take a permission from a role. Raises RoleNotFound, PermissionNotGranted."""
         self._check_role(request.role)
+        if has_managed_name(request.role):
+            self._note_lapsed(request.role, (request.key, request.range_end))
         if not self._tables.delete_permission(request.role, request.key, request.range_end):
             raise errors.PermissionNotGranted
         self._changed(*self._tables.users_of(request.role))
+
+    def _note_lapsed(self, role: str, revoked: Range) -> None:
+        held = self.held_by(role)
+        lapsed = [revoked] if revoked in orphaned(role, held) else implied_by(revoked, role, held)
+        self.lapsed.extend((role, span) for span in lapsed)
 
 
 def encode_hash(password_hash: str) -> str:

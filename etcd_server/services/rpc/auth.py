@@ -18,6 +18,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from etcd_common.implied_permissions import has_managed_name, implied_by
 from etcd_common.invited import has_generated_form, own_role
 from etcd_server.api import errors
 from etcd_server.api.levels import FOURTH_LEVEL
@@ -39,6 +40,7 @@ from etcd_server.services.turn.proposals import AUTH
 
 PREFIX = "/etcdserverpb.Auth/"
 WithPassword = rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest
+Revocation = rpc_pb2.AuthRoleRevokePermissionRequest
 Received = tuple[rpc_pb2.AuthenticateRequest, Caller]
 
 
@@ -73,6 +75,26 @@ class Auth(Service):
     def _propose(self, kind: str, request: Message, call_id: int, caller: Caller) -> None:
         command = command_pb2.AuthCommand(**{kind: request})  # type: ignore[arg-type]
         self._state.propose(AUTH, command, call_id, caller)
+
+    def revoke_permission(self, calls: Calls) -> None:
+        """As `change`. A role of `invite` also loses the permissions that came with a prefix."""
+        for call_id, request, caller in calls:
+            if has_managed_name(request.role):
+                self._reads.gathered.append((partial(self._revoke_with_implied, caller), call_id, request))
+            else:
+                self._propose("role_revoke_permission", request, call_id, caller)
+
+    def _revoke_with_implied(self, caller: Caller, call_id: int, request: Revocation) -> None:
+        """Propose an ordinary revocation for each permission, so that all releases apply the same."""
+        auth, role, span = self._state.machine.auth, request.role, (request.key, request.range_end)
+        held = auth.held_by(role)
+        if span not in held and (role, span) in auth.lapsed and auth.has_role(role):
+            self._state.reply(call_id)  # Scripts revoke the prefix, and then each implied permission.
+            return
+        self._propose("role_revoke_permission", request, call_id, caller)
+        for key, range_end in implied_by(span, role, held):
+            implied = Revocation(role=role, key=key, range_end=range_end)
+            self._state.propose(AUTH, command_pb2.AuthCommand(role_revoke_permission=implied), None, caller)
 
     def change_with_password(self, kind: str, calls: Calls) -> None:
         """As `change`, for requests with a password, which is hashed first."""
@@ -233,7 +255,7 @@ class Auth(Service):
         PREFIX + "RoleList": _reading(role_list),
         PREFIX + "RoleDelete": _changing("role_delete"),
         PREFIX + "RoleGrantPermission": _changing("role_grant_permission"),
-        PREFIX + "RoleRevokePermission": _changing("role_revoke_permission"),
+        PREFIX + "RoleRevokePermission": Handler(revoke_permission),
     }
 
 
