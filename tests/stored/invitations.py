@@ -62,6 +62,9 @@ class Site:
         self.ctl(*root, "put", "/shop/value", "before")
         for name, words in INVITED.items():
             (self.folder / f"{name}.invite").write_text(self.ctl(*root, "invite", *words.split()))
+        self.ctl(*root, "grant", "web", "--read", "/revoked/")
+        self.ctl(*root, "role", "revoke-permission", "group-web", "--prefix", "/revoked/")
+        self.ctl(*root, "role", "revoke-permission", "group-web", "/revoked")
         self.ctl("join", "ann.invite")
         self.ctl(*root, "profile", "save", "admin")
         self.ctl("profile", "use", "default")

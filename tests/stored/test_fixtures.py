@@ -24,7 +24,7 @@ from etcd_server.storage.schema import STATE_SCHEMA_VERSION
 from etcd_server.storage.verify import verify
 from tests import markdown
 from tests.live import ROOT, LiveServer
-from tests.stored import content, holds, proposals, unfinished
+from tests.stored import content, holds, probes, proposals, unfinished
 from tests.stored.agent import Agent
 from tests.stored.content import Api
 from tests.stored.invitations import Site
@@ -41,6 +41,7 @@ WITH_ALL_FEATURES = [name for name in RELEASES if name != "7cd90b6"]
 WITH_WAVES = [name for name in WITH_ALL_FEATURES if name != "8e58883"]
 WITH_PROPOSALS = [name for name in WITH_WAVES if name != "0b0d05f9"]
 WITH_INVITATIONS = [name for name in WITH_PROPOSALS if name != "39896998"]
+WITH_POLICIES = [name for name in WITH_INVITATIONS if name != "c8cd30a3"]
 ENDS = ("stopped", "killed")
 
 
@@ -119,23 +120,40 @@ def test_an_encrypted_data_directory(tmp_path: Path, name: str, end: str) -> Non
 
 @pytest.mark.parametrize("name", WITH_ALL_FEATURES)
 def test_an_archive_is_verified_continued_and_restored(tmp_path: Path, name: str) -> None:
-    expected, archive = unpack(name, tmp_path), tmp_path / "archive"
+    assert_archive_is_whole(tmp_path / "archive", unpack(name, tmp_path), "plain")
+
+
+@pytest.mark.parametrize("name", WITH_POLICIES)
+def test_an_encrypted_archive(tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not (ENCRYPTION / "apsw").exists():
+        pytest.skip(f"{ENCRYPTION}: missing; scripts/setup.sh test installs it")
+    expected, archive, key = unpack(name, tmp_path), tmp_path / "encrypted-archive", tmp_path / "archive.key"
+    assert b"/last" not in b"".join(files_of(archive).values())
+    monkeypatch.setenv("PYTHONPATH", str(ENCRYPTION))
+    monkeypatch.setenv("ETCD_ARCHIVE_KEY_FILE", str(key))
+    keys = ("--archive-key-file", str(key), "--data-key-file", str(tmp_path / "data.key"))
+    assert_archive_is_whole(archive, expected, "encrypted", *keys)
+
+
+def assert_archive_is_whole(archive: Path, expected: Any, part: str, *key_flags: str) -> None:
+    """Verify the archive, let the member of the fixture's `part` continue it, and restore it."""
+    folder = archive.parent
     before = files_of(archive)
     utility("backup", "verify", archive)
     assert files_of(archive) == before
-    flags = ["--archive-dir", str(archive)]
-    with LiveServer(tmp_path, data_dir=tmp_path / "plain/stopped", flags=flags) as server:
+    flags = ["--archive-dir", str(archive), *key_flags]
+    with LiveServer(folder, data_dir=folder / part / "stopped", flags=flags) as server:
         put(server, expected, b"continued")
         latest = content.read(server.url, expected["features"])
     utility("backup", "verify", archive)
     assert [path.name for path in archive.glob("base-*")] == [n for n in before if n.startswith("base-")]
-    restored = LiveServer(tmp_path)
+    restored = LiveServer(folder)
     member = ["--name", "m1", "--initial-cluster", f"m1={restored.peer_url}", "--data-dir", restored.data_dir]
     utility("backup", "restore", archive, "--initial-advertise-peer-urls", restored.peer_url, *member)
     with restored:
         found = content.read(restored.url, expected["features"])
     assert found | {"cluster": None} == latest | {"cluster": None}
-    assert found["keys by revision"][:-1] == expected["plain"]["keys by revision"]
+    assert found["keys by revision"][:-1] == expected[part]["keys by revision"]
 
 
 def with_the_fields_of(recorded: Any, found: Any) -> Any:
@@ -252,6 +270,53 @@ def test_saved_logins_work_and_open_invitations_can_be_used(tmp_path: Path, name
         for host in ("web2", "pool"):
             site.join_agent(host)
             assert site.applied_by(host) == "of bob"
+
+
+@pytest.mark.parametrize("name", WITH_POLICIES)
+def test_a_group_keeps_no_permission_of_a_revoked_prefix(tmp_path: Path, name: str) -> None:
+    unpack(name, tmp_path)
+    with LiveServer(tmp_path, name="invited") as server:
+        if name == "d20b7092":
+            wait_until(lambda: "/_proposals/revoked/" in server.output, "the warning")
+        held = proposals.ctl(PROGRAMS, server.url, "--user=root:secret", "role", "get", "group-web").stdout
+    assert "/_proposals/shop/" in held and "/revoked" not in held
+
+
+@pytest.mark.parametrize("name", WITH_POLICIES)
+def test_a_policy_stays_in_force(tmp_path: Path, name: str) -> None:
+    expected = unpack(name, tmp_path)["policy"]
+    with LiveServer(tmp_path, name="policy") as server:
+        group = Group(PROGRAMS, tmp_path / "agent/policy", server.url)
+        assert with_the_fields_of(expected, group.records() | {"policy": group.policy()}) == expected
+        with group.running(*HOSTS):
+            group.await_pause("new", 2)
+            group.promote_until("new", len(HOSTS))
+            Api(server.url).call("kv/put", key=b"/app/value", value=b"next")
+            group.await_pause("next", 2)
+
+
+@pytest.mark.parametrize("name", WITH_POLICIES)
+def test_a_change_waits_until_its_probe_passes(tmp_path: Path, name: str) -> None:
+    unpack(name, tmp_path)
+    with LiveServer(tmp_path, name="probes") as server:
+        agent = probes.agent_of(PROGRAMS, tmp_path, server.url)
+        for value in ("old\n", "new\n"):
+            agent.write("reachable", value)
+            agent.run("once", fails=value == "old\n")
+            assert (agent.folder / "probed.conf").read_text() == value
+
+
+@pytest.mark.parametrize("name", WITH_POLICIES)
+def test_no_field_of_a_service_record_is_lost(tmp_path: Path, name: str) -> None:
+    unpack(name, tmp_path)
+    fields: set[str] = set()
+    for path in tmp_path.rglob("service.json"):
+        stored = json.loads(path.read_text())
+        manifest, known = record_file.read_manifest(path.with_name("manifest.json").read_bytes())
+        written = record_file.service_text(manifest, record_file.read_service(stored, manifest, known))
+        assert with_the_fields_of(stored, json.loads(written)) == stored, path
+        fields.update(stored)
+    assert fields >= {"owed", "probations", "hold", "attempts", "failed_reload"}
 
 
 def test_a_manifest_of_the_first_format() -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.stored.packing import WORKING_DIRECTORY
+from tests.stored.proposals import ctl
 from tests.waiting import WAIT_S, wait_until
 
 HOSTS = ("a", "b", "c")
@@ -69,6 +70,16 @@ class Group:
     def records(self) -> dict[str, Any]:
         """What the commands show of the open rollout and of the earlier ones."""
         return {command: json.loads(self.rollout(command, "--json")) for command in ("status", "history")}
+
+    def policy(self) -> Any:
+        """What `group show` says of the policy and of the settings in force."""
+        return json.loads(ctl(Path(self._program).parent, self._url, "group", "show", "web", "--json").stdout)
+
+    def await_pause(self, value: str, hosts: int) -> None:
+        def is_paused() -> bool:
+            return len(self.hosts_with(value)) == hosts and "PAUSED" in self.rollout("status")
+
+        wait_until(is_paused, f"the pause with {value} on {hosts} hosts")
 
     def values(self) -> list[str]:
         """What the hosts' files contain, sorted."""

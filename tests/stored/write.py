@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.servers import Server
-from tests.stored import content, holds, proposals, unfinished
+from tests.stored import content, holds, probes, proposals, unfinished
 from tests.stored.agent import Agent
 from tests.stored.content import PASSWORDS, Api, encoded
 from tests.stored.invitations import Site
@@ -109,7 +109,15 @@ def write_encrypted(programs: Path, folder: Path, features: Collection[str]) -> 
     shutil.copytree(folder / "plain/stopped", server.data_dir)
     rekey = [programs / "etcd-py", "rekey", server.data_dir, "--new-data-key-file", key]
     subprocess.run(rekey, env=environment, check=True, timeout=WAIT_S)
+    if has_archive := has_command(programs / "etcd-pyutl", "backup", "rekey"):
+        archive, archive_key = folder / "encrypted-archive", folder / "archive.key"
+        archive.mkdir()
+        archive_key.touch(0o600)
+        archive_key.write_text("fedcba9876543210" * 4)
+        server.add_flags("--archive-dir", str(archive), "--archive-key-file", str(archive_key))
     with server:
+        if has_archive:  # The last key is then only in a segment.
+            wait_until(lambda: list(archive.glob("base-*.db")), "a base copy")
         api = Api(server.url)
         api.log_in("root")
         return kill_and_stop(server, api, folder / "encrypted", features)
@@ -190,6 +198,26 @@ def write_changes(programs: Path, folder: Path) -> dict[str, Any]:
         return group.records()
 
 
+def write_policy(programs: Path, folder: Path) -> dict[str, Any]:
+    """A rollout that a policy has paused after two hosts, where agent.toml says one; returns the records."""
+    with Server([str(programs / "etcd-py")], folder, name="policy") as server:
+        api, group = Api(server.url), Group(programs, folder / "agent/policy", server.url)
+        api.call("kv/put", key=b"/app/value", value=b"good")
+        with group.running(*HOSTS):
+            group.promote_until("good", len(HOSTS))
+            words = "group set web --canary a --waves 2:pause,100% --bake 200ms --reload-bake 100ms"
+            words += " --max-concurrent 50% --max-failures 1 --on-failure undo -m careful"
+            proposals.ctl(programs, server.url, *words.split()).check_returncode()
+            api.call("kv/put", key=b"/app/value", value=b"new")
+            group.await_pause("new", 2)
+        return group.records() | {"policy": group.policy()}
+
+
+def write_probes(programs: Path, folder: Path) -> None:
+    with Server([str(programs / "etcd-py")], folder, name="probes") as server:
+        probes.write(probes.agent_of(programs, folder, server.url), Api(server.url))
+
+
 def write_unfinished(programs: Path, folder: Path) -> dict[str, Any]:
     """Probations, pending reloads and retries; returns how the release goes on with a copy of them."""
     with Server([str(programs / "etcd-py")], folder, name="unfinished") as server:
@@ -229,6 +257,9 @@ def main(programs: Path, name: str) -> None:
             write_invitations(programs, folder)
             expected["changes"] = write_changes(programs, folder)
             expected["unfinished"] = write_unfinished(programs, folder)
+        if has_command(programs / "etcd-pyctl", "group", "set"):
+            expected["policy"] = write_policy(programs, folder)
+            write_probes(programs, folder)
         (folder / EXPECTED).write_text(json.dumps(expected, indent=1))
         print(pack(folder, name))
 
