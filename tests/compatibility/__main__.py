@@ -53,8 +53,7 @@ ABOUT_THE_SOURCE = """
 *::test_the_pages_that_the_product_names_exist *_use_the_standard_terms
 *::test_every_hook_has_a_test_here* *::test_the_excerpts_are_those_of_logrotate
 *::test_no_other_module_creates_verbatim_text
-*::test_help_lists_every_command *::test_the_commands_of_the_agent *::test_every_setting_of_*
-*::test_every_documented_hook_exists
+*::test_help_lists_every_command
 """
 """These import nothing private, but they examine the repository or the inside of a program, or demand that
 the release's manual has all that exists today."""
