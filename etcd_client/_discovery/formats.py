@@ -1,7 +1,7 @@
 """Reads the value of a registration, in the formats of etcd and of the common frameworks. Pure.
 
-A service may keep settings beside its registrations, such as the host and port of its database. A value is such
-a setting if it has no lease, and a field beyond its format that only settings have, such as a user.
+A service may keep settings beside its registrations, such as the host and port of its database. A value is
+such a setting if it has no lease, and a field beyond its format that only settings have, such as a user.
 
 Invariant: any text gives an address and metadata, or a ValueError.
 """
