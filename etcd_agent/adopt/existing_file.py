@@ -17,6 +17,10 @@ from etcd_common.display.sizes import counted
 _SETTING = re.compile(r"""\s*(?:export\s+|-\s+)?["']?([A-Za-z_][\w.-]*)["']?\s*(?:=>?\s*[^=\s]|:(?:\s|\Z))""")
 _MEMBER = re.compile(r'[{,]\s*"([A-Za-z_][\w.-]*)"\s*:')
 _NO_SETTING = re.compile(r"\s*(?:[#;].*|//.*|\W*)")
+_SHELL_ASSIGNMENT = re.compile(r"\s*(?:export\s+)?\w+=")
+_QUOTED_OR_COMMENT = re.compile(r"""\\.|'[^']*'?|"(?:[^"\\]|\\.)*"?|\s#.*""")
+_FURTHER_VARIABLE = re.compile(r"[\s;]([A-Z_][A-Z0-9_]*)=[^=\s]")
+_DOTTED_YAML = re.compile(r"(\w+(?:\.\w+)+): ")
 _MOST_NAMES = 20
 
 
@@ -43,9 +47,12 @@ def losses(old: bytes, new: bytes) -> str:
 
     The result has no value. A setting that gets another value is not lost: that is what its key is for.
     """
-    old_lines, new_lines = (content.decode(errors="replace").splitlines() for content in (old, new))
+    old_lines, new_lines = (content.decode("utf-8-sig", "replace").splitlines() for content in (old, new))
     kept_lines = {line.strip() for line in new_lines}
     kept_names = {name for line in new_lines for name in _names(line)}
+    # Spring reads a name with dots like nested names.
+    dotted = filter(None, map(_DOTTED_YAML.match, new_lines))
+    kept_names |= {part for found in dotted for part in found[1].split(".")}
     gone = [line for line in old_lines if line.strip() not in kept_lines and not _NO_SETTING.fullmatch(line)]
     names = list(dict.fromkeys(name for line in gone for name in _names(line) if name not in kept_names))
     parts = names[:_MOST_NAMES]
@@ -56,7 +63,15 @@ def losses(old: bytes, new: bytes) -> str:
     return ", ".join(parts)
 
 
+def has_settings(content: bytes) -> bool:
+    """Whether a line sets a name, unlike the lines of a password file, or a bare URL."""
+    lines = content.decode(errors="replace").splitlines()
+    return any(_names(line) for line in lines)
+
+
 def _names(line: str) -> list[str]:
     """Return the names that a line sets, in the usual formats of configuration files."""
     found = _SETTING.match(line)
+    if found and _SHELL_ASSIGNMENT.match(line):
+        return [found[1], *_FURTHER_VARIABLE.findall(_QUOTED_OR_COMMENT.sub("-", line))]
     return [found[1]] if found else _MEMBER.findall(line)

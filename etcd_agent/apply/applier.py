@@ -151,6 +151,14 @@ class ResourceApplier:
         with self._concealed(resource, snapshot):
             return prober.preview(prober.compare(plan, snapshot))
 
+    def conflicts(self, resource: Resource, file: RenderedFile, present: bytes, keys: Snapshot) -> list[str]:
+        """The plugins' objections to putting a rendered file into the content ``present``."""
+        texts = {"rendered": file.content, "present": present}
+        found = self._plugins.veto(
+            "agent_conflicts", resource=resource, dest=file.dest, snapshot=keys, **texts
+        )
+        return list(map(str, found))
+
     def denials(
         self, resource: Resource, plan: Plan | None = None, snapshot: Snapshot | None = None
     ) -> list[Denial]:

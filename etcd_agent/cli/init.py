@@ -1,7 +1,7 @@
 """``etcd-py-agent init``: from a sample to a working configuration, and its first plan.
 
-It writes all files or none: if the result does not load, or a person declines it, the previous files are
-restored. It writes no key and no destination, and restarts the agent only with ``--start``.
+It writes all files or none: if the result does not load, or would harm a file without consent, the previous
+files are restored. It writes no key and no destination, and restarts the agent only with ``--start``.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from etcd_agent.cli.agent_setup import (
     warn_of_hidden,
 )
 from etcd_agent.cli.init_files import Destinations, exposed_secrets, warn
+from etcd_agent.cli.init_harm import harm_to
 from etcd_agent.cli.samples import OWN_TEMPLATE, Sample, is_same_request, samples, template_text
 from etcd_agent.cli.selinux import show_denials
 from etcd_agent.cli.support import CHANGES, read, selected, store_of
@@ -103,7 +104,15 @@ def _plugins() -> dict[str, Sample]:
     metavar="URL",
     help="must answer 200 after each reload, or the change is rolled back",
 )
-@click.option("--yes", is_flag=True, help="do not ask if a part of an existing target would be lost")
+@click.option(
+    "--variable",
+    "variables",
+    metavar="NAME=FIELD",
+    multiple=True,
+    help="with --plugin database: a name to write instead of the usual names, as in DB_USER=user; "
+    "may be repeated",
+)
+@click.option("--yes", is_flag=True, help="go on if an existing target would lose a part or keep its login")
 @click.option("--plan/--no-plan", default=True, help="connect to the store and show the plan (default)")
 @click.option("--force", is_flag=True, help="overwrite a resource file, template or drop-in that differs")
 @START
@@ -120,11 +129,16 @@ def init(context: click.Context, /, **options: Any) -> None:
     no longer readable by all. With --plugin database, an environment or properties file also keeps its other
     lines. With files, database and prometheus, the name of the target chooses the format, as in app.yaml.
 
+    If a database's lines would harm other settings of the target, or would not be in force there, init names
+    the lines and changes nothing, unless you confirm or give --yes. The same holds if --start would remove
+    settings with --plugin files or environment.
+
     If the store has no keys below the prefix yet, the plan uses example keys. The checks are repeated inside
     the sandbox of the agent's unit. If the new configuration does not load, the old one is restored. To try
     the agent without root, point --config into an empty folder.
 
-    Exit status 0: done; 3 or 4: the files are written, but a check failed or the store is unreachable.
+    Exit status 0: done; 1: an error, or a refused target; 3 or 4: the files are written, but a check failed
+    or the store is unreachable.
 
     \b
     Examples:
@@ -147,6 +161,10 @@ def init(context: click.Context, /, **options: Any) -> None:
     target = _target_for(sample, options)
     preparation = [*targets.doubts(options["plugin"], target, sample.source), *sample.preparation(target)]
     sample = sample.adapted(options["prefix"] or sample.prefix, target)
+    if options["variables"]:
+        if sample.plugin != "database":
+            raise click.UsageError("expected --variable only with --plugin database", context)
+        sample = sample.with_variables(options["variables"])
     destinations = Destinations.of(sample, _units(options))
     sample = destinations.fitted(sample)
     with ExitStack() as undo:
@@ -178,13 +196,15 @@ def init(context: click.Context, /, **options: Any) -> None:
         status, examples, found = _first_plan(place, config, applier, resource, examples)
     if not options["plan"] or status == StoreError.exit_status:  # otherwise the plan has shown them
         show_denials(applier.denials(resource))
-    harm = list(destinations.harm(resource, foreign, found))
-    for warning in (*exposed_secrets(found), *destinations.unreadable(resource), *harm):
+    starts_agent = options["start"] and not status and not preparation
+    harm = harm_to(foreign, applier, sample, found or Preview(resource), starts_agent=starts_agent)
+    doubts = [*destinations.lost_access(resource, foreign), *harm.lines]
+    for warning in (*exposed_secrets(found), *destinations.unreadable(resource), *doubts):
         warn(warning)
-    if harm and not options["yes"] and terminal.is_interactive():
+    if doubts and not options["yes"] and (harm.needs_consent or terminal.is_interactive()):
         _confirm(written)
     steps = list(_next_steps(place, config, resource, examples, preparation, failed=status != 0))
-    if options["start"] and not status and not preparation:
+    if starts_agent:
         start(place)
     else:
         if options["start"]:
@@ -207,11 +227,13 @@ def _try_health(health: Health) -> None:
 
 
 def _confirm(written: ExitStack) -> None:
-    """Ask whether to go on. Otherwise restore the files, also after Ctrl-C, and end the command."""
+    """Go on if a person agrees. Otherwise restore the files, also after Ctrl-C, and end the command."""
     with written:
-        if terminal.is_confirmed("Let the agent write the file nevertheless?"):
+        if terminal.is_interactive() and terminal.is_confirmed("Let the agent write the file nevertheless?"):
             written.pop_all()
             return
+    if not terminal.is_interactive():
+        echo("Follow the warnings above, choose another --target, or go on with --yes.", err=True)
     echo("Nothing was changed.", err=True)
     sys.exit(1)
 

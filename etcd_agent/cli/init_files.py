@@ -1,4 +1,4 @@
-"""What ``init`` tells about the files that the agent will write: losses, lost access, and exposed secrets."""
+"""What ``init`` tells about the files that the agent will write: lost access, and exposed secrets."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from etcd_agent.adopt import existing_file, readers
+from etcd_agent.adopt import readers
 from etcd_agent.adopt.readers import Reader
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.preview import Preview
@@ -65,21 +65,11 @@ class Destinations:
             if state.content.strip() and dest not in written
         }
 
-    def harm(
-        self, resource: Resource, foreign: Mapping[str, FileState], found: Preview | None
-    ) -> Iterator[str]:
-        """Yield what the first apply would take from the files ``foreign``."""
-        planned = {file.dest: file.content for file in found.plan.files} if found and found.plan else {}
-        shares_file = any(
-            settings.get("keep_other_lines") or settings.get("managed_block")
-            for settings in resource.plugins.values()
-        )
+    def lost_access(self, resource: Resource, foreign: Mapping[str, FileState]) -> Iterator[str]:
+        """Yield a line for each of the files ``foreign`` that unknown readers could no longer open."""
         for template in resource.templates:
             if (state := foreign.get(dest := template.dest)) is None:
                 continue
-            if not shares_file and (lost := existing_file.losses(state.content, planned.get(dest, b""))):
-                what = "and no key gives" if dest in planned else "so keys must give"
-                yield f"the agent will replace all of {dest}, {what} this part of it: {lost}"
             if template.sensitive and state.mode & stat.S_IROTH and not self.has_units:
                 yield (
                     f"{dest} will no longer be readable by all; if another user than its owner opens it, "

@@ -149,6 +149,10 @@ class Sample:
             return self
         return Sample(with_settings(self.text, {"plugins.database.keep_other_lines": True}, self.target))
 
+    def with_variables(self, variables: Sequence[str]) -> Sample:
+        """The sample of the plugin "database" that writes these ``NAME=FIELD``."""
+        return Sample(with_settings(self.text, {"plugins.database.variables": list(variables)}, self.target))
+
     def adapted(self, prefix: str, target: str) -> Sample:
         """The sample with other keys and another destination. Further destinations move to its folder."""
         document: Any = tomlkit.parse(self.text.replace(f"\n#   {self.prefix}/", f"\n#   {prefix}/"))

@@ -30,7 +30,7 @@ from etcd_agent.model.settings import Resource
 from etcd_agent.store.keyspace import View
 
 PROJECT = "etcd_py_agent"
-HOOK_API = "1.2"
+HOOK_API = "1.3"
 
 hookspec = pluggy.HookspecMarker(PROJECT)
 hookimpl = pluggy.HookimplMarker(PROJECT)
@@ -206,6 +206,19 @@ class AgentSpecs:
         health check; None: none does.
 
         For each other upstream, the plugin adds an ``UpstreamCheck`` that it has tried.
+        """
+
+    @hookspec
+    def agent_conflicts(
+        self, resource: Resource, dest: str, rendered: bytes, present: bytes, snapshot: Snapshot
+    ) -> list[Problem] | None:
+        """Say why the agent's lines would harm an existing file, or not be in force. *Veto.* Since 1.3.
+
+        Only ``etcd-py-agent init`` calls it, for each destination that the resource has not written. After a
+        refusal it changes nothing, unless it is told to. Messages are not masked, so they must have no value.
+
+        ``rendered`` is the template's text, before ``agent_adapt``. If it comes from example keys,
+        ``snapshot`` has no entries.
         """
 
     @hookspec

@@ -10,7 +10,7 @@ import contextlib
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -34,7 +34,19 @@ from etcd_agent import (
 )
 
 from ..common import envfile, extra_lines, processes
-from . import drivers, existing_login, formats, model, option_file, pool, probe, shared_file, spring
+from . import (
+    conflicts,
+    drivers,
+    existing_login,
+    formats,
+    model,
+    option_file,
+    pool,
+    probe,
+    shared_file,
+    spring,
+    variables,
+)
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -63,6 +75,7 @@ class Settings:
     env_reader: str = envfile.UNSTATED
     my_cnf_reader: str = ""
     keep_other_lines: bool = False
+    variables: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def console(self) -> pool.Console:
@@ -90,6 +103,7 @@ def settings_of(resource: Resource) -> Settings | None:
         env_reader=table.take("env_reader", envfile.READER, envfile.UNSTATED),
         my_cnf_reader=table.take("my_cnf_reader", tables.choice(*option_file.READERS), ""),
         keep_other_lines=table.take("keep_other_lines", tables.boolean, False),
+        variables=table.take("variables", variables.setting, {}),
     )
     table.finish()
     return settings
@@ -128,7 +142,7 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
     def single(form: Callable[[model.Database], str]) -> Callable[..., str]:
         return lambda view, name="": form(one(view, name))
 
-    return {
+    functions: dict[str, Callable[..., Any]] = {
         "database": one_or_default(one),
         "libpq_uri": single(formats.libpq_uri),
         "libpq_dsn": single(formats.libpq_dsn),
@@ -162,6 +176,24 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         ),
         "database_json": single(formats.as_json),
     }
+    if not settings.variables:
+        return functions
+
+    def chosen(form: Callable[[dict[str, str]], str]) -> Callable[..., str]:
+        return single(lambda database: form(variables.values(database, settings.variables)))
+
+    environment = chosen(lambda values: envfile.lines(values, values, settings.env_reader))
+    return functions | {
+        "database_env": environment,
+        "libpq_env": environment,
+        "jdbc_properties": chosen(formats.java_properties),
+        "spring_properties": chosen(lambda values: formats.java_properties(spring.escaped(values))),
+    }
+
+
+def _line_formats(resource: Resource) -> dict[str, shared_file.Format]:
+    """The formats of the resource's environment and properties files, by destination."""
+    return {each.dest: form for each in resource.templates if (form := shared_file.FORMATS.get(each.src))}
 
 
 def _django_aliases(resource: Resource) -> set[str]:
@@ -183,8 +215,13 @@ def agent_check_settings(resource: Resource) -> Problem | None:
     """Check the settings, and that files with passwords are not readable by everyone or shown in a diff."""
     if (settings := settings_of(resource)) is None:
         return None
-    if settings.keep_other_lines and not any(each.src in shared_file.FORMATS for each in resource.templates):
-        return Problem(f"keep_other_lines: expected one of the templates {', '.join(shared_file.FORMATS)}")
+    forms = _line_formats(resource).values()
+    if (settings.keep_other_lines or settings.variables) and not forms:
+        setting = "keep_other_lines" if settings.keep_other_lines else "variables"
+        return Problem(f"{setting}: expected one of the templates {', '.join(shared_file.FORMATS)}")
+    for name in settings.variables:
+        if shared_file.ENVIRONMENT in forms and not envfile.NAME.fullmatch(name):
+            return Problem(f"variables: expected the name of an environment variable, not {name!r}")
     for template in resource.templates:
         if not template.sensitive:
             return Problem("it holds passwords: set sensitive = true", template.dest)
@@ -203,12 +240,24 @@ def agent_adapt(
     settings = settings_of(resource)
     if settings is None or not settings.keep_other_lines:
         return None
-    contents = {
-        dest: shared_file.merged(form, dest, files[dest], previous.get(dest, b""))
-        for template in resource.templates
-        if (form := shared_file.FORMATS.get(template.src)) and (dest := template.dest) in files
-    }
-    return Adapted(contents, own_parts={dest: files[dest] for dest in contents})
+    contents, warnings = {}, []
+    for dest, form in _line_formats(resource).items():
+        if dest in files:
+            contents[dest] = shared_file.merged(form, dest, files[dest], previous.get(dest, b""))
+            warnings += conflicts.warnings(form, dest, files[dest], contents[dest])
+    return Adapted(contents, tuple(warnings), own_parts={dest: files[dest] for dest in contents})
+
+
+@hookimpl
+def agent_conflicts(
+    resource: Resource, dest: str, rendered: bytes, present: bytes, snapshot: Snapshot
+) -> list[Problem] | None:
+    """With ``keep_other_lines``, name the lines that would be harmed, or would keep the present login."""
+    settings, form = settings_of(resource), _line_formats(resource).get(dest)
+    if settings is None or not settings.keep_other_lines or form is None:
+        return None
+    stored = [model.database(View(resource, snapshot), settings.name)] if snapshot.entries else []
+    return conflicts.before_first_write(form, dest, rendered, present, settings.variables, stored)
 
 
 @hookimpl
@@ -217,7 +266,7 @@ def agent_restore(resource: Resource, dest: str, saved: bytes, present: bytes) -
     settings = settings_of(resource)
     if settings is None or not settings.keep_other_lines:
         return None
-    form = next((shared_file.FORMATS.get(each.src) for each in resource.templates if each.dest == dest), None)
+    form = _line_formats(resource).get(dest)
     return shared_file.restored(form, dest, saved, present) if form else None
 
 
@@ -228,7 +277,12 @@ def agent_targets(resource: Resource, files: Mapping[str, bytes], snapshot: Snap
         return None
     if not snapshot.entries:
         snapshot = existing_login.as_keys(
-            resource, files, snapshot, name=settings.name, env_prefix=settings.env_prefix
+            resource,
+            files,
+            snapshot,
+            name=settings.name,
+            env_prefix=settings.env_prefix,
+            variables=settings.variables,
         )
     return list(probe.targets(View(resource, snapshot), settings.name))
 

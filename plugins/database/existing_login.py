@@ -39,14 +39,21 @@ _FIELDS = {
 
 
 def as_keys(
-    resource: Resource, files: Mapping[str, bytes], empty: Snapshot, *, name: str, env_prefix: str
+    resource: Resource,
+    files: Mapping[str, bytes],
+    empty: Snapshot,
+    *,
+    name: str,
+    env_prefix: str,
+    variables: Mapping[str, str] | None = None,
 ) -> Snapshot:
     """Return ``empty`` with the first login in the files, as the key of the database ``name``."""
     of_env = {env_prefix + variable: field for variable, field in _OF_ENV.items()}
+    chosen = {variable: "url" if "url" in field else field for variable, field in (variables or {}).items()}
     for template in resource.templates:
         if template.src in shared_file.FORMATS and template.dest in files:
             values = _values(shared_file.FORMATS[template.src], files[template.dest])
-            known = _FIELDS.get(template.src, of_env)
+            known = chosen or _FIELDS.get(template.src, of_env)
             if fields := {field: values[variable] for variable, field in known.items() if variable in values}:
                 if "@" in fields.get("url", ""):  # Beside a whole login, the others may mean anything.
                     fields = {"url": fields["url"]}

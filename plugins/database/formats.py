@@ -219,6 +219,11 @@ def jdbc_url(database: Database) -> str:
     return f"jdbc:{database.engine}://{hosts}/{encoded(database.database)}{query(sorted(options.items()))}"
 
 
+def jdbc_url_with_login(database: Database) -> str:
+    """As ``jdbc_url``, with user and password as parameters."""
+    return jdbc_url(replace(database, jdbc={**database.jdbc, **_jdbc_login(database)}))
+
+
 def _for_mariadb_j(database: Database) -> str:
     """The database and the options of a URL for MariaDB's driver, which decodes nothing."""
     options = sorted(_jdbc_options(database, mysql_drivers.MARIADB_J).items())
@@ -427,7 +432,7 @@ def database_env(database: Database, prefix: str = "DATABASE_", *, reader: str =
             'for other programs, set "engine" beside "url" to the word after jdbc:'
         )
     fields = {
-        "URL": _with_given_plus(_application_url(database), database.notation),
+        "URL": application_url(database),
         "HOST": database.host_list,
         "PORT": database.stated_port if database.has_service else database.port_list,
         "NAME": database.database,
@@ -440,6 +445,11 @@ def database_env(database: Database, prefix: str = "DATABASE_", *, reader: str =
             fields[_TLS_VARIABLES[name]] = VERIFY_CA if value == CA_ONLY else value
     variables = {f"{prefix}{name}": value for name, value in fields.items()}
     return envfile.lines(variables, variables, reader)
+
+
+def application_url(database: Database) -> str:
+    """The value of ``DATABASE_URL``."""
+    return _with_given_plus(_url_in_notation(database), database.notation)
 
 
 def _standard_of_url(database: Database) -> dict[str, str]:
@@ -455,7 +465,7 @@ def _with_given_plus(url: str, notation: Notation) -> str:
     return start + mark + "&".join(given.get(pair, pair) for pair in parameters.split("&"))
 
 
-def _application_url(database: Database) -> str:
+def _url_in_notation(database: Database) -> str:
     """The URL for an unknown application: in the notation in which it was given, else in the engine's own."""
     notation = database.notation
     if database.engine == REDIS:
@@ -463,7 +473,7 @@ def _application_url(database: Database) -> str:
     if database.engine == MONGODB:
         return mongodb_url(database)
     if notation.is_of_jdbc:
-        return jdbc_url(replace(database, jdbc={**database.jdbc, **_jdbc_login(database)}))
+        return jdbc_url_with_login(database)
     if "+" in notation.scheme or notation.parameters.count("host") > 1:
         return sqlalchemy_url(database, notation.scheme)
     if database.engine == MYSQL:

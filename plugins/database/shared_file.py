@@ -2,15 +2,19 @@
 
 Two comments mark the agent's lines, and the second lists their names, so that a variable goes away with its
 key. An assignment of the same name elsewhere is removed, because readers disagree about which of two counts.
-Other lines between the comments move below them. All other bytes stay as they are.
+Other lines between the comments move below them. All other bytes stay as they are; a file in which that is
+impossible is refused.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from dataclasses import dataclass
 
-from etcd_agent import RenderError
+from etcd_agent import Problem, RenderError
+
+from . import entangled
 
 BEGIN = b"# BEGIN etcd-py-agent: the lines up to END come from keys"
 END = b"# END etcd-py-agent:"
@@ -52,22 +56,68 @@ FORMATS = {
 
 
 def merged(form: Format, dest: str, own: bytes, present: bytes) -> bytes:
-    """Return the file ``present`` with ``own`` as the agent's lines. RenderError if a mark is missing.
+    """Return the file ``present`` with ``own`` as the agent's lines.
 
     They take the place of the first line that they replace, since later lines may refer to its variable.
+    Raises RenderError if a mark is missing, or if other settings would be harmed.
     """
+    if found := obstacles(form, dest, names_in(form, own), present):
+        raise RenderError(str(found[0]))
+    return _merged(form, dest, own, present)
+
+
+def names_in(form: Format, own: bytes) -> list[str]:
+    """Return the variables that the agent's lines set."""
+    return [found["name"].decode() for found in form.statement.finditer(own) if found["name"]]
+
+
+def obstacles(form: Format, dest: str, names: Collection[str], present: bytes) -> list[Problem]:
+    """Return why the variables cannot be replaced without harm. RenderError if a mark is missing."""
+    if problems := list(entangled.wrong_encoding(dest, present)):
+        return problems
     statements = list(form.statement.finditer(present))
+    numbers = sorted(_replaced(form, dest, statements, {name.encode() for name in names}))
+    problems = list(filter(None, (_with_more(form, dest, statements[number]) for number in numbers)))
+    if problems or not numbers or form is not ENVIRONMENT:
+        return problems
+    if numbers == _own(dest, statements) and numbers[-1] - numbers[0] < len(numbers):
+        return []  # no line moves, so the syntax around the marks does not matter
+    return list(entangled.in_shell_syntax(dest, [statements[number] for number in numbers]))
+
+
+def start_of_lines(form: Format, dest: str, names: Collection[str], present: bytes) -> int:
+    """Return the offset at which the agent's lines are or would be. RenderError if a mark is missing."""
+    statements = list(form.statement.finditer(present))
+    replaced = _replaced(form, dest, statements, {name.encode() for name in names})
+    place = min(replaced, default=_end_of_document(form, statements))
+    return statements[place - 1].end() if place else 0
+
+
+def _with_more(form: Format, dest: str, statement: re.Match[bytes]) -> Problem | None:
+    return entangled.with_more(dest, statement, is_shell=form is ENVIRONMENT) if statement["name"] else None
+
+
+def _end_of_document(form: Format, statements: list[re.Match[bytes]]) -> int:
+    """Return the number of statements in the first document."""
     ends = (number for number, found in enumerate(statements) if form.end and form.end.fullmatch(found[0]))
-    last = next(ends, len(statements))
+    return next(ends, len(statements))
+
+
+def _replaced(form: Format, dest: str, statements: list[re.Match[bytes]], names: set[bytes]) -> set[int]:
+    """Return the numbers of the statements that the agent's lines replace. Raises RenderError."""
+    document = range(_end_of_document(form, statements))
+    return {*_own(dest, statements), *(number for number in document if statements[number]["name"] in names)}
+
+
+def _merged(form: Format, dest: str, own: bytes, present: bytes) -> bytes:
+    statements = list(form.statement.finditer(present))
     wanted = [found for found in form.statement.finditer(own) if found["name"]]
-    names = {found["name"] for found in wanted}
-    replaced = set(_own(dest, statements))
-    replaced |= {number for number in range(last) if statements[number]["name"] in names}
+    replaced = _replaced(form, dest, statements, {found["name"] for found in wanted})
 
     # A program that a shell starts gets only the exported variables.
     is_exported = any(statements[number].groupdict().get("export") for number in replaced)
     lines = b"".join(b"export " * is_exported + found[0] for found in wanted)
-    place = min(replaced, default=last)
+    place = min(replaced, default=_end_of_document(form, statements))
     before = b"".join(found[0] for found in statements[:place])
     after = b"".join(
         found[0] for number, found in enumerate(statements[place:], place) if number not in replaced
@@ -81,13 +131,15 @@ def restored(form: Format, dest: str, saved: bytes, present: bytes) -> bytes:
     old, now = list(form.statement.finditer(saved)), list(form.statement.finditer(present))
     old_marks, marks = _own(dest, old), _own(dest, now)
     own = b"".join(now[number][0].removeprefix(b"export ") for number in marks)
-    if not marks or merged(form, dest, own, saved) == present:
+    # A line to which someone has added a variable stays, above the restored lines, which override it.
+    extended = [now[number] for number in marks if _with_more(form, dest, now[number])]
+    if not marks or (not extended and _merged(form, dest, own, saved) == present):
         return saved  # nobody else has edited it
     # Before the agent's first apply, its variables stood anywhere.
     names = {now[number]["name"] for number in marks} - {None}
     lines = [old[number] for number in old_marks] or [found for found in old if found["name"] in names]
     rest = [found for number, found in enumerate(now) if number > marks[0] and number not in marks]
-    parts = (now[: marks[0]], lines, rest)
+    parts = (now[: marks[0]] + extended, lines, rest)
     before, middle, after = (b"".join(found[0] for found in part) for part in parts)
     return before + _finished(middle) + after
 

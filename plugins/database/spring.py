@@ -41,4 +41,9 @@ def _properties(database: Database) -> dict[str, str]:
     else:
         prefix = "spring.datasource"
         fields = {"url": formats.jdbc_url(database), **login}
-    return {f"{prefix}.{name}": value.replace("${", _ESCAPED) for name, value in fields.items()}
+    return escaped({f"{prefix}.{name}": value for name, value in fields.items()})
+
+
+def escaped(properties: dict[str, str]) -> dict[str, str]:
+    """The properties with values in which Spring finds no placeholder."""
+    return {name: value.replace("${", _ESCAPED) for name, value in properties.items()}

@@ -73,7 +73,7 @@ def test_a_broken_file_disables_only_itself(tmp_path: Path) -> None:
     assert "unknown hook 'agent_evnt'" in reasons["d_unknown"]
     assert "evnt" in reasons["e_wrong_argument"]
     assert "it implements no hook" in reasons["f_no_hook"]
-    assert "it needs hook API >=2,<3, this agent has 1.2" in reasons["g_api"]
+    assert "it needs hook API >=2,<3, this agent has 1.3" in reasons["g_api"]
     plugins.notify("agent_event", event=EVENT)
     assert [record.calls for record in plugins.records if record.state == LOADED] == [1, 1]
 
@@ -361,6 +361,14 @@ def test_agent_restore_takes_the_first_answer(tmp_path: Path) -> None:
         (tmp_path / f"{name}.py").write_text(source.replace("pass", body))
     arguments = {"resource": RESOURCE, "dest": "/a", "saved": b"1", "present": b"2"}
     assert load(tmp_path).provide("agent_restore", **arguments) == b"12"
+
+
+def test_agent_conflicts_takes_an_exception_for_a_refusal(tmp_path: Path) -> None:
+    source = GOOD.replace("agent_event(event)", "agent_conflicts(dest)")
+    for name, body in (("a", "pass"), ("b", "return [dest]"), ("c", "raise ValueError")):
+        (tmp_path / f"{name}.py").write_text(source.replace("pass", body))
+    arguments = {"resource": RESOURCE, "dest": "/a", "rendered": b"", "present": b"", "snapshot": None}
+    assert len(load(tmp_path).veto("agent_conflicts", **arguments)) == 2
 
 
 def test_agent_probe_hides_no_exception(tmp_path: Path) -> None:

@@ -1,0 +1,43 @@
+"""The setting ``variables``: a login under the names that an application has chosen. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from etcd_agent import tables
+
+from . import formats
+from .model import Database
+
+NAME = re.compile(r'[\w%][\w%.,/"\[\]-]*', re.ASCII)
+"""The names that need no escape in a properties file."""
+FIELDS: Mapping[str, Callable[[Database], str | None]] = {
+    "url": formats.application_url,
+    "jdbc_url": formats.jdbc_url,
+    "jdbc_url_with_login": formats.jdbc_url_with_login,
+    "host": lambda database: database.host_list,
+    "port": lambda database: database.stated_port if database.has_service else database.port_list,
+    "database": lambda database: database.database,
+    "user": lambda database: database.user,
+    "password": lambda database: database.password,
+}
+
+
+@tables.accepts(type="array", items={"type": "string"})
+def setting(value: Any) -> dict[str, str]:
+    """Return the field of each variable. ValueError quotes nothing: a password may stand for a field."""
+    if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
+        raise ValueError('expected a list such as ["DB_USER=user", "DB_PASSWORD=password"]')
+    fields = {}
+    for name, _, field in (each.partition("=") for each in value):
+        if not NAME.fullmatch(name) or field not in FIELDS or name in fields:
+            raise ValueError(f"expected NAME=FIELD once for each name, with one of {', '.join(FIELDS)}")
+        fields[name] = field
+    return fields
+
+
+def values(database: Database, fields: Mapping[str, str]) -> dict[str, str]:
+    """Return the value of each variable, except for a password that the keys lack. Raises RenderError."""
+    return {name: value for name, field in fields.items() if (value := FIELDS[field](database)) is not None}
