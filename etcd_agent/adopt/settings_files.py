@@ -107,6 +107,8 @@ def make_folder(folder: Path, undo: ExitStack, mode: int = 0o755) -> bool:
         finally:
             os.umask(umask)
     except OSError as error:
+        if isinstance(error, FileExistsError) and folder.is_dir():  # another command was faster
+            return False
         raise FilesError(_unwritable(str(folder), error)) from error
     undo.callback(folder.rmdir)
     labels.label_new(str(folder), os.path.realpath(folder))

@@ -23,6 +23,7 @@ import errno
 import logging
 import os
 import stat
+import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -45,6 +46,8 @@ _CANNOT_BE_SET = (errno.EPERM, errno.EACCES, errno.ENOTSUP)
 _TICK_NS = 50_000_000
 _SECOND_NS = 1_000_000_000
 _COARSE_TICK_NS = 2 * _SECOND_NS + _TICK_NS
+# Resources share parent directories, and so the temporary name of a new directory.
+_NEW_DIRECTORY_LOCK = threading.RLock()
 
 Signature = tuple[object, ...]
 """Identifies a state of a file: the real path of its folder, and what ``lstat`` shows, with the ctime."""
@@ -57,6 +60,14 @@ def temporary_path(path: str) -> str:
     """
     directory, slash, name = path.rpartition("/")
     return f"{directory}{slash}.{name}{_TEMPORARY_SUFFIX}"
+
+
+def _is_directory(place: paths.Place) -> bool:
+    """Whether a directory is at the place; a symbolic link does not count."""
+    try:
+        return stat.S_ISDIR(os.lstat(place.name, dir_fd=place.directory).st_mode)
+    except FileNotFoundError:
+        return False
 
 
 class FileSystem:
@@ -448,7 +459,7 @@ class FileSystem:
             raise FilesError(f"{path}: cannot be written: {error.strerror}") from error
 
     def make_directory(self, path: str, mode: int = 0o700, *, durable: bool = True) -> None:
-        """Create a directory and its missing parents; an existing one is not an error.
+        """Create a directory and its missing parents; another thread or process may do so too.
 
         It is private unless ``mode`` says otherwise. The mode is exact, whatever the process's umask is.
         """
@@ -459,11 +470,21 @@ class FileSystem:
         try:
             for each in reversed(missing):
                 with paths.place(each) as place:
-                    self._make_directory(place, mode)
+                    self._ensure_directory(place, mode)
                     if durable:
                         self._sync_directory(os.path.dirname(place.path), place.directory)
         except OSError as error:
             raise FilesError(f"{missing[0]}: cannot be made: {error.strerror}") from error
+
+    def _ensure_directory(self, place: paths.Place, mode: int) -> None:
+        """Create a directory, unless another writer is faster."""
+        try:
+            with _NEW_DIRECTORY_LOCK:
+                self._make_directory(place, mode)
+        except OSError as error:
+            # ENOENT: the other writer has renamed the temporary directory.
+            if error.errno not in (errno.EEXIST, errno.ENOTEMPTY, errno.ENOENT) or not _is_directory(place):
+                raise
 
     def _make_directory(self, place: paths.Place, mode: int) -> None:
         directory = place.directory
@@ -476,6 +497,10 @@ class FileSystem:
             self.step("mkdir", path)
             with contextlib.suppress(FileExistsError):
                 os.mkdir(name, 0o700, dir_fd=directory)
+            if _is_directory(place):  # a rename would replace it while another writer has it open
+                self.step("rmdir", path)
+                os.rmdir(name, dir_fd=directory)
+                return
             self._label_new(f"/proc/self/fd/{directory}/{name}", place.path)
             self._set_mode(name, path, mode, directory)
             self.step("rename", place.path)
