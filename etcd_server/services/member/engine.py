@@ -61,6 +61,7 @@ from etcd_server.services.rpc.backups import Backups
 from etcd_server.services.rpc.cluster import Cluster
 from etcd_server.services.rpc.concurrency.election import Election
 from etcd_server.services.rpc.concurrency.lock import Lock
+from etcd_server.services.rpc.defragment import Defragment
 from etcd_server.services.rpc.downgrade import Downgrade
 from etcd_server.services.rpc.hashes import Hashes
 from etcd_server.services.rpc.health import Health
@@ -88,6 +89,7 @@ SERVICES: tuple[type[Service], ...] = (
     Lease,
     Cluster,
     Maintenance,
+    Defragment,
     Downgrade,
     Hashes,
     Backups,

@@ -1,4 +1,4 @@
-"""etcdserverpb.Maintenance: Status, Alarm, MoveLeader and Defragment."""
+"""etcdserverpb.Maintenance: Status, Alarm and MoveLeader."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Move:
 
 
 class Maintenance(Service):
-    """Status, Alarm, MoveLeader and Defragment of one member."""
+    """Status, Alarm and MoveLeader of one member."""
 
     def __init__(self, parts: Parts) -> None:
         super().__init__(parts)
@@ -66,12 +66,6 @@ class Maintenance(Service):
         body = response.SerializeToString()
         for call_id, _, _ in calls:
             state.reply(call_id, body)
-
-    def defragment(self, calls: Calls) -> None:
-        """Return all free pages to the file system, in steps between the requests (`background.py`)."""
-        self._state.wants_release = True
-        for call_id, _, _ in calls:
-            self._state.respond(call_id, b"")  # etcd sends no header here
 
     def move_leader(self, calls: Calls) -> None:
         """Transfer the leadership to another voter, and answer when it is the leader (etcd:
@@ -125,5 +119,4 @@ class Maintenance(Service):
         "/etcdserverpb.Maintenance/Status": Handler(status, for_learners=always),
         "/etcdserverpb.Maintenance/Alarm": Handler(alarm),
         "/etcdserverpb.Maintenance/MoveLeader": Handler(move_leader),
-        "/etcdserverpb.Maintenance/Defragment": Handler(defragment),
     }

@@ -144,6 +144,15 @@ class Reads:
                 (index, groups) for index, groups in self._confirmed if any(group.reads for group in groups)
             ]
 
+    def withdraw(self, call_id: int) -> bool:
+        """Remove a call's read of an earlier turn without answering it. Returns whether it still waited."""
+        for group in self._groups:
+            kept = [read for read in group.reads if read[1] != call_id]
+            if len(kept) < len(group.reads):
+                group.reads = kept
+                return True
+        return False
+
     def review(self, refusal: Callable[[str, Call], EtcdError | None]) -> Iterator[tuple[int, EtcdError]]:
         """Remove the reads of calls that are refused now. Yields (call id, error) of these."""
         for group in self._groups:

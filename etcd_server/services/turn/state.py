@@ -208,7 +208,8 @@ class MemberState:
         """The error for requests that would make the store larger, or None if there is enough space."""
         if self.is_device_full:
             return errors.DeviceFull()
-        if self.quota_exceeded or self.machine.alarms.no_space:
+        # A follower may not have applied a disarming yet. It proposes the request, and the machine decides.
+        if self.quota_exceeded or (self.machine.alarms.no_space and (self.is_leader or not self.leader_id)):
             return errors.NoSpace()
         return None
 

@@ -107,9 +107,10 @@ def test_defragment_returns_all_free_pages_in_steps(tmp_path: Path) -> None:
     database = member.database
     free_bytes = database.size_bytes - database.size_in_use_bytes
     assert free_bytes > 1_100_000  # less than the share that is kept for later writes
-    assert not member.call(DEFRAGMENT, rpc_pb2.DefragmentRequest()).HasField("header")
-    assert member.turn().more_work
-    member.pass_time(1.0)
+    [call_id] = member.send(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+    assert member.turn().more_work and call_id not in member.answers
+    member.pass_time(1.5)
+    assert not member.result(DEFRAGMENT, call_id).HasField("header")
     assert database.size_bytes == database.size_in_use_bytes
     assert not member.turn().more_work
     member.close()
