@@ -139,7 +139,7 @@ class Tokens:
             return ""
         except Unauthenticated as error:
             text = self._refusal = f"user {credentials.user!r}: {error.text}"
-            raise Unauthenticated(text, code=error.code, endpoint=error.endpoint) from None
+            raise type(error)(text, code=error.code, endpoint=error.endpoint) from None
         self._told, self._refusal = False, ""
         return str(token or "")
 

@@ -15,7 +15,10 @@ from typing import BinaryIO
 
 from cryptography.fernet import Fernet, InvalidToken
 
+from etcd_client.client import Client
+from etcd_client.connection.auth import CommonNameRefused
 from etcd_client.connection.members import current_endpoints
+from etcd_client.connection.refusals import is_client_refused
 from etcd_client.connection.transport import causes_of
 from etcd_client.errors import InputError, NotNow, PermissionDenied, Unauthenticated
 from etcd_fleet.protocol.codec import parse_object
@@ -26,6 +29,7 @@ from etcd_fleet.setup.profiles import Profile
 
 _CLOCK_S = 300
 _NOT_VALID_NOW = (9, 10)  # OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED
+_WRONG_LOGIN = "invalid user ID or password"
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,16 +83,16 @@ def redeemed(
         ca.write(invitation.ca)
         ca.flush()
         cluster = _reach(
-            Profile(tuple(invitation.endpoints), ca.name, cert_file=cert_file, key_file=key_file)
+            Profile(tuple(invitation.endpoints), ca.name, cert_file=cert_file, key_file=key_file),
+            invitation.kind,
         )
         own = replace(cluster, user=invitation.user, password=saved_password)
         ticket = replace(cluster, user=ticket_of(invitation.user), password=invitation.password)
-        key, sealed, content = record_key(invitation.user), "", None
+        key, content = record_key(invitation.user), None
         with ticket.client() as client:
-            with suppress(Unauthenticated, PermissionDenied, InvalidToken):
-                if record := client.get(key):
-                    sealed = str(parse_object(record.value).get("sealed"))
-                    content = json.loads(Fernet(invitation.key).decrypt(sealed.encode()))
+            sealed = _read_sealed(client, invitation)
+            with suppress(InvalidToken):  # There is no sealed login, or that of a newer invitation.
+                content = json.loads(Fernet(invitation.key).decrypt(sealed.encode()))
             if content:
                 yield Login(replace(own, password=content["password"]), content["files"])
                 kept = {"sealed": sealed} if invitation.is_shared else {}
@@ -102,6 +106,32 @@ def redeemed(
                 )
 
 
+def _read_sealed(ticket: Client, invitation: Invitation) -> str:
+    """Return the sealed login; "" if the ticket or its record is gone. Raises SetupError, EtcdError."""
+    try:
+        record = ticket.get(record_key(invitation.user))
+    except PermissionDenied:  # The ticket's role was deleted.
+        return ""
+    except CommonNameRefused as error:
+        raise SetupError(f"cannot log in: {error}; {_certificate_advice(invitation.kind)}") from error
+    except Unauthenticated as error:
+        if _WRONG_LOGIN in error.text:
+            return ""
+        raise SetupError(f"cannot log in: {error}; try again with the same invitation") from error
+    return str(parse_object(record.value).get("sealed", "")) if record else ""
+
+
+def _certificate_advice(kind: Kind) -> str:
+    """Return how the join of this kind gets a client certificate."""
+    if kind is Kind.MEMBER:
+        return (
+            "a member can join only while the members have neither --client-cert-auth nor --trusted-ca-file"
+        )
+    if kind is Kind.AGENT:
+        return "set client_cert and client_key in agent.toml, and join with the same invitation"
+    return "run `etcd-pyctl join --cert FILE --key FILE` with the same invitation"
+
+
 def can_log_in(profile: Profile) -> bool:
     """Whether the cluster accepts the profile's user. Raises EtcdError if it does not answer."""
     with profile.client() as client:
@@ -112,7 +142,7 @@ def can_log_in(profile: Profile) -> bool:
     return True
 
 
-def _reach(cluster: Profile) -> Profile:
+def _reach(cluster: Profile, kind: Kind) -> Profile:
     """Return the profile with today's members, after checking the connection and the clock."""
     with cluster.client() as client:
         try:
@@ -121,7 +151,9 @@ def _reach(cluster: Profile) -> Profile:
         except NotNow as error:
             advice = "check that a member runs, and that its port is open to this host"
             for cause in causes_of(error):
-                if isinstance(cause, ssl.SSLCertVerificationError):
+                if isinstance(cause, OSError) and is_client_refused(cause):
+                    advice = _certificate_advice(kind)
+                elif isinstance(cause, ssl.SSLCertVerificationError):
                     advice = "is the invitation for another cluster?"
                     if cause.verify_code in _NOT_VALID_NOW:
                         advice = f"check the clock of this host, which shows {time.strftime('%F %R %Z')}"
