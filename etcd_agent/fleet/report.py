@@ -8,6 +8,9 @@ with a sensitive file not even the text of an error. The exception is the addres
 
 The main loop passes each status on without waiting; a thread writes them. While the store is unreachable,
 the newest status of each resource is kept, and written afterwards.
+
+A clone of the host overwrites these keys, and its end deletes the host's key. So the thread checks them three
+times in each TTL, and writes all reports again when the clone has ended.
 """
 
 from __future__ import annotations
@@ -28,17 +31,18 @@ from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.expiry import expiries
 from etcd_agent.store.follower import with_remedy
 from etcd_agent.store.public_errors import SENSITIVE, public_error
-from etcd_client import Client, EtcdError, Lease, RequestError, ops
+from etcd_client import Client, EtcdError, KeyValue, Lease, PermissionDenied, RequestError, ops
 from etcd_fleet.protocol.paths import host_key, resource_key
 from etcd_fleet.protocol.records import MAX_ERROR
 from etcd_fleet.protocol.subtrees import overlap
-from etcd_fleet.state.batches import MOST_OPERATIONS, batches
+from etcd_fleet.state.batches import batches, read_all
 
 logger = logging.getLogger(__name__)
 
 SETTLE_S = 0.2
 REVISION_S = 60.0
 _MOST_WARNINGS = 5
+_CHECKS_PER_TTL = 3
 _RETRY = Retry(backoff_s=0.5, max_backoff_s=15.0)
 
 Document = Mapping[str, Any]
@@ -65,6 +69,20 @@ def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
 def _is_untested(resource: Resource) -> bool:
     """Whether the resource follows keys, and has neither a probe nor a health check of its own."""
     return bool(resource.ranges) and resource.probe is None and not resource.health.configured
+
+
+def _has_missed_renewal(lease: Lease) -> bool:
+    """Whether less than half of the lease is left. A running agent renews it after a third."""
+    found = lease.time_to_live()
+    return found.ttl_s < found.granted_ttl_s // 2
+
+
+def _has_key(lease: Lease) -> bool:
+    """Whether a key is attached to the lease, also a key that the user may not read."""
+    try:
+        return bool(lease.time_to_live(keys=True).keys)
+    except PermissionDenied:
+        return True
 
 
 def is_news(written: Document | None, document: Document) -> bool:
@@ -97,10 +115,10 @@ def check_prefixes(config: AgentConfig) -> None:
 
 
 class StoreReporter:
-    """Writes the host's reports in a thread of its own, from the first ``changed``
-    until ``close``. Thread-safe.
+    """Writes the host's reports in a thread of its own, until ``close``. Thread-safe.
 
-    ``settle_s`` is how long it waits for further changes before it writes.
+    ``settle_s`` is how long it waits for further changes before it writes. With ``is_active=False`` it
+    writes nothing before ``activate``.
     """
 
     def __init__(
@@ -110,6 +128,7 @@ class StoreReporter:
         *,
         settle_s: float = SETTLE_S,
         clock: Callable[[], float] = time.monotonic,
+        is_active: bool = True,
     ) -> None:
         self._client = client
         self._credentials = config.credentials
@@ -141,17 +160,35 @@ class StoreReporter:
         self._lease: Lease | None = None
         self._closing = False
         self._revisions_at = clock() + REVISION_S
+        self._check_at = clock() + self._ttl_s / _CHECKS_PER_TTL
+        self._mod_revisions: dict[bytes, int] = {}
+        """By key, the revision at which this reporter has last written each report of a resource."""
+        self._may_read_host_key = True
+        self._has_met_clone = False
         self._thread = threading.Thread(target=self._run, name="report", daemon=True)
-        self._thread.start()
+        if is_active:
+            self._thread.start()
+
+    def activate(self, config: AgentConfig) -> None:
+        """Start writing, and report which resources are untested in the configuration now in force."""
+        with self._news:
+            self._untested = {resource.name for resource in config.resources if _is_untested(resource)}
+            self._latest = {name: self._marked(name, document) for name, document in self._latest.items()}
+            self._news.notify()
+        if self._thread.ident is None:
+            self._thread.start()
+
+    def _marked(self, name: str, document: Document) -> dict[str, Any]:
+        """Return a resource's report with the field ``untested`` only if that is true."""
+        fields = {field: value for field, value in document.items() if field != "untested"}
+        return {**fields, "untested": True} if name in self._untested else fields
 
     def changed(self, status: ResourceStatus) -> None:
         """Queue a resource's status. It replaces one that is not written yet."""
         document = document_of(status, sensitive=self._sensitive.get(status.name, True))
         document["keys"] = self._keys.get(status.name, [])
-        if status.name in self._untested:
-            document["untested"] = True
         with self._news:
-            self._latest[status.name] = document
+            self._latest[status.name] = self._marked(status.name, document)
             self._news.notify()
 
     def saw_keys(self, name: str, mark: object) -> None:
@@ -185,14 +222,15 @@ class StoreReporter:
         with self._news:
             self._closing = True
             self._news.notify()
-        self._thread.join(self._client.timeout_s)
+        if self._thread.is_alive():
+            self._thread.join(self._client.timeout_s)
 
     def _run(self) -> None:
         """Write what is due until ``close``, after letting changes settle; retry after errors."""
         failures = 0
         while True:
             with self._news:
-                self._news.wait_for(self._has_work, timeout=self._next_revisions_s())
+                self._news.wait_for(self._has_work, timeout=self._next_timer_s())
                 closing = self._closing
                 if not closing:
                     self._news.wait_for(lambda: self._closing, timeout=self._settle_s)
@@ -214,14 +252,14 @@ class StoreReporter:
                 return
 
     def _has_work(self) -> bool:
-        """Whether the thread must close, get a lease, or write something. With the lock."""
+        """Whether the thread must close, get a lease, check or write reports. With the lock."""
         if self._closing or self._lease is None or self._lease.lost.is_set():
             return True
-        return self._about is not self._written_about or bool(self._due())
+        return self._about is not self._written_about or bool(self._due()) or self._clock() >= self._check_at
 
-    def _next_revisions_s(self) -> float:
-        """Return the time until reports are written that differ only in their revision or time."""
-        return max(0.0, self._revisions_at - self._clock())
+    def _next_timer_s(self) -> float:
+        """Return the time until the stored reports are checked, or their revisions are updated."""
+        return max(0.0, min(self._check_at, self._revisions_at) - self._clock())
 
     def _due(self) -> dict[str, dict[str, Any]]:
         """Return the reports to write now, by resource. With the lock."""
@@ -242,6 +280,9 @@ class StoreReporter:
         """Write the due reports, and the host's own if it has changed. Raises EtcdError."""
         self._note_expiry()
         lease = self._renewed_lease()
+        if self._clock() >= self._check_at and not self._closing:
+            self._check_at = self._clock() + self._ttl_s / _CHECKS_PER_TTL
+            self._check_stored_keys(lease)
         with self._news:
             due, about = self._due(), self._about
             marks = {name: self._key_marks.get(name) for name in due}
@@ -250,8 +291,11 @@ class StoreReporter:
         puts = [self._put(self._resource_key(name), document) for name, document in due.items()]
         if about is not self._written_about:
             puts.append(self._put(host_key(self._prefix, self._host), about, lease.lease_id))
+        revisions: list[int] = []
         for batch in batches(puts):
-            self._client.txn(success=batch)
+            revisions += [self._client.txn(success=batch).revision] * len(batch)
+        for name, revision in zip(due, revisions, strict=False):
+            self._mod_revisions[self._resource_key(name).encode()] = revision
         with self._news:
             self._written.update(due)
             self._written_key_marks.update(marks)
@@ -265,30 +309,84 @@ class StoreReporter:
                 self._about = {**self._about, "certificate_expires": expires}
 
     def _renewed_lease(self) -> Lease:
-        """Return the host's lease. Without a valid one: get one, write the host's key with it, and delete
-        reports of resources that are not configured.
-        """
+        """Return the host's lease. If it is missing or lost, claim the host's keys with a new lease."""
         if self._lease is not None and not self._lease.lost.is_set():
             return self._lease
         if self._lease is not None:
             self._lease.stop_keeping_alive()
-        top = host_key(self._prefix, self._host)
-        known = {self._resource_key(name).encode() for name in self._sensitive}
-        found = self._client.get_prefix(f"{top}/", keys_only=True)
-        stale = [ops.delete(kv.key) for kv in found.kvs if kv.key not in known]
+        stale = self._stale_keys()
         lease = self._client.lease(max(1, round(self._ttl_s)))
-        about = self._about
         try:
-            self._client.txn(success=[self._put(top, about, lease.lease_id), *stale[: MOST_OPERATIONS - 1]])
+            self._claim(lease, stale)
         except RequestError:
             lease.revoke()  # otherwise each attempt would leave a lease
             raise
-        with self._news:
-            self._written.clear()
-            self._written_about = about
         self._lease = lease
         lease.keep_alive(on_lost=self._poke)
         return lease
+
+    def _stale_keys(self) -> list[bytes]:
+        """Read the keys of this host's reports about resources that are not configured."""
+        known = {self._resource_key(name).encode() for name in self._sensitive}
+        found = self._client.get_prefix(f"{host_key(self._prefix, self._host)}/", keys_only=True)
+        return [kv.key for kv in found.kvs if kv.key not in known]
+
+    def _claim(self, lease: Lease, stale: Sequence[bytes]) -> None:
+        """Write the host's key with the lease, delete the stale keys, and make all reports due."""
+        about = self._about
+        put = self._put(host_key(self._prefix, self._host), about, lease.lease_id)
+        for batch in batches([put, *map(ops.delete, stale)]):
+            self._client.txn(success=batch)
+        self._mod_revisions.clear()
+        with self._news:
+            self._written.clear()
+            self._written_about = about
+
+    def _check_stored_keys(self, lease: Lease) -> None:
+        """Repair what another agent with this name has done to the host's keys. Raises EtcdError."""
+        if self._may_read_host_key:
+            try:
+                self._reclaim_if_abandoned(lease)
+            except PermissionDenied:  # An agent needs only the permission to write that key.
+                self._may_read_host_key = False
+        if not self._may_read_host_key:
+            self._reclaim_if_overwritten(lease)
+
+    def _reclaim_if_abandoned(self, lease: Lease) -> None:
+        """Claim the host's keys if they have changed, unless a running agent holds the host's key."""
+        top = host_key(self._prefix, self._host)
+        reads = [ops.get(top), ops.get_prefix(f"{top}/", keys_only=True)]
+        host, reports = read_all(self._client, reads)
+        holder = host[0].lease if host else 0
+        if holder == lease.lease_id and self._are_as_written(reports):
+            return
+        self._warn_of_clone()
+        # Two running agents would delete each other's reports for ever.
+        if holder in (0, lease.lease_id) or _has_missed_renewal(self._client.existing_lease(holder)):
+            self._claim(lease, self._stale_keys())
+
+    def _reclaim_if_overwritten(self, lease: Lease) -> None:
+        """Claim the host's keys if they have changed. Nothing is deleted: the other agent may still run."""
+        reports = self._client.get_prefix(f"{host_key(self._prefix, self._host)}/", keys_only=True).kvs
+        # A starting clone overwrites or deletes each report. So intact reports spare a refused request.
+        is_alone = bool(self._mod_revisions) and not self._has_met_clone
+        if not (self._are_as_written(reports) and (is_alone or _has_key(lease))):
+            self._warn_of_clone()
+            self._claim(lease, stale=())
+
+    def _warn_of_clone(self) -> None:
+        """Note that another writer has changed the host's keys, and log it the first time."""
+        if not self._has_met_clone:
+            logger.warning(
+                "report: the reports of %s were overwritten or deleted; "
+                "if another agent has this name, give each its own [host] id",
+                self._host,
+            )
+        self._has_met_clone = True
+
+    def _are_as_written(self, reports: Sequence[KeyValue]) -> bool:
+        """Whether each report that this reporter has written is unchanged among the stored reports."""
+        return self._mod_revisions.items() <= {(kv.key, kv.mod_revision) for kv in reports}
 
     def _poke(self) -> None:
         """Wake the thread, because the lease is lost."""

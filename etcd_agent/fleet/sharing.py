@@ -32,18 +32,18 @@ class Services:
     """The agent's gate, reporter and registrar. ``gate`` is None without ``[rollout] group``."""
 
     def __init__(self, config: AgentConfig, client: Client, wake: Callable[[str], None]) -> None:
-        """Open them; no service is registered before ``offer``. Raises ConfigError for clashing settings."""
+        """Open them; nothing is written before ``offer``. Raises ConfigError for clashing settings."""
         check_prefixes(config)
         self._settings = _settings(config)
         self._group = config.rollout.group
         self.gate = open_gate(config, client, wake) if config.rollout.group else None
-        self._reporter = StoreReporter(config, client) if config.report.enabled else None
+        self._reporter = StoreReporter(config, client, is_active=False) if config.report.enabled else None
         self._registrar = Registrar(client)
 
     def offer(self, config: AgentConfig) -> None:
-        """Register the host's services while they are healthy, and remove those that ``config``
-        no longer has.
-        """
+        """Put a configuration in force: report on it, and register exactly its services while healthy."""
+        if self._reporter is not None:
+            self._reporter.activate(config)
         self._registrar.set_services(config.services)
         if self.gate is not None:  # Only now has the gate of a former configuration left the group.
             self.gate.join_without_resources()
@@ -116,10 +116,11 @@ def _settings(config: AgentConfig) -> tuple[object, ...]:
             resource.ranges,
             resource.prefix,
             resource.trigger,
+            resource.sensitive,
             resource.rollout.group,
             resource.rollout.urgent,
         )
         for resource in config.resources
     ]
-    modes = config.noop, config.sync_only
+    modes = config.noop, config.sync_only, config.safety.sensitive_backups
     return config.rollout, config.report, config.plan, config.host_id, config.labels, resources, modes

@@ -121,6 +121,7 @@ def test_a_pass_without_keys_is_not_reported_as_applied(tmp_path: Path) -> None:
 def test_a_revision_is_reported_only_after_a_change_of_the_keys(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(StoreReporter, "_run", lambda _: None)
     monkeypatch.setattr(StoreReporter, "_renewed_lease", Mock())
+    monkeypatch.setattr(StoreReporter, "_check_stored_keys", Mock())
     client, clock = Mock(), Mock(return_value=0.0)
     reporter = StoreReporter(load_config(tmp_path, {}, {}), client, clock=clock)
     for revision, mark, writes in ((7, (5, 2), 1), (8, (5, 2), 1), (9, (5, 1), 2), (10, (5, 1), 2)):
