@@ -28,6 +28,7 @@ from etcd_agent.adopt.draft import (
     with_services,
 )
 from etcd_agent.adopt.one_apply import OneApply, one_apply
+from etcd_agent.adopt.typed_settings import typed_settings
 from etcd_agent.adopt.undo import changing, old_service_files, remove_rendered, restore_service
 from etcd_agent.apply.applier import snapshot_with
 from etcd_agent.apply.preview import Preview
@@ -93,8 +94,20 @@ class AdoptionPlan:
         return not self.adoption.templates and not self.services
 
     @property
-    def changes(self) -> list[changeset.KeyChange]:
-        return [changeset.KeyChange(to_bytes(key), value) for key, value in self.values.items()]
+    def transactions(self) -> list[list[changeset.KeyChange]]:
+        """The new keys, in as few transactions as the store allows.
+
+        The keys of a folder stay together: no host may see an upstream with only some of its servers.
+        """
+        folders: dict[str, list[changeset.KeyChange]] = {}
+        for key, value in sorted(self.values.items()):
+            folders.setdefault(key.rpartition("/")[0], []).append(changeset.KeyChange(to_bytes(key), value))
+        parts: list[list[changeset.KeyChange]] = []
+        for changes in folders.values():
+            if not parts or len(parts[-1]) + len(changes) > changeset.MAX_CHANGES:
+                parts.append([])
+            parts[-1] += changes
+        return parts
 
 
 class Adopter:
@@ -170,11 +183,17 @@ class Adopter:
                 f"{path} has the prefix {present.prefix}: omit --prefix, or choose another --name"
             )
         text = tables.read_text(path) if present else new_resource(plugin, request.prefix or f"/{plugin}")
-        settings = {f"plugins.{plugin}.{setting}": value for setting, value in request.settings.items()}
-        if request.health_url:
-            settings["health.http"] = request.health_url
-        text = with_settings(text, settings, path)
-        return text, self._draft.resource(path, text, has_templates=present is not None)
+
+        def configured(given: Mapping[str, Any]) -> tuple[str, Resource]:
+            settings = {f"plugins.{plugin}.{setting}": value for setting, value in given.items()}
+            if request.health_url:
+                settings["health.http"] = request.health_url
+            changed = with_settings(text, settings, path)
+            return changed, self._draft.resource(path, changed, has_templates=present is not None)
+
+        return configured(
+            typed_settings(request.settings, lambda given: self._plugins.check_settings(configured(given)[1]))
+        )
 
     def _proposal(self, checked: Collection[str] | None) -> tuple[Adoption, Snapshot]:
         """Read the keys, and return the plugin's proposal with them. See the hook for ``checked``."""
@@ -277,7 +296,8 @@ class Adopter:
         if self._request.health_url and plan.adopts_nothing:  # otherwise the reload tries it
             _require_health(self._request.health_url, plan.resource.health)
         try:
-            changeset.check(self._store.client, plan.changes)
+            for changes in plan.transactions:
+                changeset.check(self._store.client, changes)
         except EtcdError as error:
             raise _store_error(error) from error
         with self._one_apply(plan) as apply:
@@ -339,20 +359,25 @@ class Adopter:
 
     def _write_keys(self, plan: AdoptionPlan) -> str:
         """Create the keys. Hosts that adopt at the same time write the same ones; the first wins."""
-        client, changes = self._store.client, plan.changes
-        if not changes:
+        if not plan.values:
             return "unchanged  the keys"
-        try:
+        pending, note = plan.transactions, f"adopted from {self._config.host_id}"
+        created = revision = 0
+        while pending:
             try:
-                revision = changeset.write(client, changes, note=f"adopted from {self._config.host_id}")
-            except changeset.KeysChanged:
+                revision = changeset.write(self._store.client, pending[0], note=note)
+            except changeset.KeysChanged as error:
                 again = self.plan()
-                if again.adoption.conflicts or again.values:
-                    raise
-                return "unchanged  the keys: another host has just written the same"
-        except EtcdError as error:
-            raise _store_error(error) from error
-        return f"created    {len(changes)} {'key' if len(changes) == 1 else 'keys'} at revision {revision}"
+                if again.adoption.conflicts or len(again.values) >= sum(map(len, pending)):
+                    raise _store_error(error) from error
+                pending = again.transactions
+            except EtcdError as error:
+                raise _store_error(error) from error
+            else:
+                created += len(pending.pop(0))
+        if not created:
+            return "unchanged  the keys: another host has just written the same"
+        return f"created    {created} {'key' if created == 1 else 'keys'} at revision {revision}"
 
     def undo_command(self) -> str:
         name = self._resource.name

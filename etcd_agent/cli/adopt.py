@@ -49,7 +49,12 @@ def _setting(text: str) -> tuple[str, str]:
     "--conf", type=agent_setup.EXISTING_FILE, help="the service's main file, if it is not the usual"
 )
 @click.option(
-    "--set", "settings", type=checked(_setting), multiple=True, metavar="NAME=VALUE", help="a plugin setting"
+    "--set",
+    "settings",
+    type=checked(_setting),
+    multiple=True,
+    metavar="NAME=VALUE",
+    help='a plugin setting: text, or TOML such as false, 5 or ["a", "b"]',
 )
 @click.option("--health-url", metavar="URL", help="a further check: must answer 200 after each reload")
 @click.option(

@@ -19,9 +19,11 @@ from etcd_agent.errors import ConfigError
 
 
 def literal(value: Any) -> str:
-    """Return a string, a boolean or a list of them as TOML, on one line."""
+    """Return a value as TOML, on one line."""
     if isinstance(value, list):
         return f"[{', '.join(map(literal, value))}]"
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{literal(key)} = {literal(item)}" for key, item in value.items()) + "}"
     # tomlkit would write the escapes of TOML 1.1, which tomllib does not read.
     return tomli_w.dumps({"value": value}).removeprefix("value = ").rstrip("\n")
 

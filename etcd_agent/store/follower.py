@@ -28,6 +28,7 @@ from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.keyspace import in_subtree, key_text
 from etcd_agent.store.members import known_nodes, learn
+from etcd_agent.store.ranges import read_ranges
 from etcd_agent.store.schema import schemas_of
 from etcd_agent.store.split_watch import SplitWatch
 from etcd_client import (
@@ -42,7 +43,6 @@ from etcd_client import (
     Unauthenticated,
     Unsupported,
     WatchBatch,
-    ops,
 )
 from etcd_client._discovery.grace import PROBE_INTERVAL_S, RELIST_INTERVAL_S, WAITING, Grace
 from etcd_client._tools.secrets import Secrets, read_secrets
@@ -183,9 +183,9 @@ class Store:
         return self.client.replacements
 
     def read(self, tops: Sequence[str], above: str | None = None) -> Snapshot:
-        """All keys of the subtrees ``tops``, at one revision: several are read in one transaction.
+        """All keys of the subtrees ``tops``, at one revision.
 
-        If a transaction cannot hold them all, the subtree ``above`` them is read instead.
+        If a transaction cannot hold them all, the subtree ``above`` them is read instead, if it is given.
         """
         if not tops:
             return NO_KEYS
@@ -220,10 +220,7 @@ class Store:
     def _read_ranges(self, wanted: Sequence[str], tops: Sequence[str]) -> list[tuple[str, RangeResult]]:
         """Read the subtrees ``wanted`` at one revision. Returns each answer with its subtree."""
         ranges = [(top, keys) for top in wanted for keys in self._ranges(top, tops)]
-        if len(ranges) == 1:
-            return [(top, self.client.range(*keys, serializable=self._serializable)) for top, keys in ranges]
-        txn = self.client.txn(success=[ops.get(*keys, serializable=self._serializable) for _, keys in ranges])
-        results = [_at(result, txn.revision) for result in txn.responses if isinstance(result, RangeResult)]
+        results = read_ranges(self.client, [keys for _, keys in ranges], serializable=self._serializable)
         return [(top, result) for (top, _), result in zip(ranges, results, strict=True)] if results else []
 
     def _ranges(self, above: str, tops: Sequence[str]) -> list[tuple[str, str]]:
@@ -339,14 +336,6 @@ def with_remedy(error: Exception) -> str:
     if not isinstance(error, PermissionDenied) or isinstance(error, NotPermitted):
         return str(error)
     return f"{error}; `etcd-py-agent roles` prints the permissions that the agent needs"
-
-
-def _at(result: RangeResult, revision: int) -> RangeResult:
-    """The result with this revision.
-
-    A range in a transaction has no header of its own: the transaction's revision applies.
-    """
-    return RangeResult(revision, result.kvs, result.more, result.count, result.cluster_id)
 
 
 def changes(batch: WatchBatch) -> Iterator[tuple[str, Entry | None]]:

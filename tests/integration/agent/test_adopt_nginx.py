@@ -375,3 +375,28 @@ def test_adopt_and_put_name_the_other_readers_of_the_keys(
     put = ("put", "--plan", "--yes", f"{KEY}={backends.address('two')}")
     assert "also read by group sales, host solo\n" in second.command(*put)[1]
     assert "also read by host solo\n" in first.command(*put)[1]
+
+
+def test_set_takes_each_type_of_setting(new_host) -> None:
+    host = new_host("a")
+    for wrong in ("check=no", "check=1", "check=true\nother=1"):
+        status, said = host.adopt("--print-keys", "--set", wrong)
+        assert status == 1 and "plugins.nginx.check: expected" in said, said
+    texts = ("require_running=true", 'server_sockets=["/run/a"]', 'extra={"/"=["gzip on;"]}', "logs=/logs")
+    status, said = host.adopt("--yes", *(f"--set={text}" for text in texts))
+    assert status == 0, said
+    [resource] = agent_file.load(f"{host.agent.folder}/etc/agent.toml").resources
+    values = [resource.plugins["nginx"][text.partition("=")[0]] for text in texts]
+    assert values == [True, ["/run/a"], {"/": ["gzip on;"]}, "/logs"]
+
+
+def test_more_upstreams_and_keys_than_a_transaction_takes(new_host, client: Client, monkeypatch) -> None:
+    monkeypatch.setattr(changeset, "MAX_CHANGES", 201)
+    host = new_host("a")
+    block = "upstream u%d { server 127.0.0.1:8; server 127.0.0.1:9; }\n"
+    (host.etc / "enabled/many").write_text("".join(block % number for number in range(130)))
+    for status, said in (host.adopt("--yes"), host.command("once")):
+        assert status == 0, said
+    kvs = client.get_prefix("/demo/nginx/upstreams/u").kvs
+    assert len(kvs) == 260
+    assert len({(kv.key.rpartition(b"/")[0], kv.mod_revision) for kv in kvs}) == 130, "no half upstream"
