@@ -15,6 +15,7 @@ from functools import lru_cache
 from typing import Any
 
 from etcd_client.internal_keys import AGENTS
+from etcd_fleet.protocol.entries import tops_of
 from etcd_fleet.protocol.policy import Rollout as Rollout
 from etcd_fleet.protocol.policy import Wave as Wave
 
@@ -268,13 +269,25 @@ class Resource:
 
     def covers(self, key: str) -> bool:
         """Whether the resource watches the key (relative to the prefix)."""
-        return any(key == known or key.startswith(known.rstrip("/") + "/") for known in self.visible_keys)
+        if not key.startswith("/"):
+            return key in self.visible_keys
+        return not _top_set(tuple(self.keys), tuple(self.absolute_keys)).isdisjoint(tops_of(key))
 
     @property
     def ranges(self) -> tuple[str, ...]:
         """The absolute keys whose subtrees are read, without those inside another one."""
-        tops = (prefix + key.rstrip("/") for prefix in self.prefixes for key in self.keys)
-        return minimal_ranges((*tops, *self.outside_keys))
+        return _ranges(tuple(self.prefixes), tuple(self.keys), tuple(self.outside_keys))
+
+
+# Both are needed for each key that is read, and a resource can have thousands of subtrees.
+@lru_cache(maxsize=1024)
+def _top_set(keys: tuple[str, ...], absolute_keys: tuple[str, ...]) -> frozenset[str]:
+    return frozenset(key.rstrip("/") for key in keys + absolute_keys)
+
+
+@lru_cache(maxsize=1024)
+def _ranges(prefixes: tuple[str, ...], keys: tuple[str, ...], outside: tuple[str, ...]) -> tuple[str, ...]:
+    return minimal_ranges((*(prefix + key.rstrip("/") for prefix in prefixes for key in keys), *outside))
 
 
 def minimal_ranges(keys: Iterable[str]) -> tuple[str, ...]:

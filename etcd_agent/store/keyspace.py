@@ -23,6 +23,7 @@ from etcd_agent.store.key_index import KeyIndex
 from etcd_common.documents import placeholders
 from etcd_fleet.protocol.entries import in_subtree as in_subtree
 from etcd_fleet.protocol.entries import key_text as key_text
+from etcd_fleet.protocol.entries import tops_of
 
 _RECORD_OF_QUOTES = b"!!str "
 
@@ -201,7 +202,16 @@ class View:
         return next((name for name in names if name in entries), None) or next(above, names[-1])
 
     def _is_absolute(self, key: str) -> bool:
-        return any(in_subtree(key, top) for top in self._resource.absolute_keys)
+        return bool(self._absolute_tops) and not self._absolute_tops.isdisjoint(tops_of(key))
+
+    @cached_property
+    def _absolute_tops(self) -> frozenset[str]:
+        return frozenset(self._resource.absolute_keys)
+
+    @cached_property
+    def _above_watched(self) -> frozenset[str]:
+        """The directories above the watched keys."""
+        return frozenset(top for key in self._resource.visible_keys for top in tops_of(key)[1:])
 
     def _as_in_confd(self) -> dict[str, Entry]:
         """Keys are cleaned (``/a//b/`` is ``/a/b``), and those outside the prefix keep their whole names.
@@ -362,9 +372,7 @@ class View:
     def _watched_above(self, key: str) -> str:
         """As ``_watched``, but also allows a directory above the watched keys, with its watched part."""
         plain = key.rstrip("/")
-        if isinstance(key, str) and any(
-            known.startswith(plain + "/") for known in self._resource.visible_keys
-        ):
+        if isinstance(key, str) and plain in self._above_watched:
             return plain or "/"
         return self._watched(key)
 

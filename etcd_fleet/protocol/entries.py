@@ -38,6 +38,15 @@ def in_subtree(key: str, top: str) -> bool:
     return key == top or key.startswith(top + "/") or not top
 
 
+def tops_of(key: str) -> list[str]:
+    """Return each ``top`` for which ``in_subtree`` holds. Use it to search among many subtrees."""
+    tops = [key]
+    while key:
+        key = key.rpartition("/")[0]
+        tops.append(key)
+    return tops
+
+
 def entries_of(answers: Iterable[Sequence[KeyValue]]) -> dict[str, Entry]:
     """Merge the answers to several reads into one table of entries."""
     return {

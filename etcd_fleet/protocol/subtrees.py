@@ -12,13 +12,15 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import cached_property, lru_cache
+from itertools import takewhile
 from typing import Generic, NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
-from etcd_fleet.protocol.entries import Revisions, in_subtree
+from etcd_fleet.protocol.entries import Revisions, in_subtree, tops_of
 from etcd_fleet.protocol.records import Version
 
 T = TypeVar("T")
+_WILDCARDS = frozenset("*?[")
 
 
 @dataclass(frozen=True)
@@ -39,7 +41,7 @@ class KeySubtree:
 
     def select(self, keys: Mapping[str, T]) -> dict[str, T]:
         """Return the part of a table whose keys are in this subtree."""
-        return within(keys, [self.root])
+        return {key: item for key, item in keys.items() if in_subtree(key, self.root)}
 
     def version(self, revisions: Revisions, revision: int = 0) -> Version:
         """Return its version, given all keys of the resource as they were read at ``revision``."""
@@ -67,12 +69,22 @@ def root_of(subtree_id: str) -> str:
 @lru_cache(maxsize=1 << 14)
 def subtree_at(root: str, patterns: tuple[str, ...], trigger: str) -> KeySubtree:
     """Return the subtree at a root, with those of the urgent patterns that can match a key in it."""
-    return KeySubtree(root, tuple(pattern for pattern in patterns if _begin_alike(root, pattern)), trigger)
+    return KeySubtree(root, tuple(_patterns_alike(root, patterns)), trigger)
 
 
 def within(keys: Mapping[str, T], roots: Iterable[str]) -> dict[str, T]:
     """Return the part of a table whose keys are at or below any of the roots."""
-    return {key: item for root in roots for key, item in keys.items() if in_subtree(key, root)}
+    return {key: item for part in by_root(keys, roots).values() for key, item in part.items()}
+
+
+def by_root(keys: Mapping[str, T], roots: Iterable[str]) -> dict[str, dict[str, T]]:
+    """Return the part of a table at or below each root, in one pass over the table."""
+    parts: dict[str, dict[str, T]] = {root: {} for root in roots}
+    for key, item in keys.items():
+        for top in tops_of(key):
+            if top in parts:
+                parts[top][key] = item
+    return parts
 
 
 def overlap(one_root: str, other_root: str) -> bool:
@@ -108,7 +120,30 @@ def split_urgent(keys: Mapping[str, T], patterns: tuple[str, ...]) -> SplitKeys[
 @lru_cache(maxsize=1 << 14)
 def is_urgent(key: str, patterns: tuple[str, ...]) -> bool:
     """Whether a pattern matches the key, or a key above it."""
-    return any(key.count("/") >= pattern.count("/") and _begin_alike(key, pattern) for pattern in patterns)
+    return any(key.count("/") >= pattern.count("/") for pattern in _patterns_alike(key, patterns))
+
+
+def _patterns_alike(key: str, patterns: tuple[str, ...]) -> list[str]:
+    """Return the patterns that begin like the key, in their order. Each subtree may have its own pattern."""
+    by_head, by_top = _pattern_index(patterns)
+    positions = {
+        *by_top.get(key, ()),
+        *(position for top in tops_of(key) for position in by_head.get(top, ())),
+    }
+    return [patterns[position] for position in sorted(positions) if _begin_alike(key, patterns[position])]
+
+
+@lru_cache(maxsize=256)
+def _pattern_index(patterns: tuple[str, ...]) -> tuple[dict[str, list[int]], dict[str, list[int]]]:
+    """Return the patterns' positions by head (the parts before any wildcard), and by each top of the head."""
+    by_head: dict[str, list[int]] = {}
+    by_top: dict[str, list[int]] = {}
+    for position, pattern in enumerate(patterns):
+        head = "/".join(takewhile(_WILDCARDS.isdisjoint, pattern.split("/")))
+        by_head.setdefault(head, []).append(position)
+        for top in tops_of(head):
+            by_top.setdefault(top, []).append(position)
+    return by_head, by_top
 
 
 def _begin_alike(key: str, pattern: str) -> bool:

@@ -29,7 +29,7 @@ from etcd_fleet.protocol.key_lists import completed
 from etcd_fleet.protocol.paths import Paths, copies_folder
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Version
-from etcd_fleet.protocol.subtrees import KeySubtree, root_of, subtree_of
+from etcd_fleet.protocol.subtrees import KeySubtree, by_root, root_of, subtree_of
 from etcd_fleet.state.batches import read_all, subtree_reads
 from etcd_fleet.state.group import Group, ResourceState
 
@@ -136,6 +136,7 @@ class LastGoodStore:
     def save_copies(self, versions: Mapping[str, Version], entries: Entries) -> None:
         """Copy these versions, given by subtree id, unless another host has. ``entries`` are their keys."""
         reads = [ops.get_prefix(self._folder(root_of(subtree_id)), keys_only=True) for subtree_id in versions]
+        entries_by_root = by_root(entries, map(root_of, versions))
         for subtree_id, listing in zip(versions, read_all(self._client, reads), strict=True):
             subtree = subtree_of(subtree_id)
             folder, name = self._folder(subtree.root), _copy_name(versions[subtree_id])
@@ -143,7 +144,7 @@ class LastGoodStore:
             parts = [key_text(kv.key).removeprefix(folder) for kv in oldest_first]
             if f"{name}/0000" in parts:
                 continue
-            selected = subtree.select(entries)
+            selected = entries_by_root[subtree.root]
             if selected or subtree.trigger:  # Otherwise its name shows that it has no keys.
                 self._write_copy(f"{folder}{name}/", selected)
                 self._delete_old_copies(subtree.root, parts, keep=name)
@@ -156,6 +157,8 @@ class LastGoodStore:
 
     def _delete_old_copies(self, root: str, parts: Sequence[str], *, keep: str) -> None:
         """Delete the copies that no undo can need. ``parts`` are the folder's keys, oldest first."""
+        if not parts:
+            return
         recorded = self.read_records([root]).last_good.get(root, ())
         names = [part.partition("/")[0] for part in parts]
         for name in set(names) - {keep, *map(_copy_name, recorded), *names[-_UNDECIDED_COPIES:]}:

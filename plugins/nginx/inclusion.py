@@ -55,6 +55,13 @@ def unread(conf: str, files: Mapping[str, bytes]) -> Iterator[Unread]:
         yield from _unread(configuration, ours)
 
 
+def unread_dests(conf: str, files: Mapping[str, bytes]) -> set[str]:
+    """Return the paths of the files that ``unread`` finds."""
+    if (ours := _ours(files)) and (configuration := _read(conf, files)):
+        return {dest for dest in ours if os.path.realpath(dest) not in configuration.files}
+    return set()
+
+
 def _read(conf: str, files: Mapping[str, bytes]) -> Configuration | None:
     """The configuration with these files; None if it cannot be read, which is for the check to report."""
     try:

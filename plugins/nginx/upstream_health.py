@@ -69,11 +69,12 @@ def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
     failed = _failures(servers, resource.health.timeout_s)
     if not applied.changed:
         failed |= {check: "it has no server" for check, lines in servers.items() if not _request_count(lines)}
+    unread = inclusion.unread_dests(conf, {due[check]: files[due[check]] for check in failed})
     return [
         # The check has the name of its target, so that it does not roll a forced change back.
         Problem(f"{check}: {reason}", f"upstream {check.upstream}", check=f"upstream {check.upstream}")
         for check, reason in failed.items()
-        if not any(inclusion.unread(conf, {due[check]: files[due[check]]}))
+        if due[check] not in unread
     ]
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from itertools import product
 
 from etcd_agent.errors import StoreError
 from etcd_agent.model.gate import HostFiles
@@ -18,7 +17,7 @@ from etcd_agent.store.apis import is_of_v2, is_same_cluster
 from etcd_fleet.protocol.codes import ApplyKind
 from etcd_fleet.protocol.entries import Entries, Entry, in_subtree, revisions_of
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.subtrees import overlap, root_of, split_urgent, within
+from etcd_fleet.protocol.subtrees import KeySubtree, overlap, root_of, split_urgent, subtree_of, within
 from etcd_fleet.protocol.template_names import templates_root
 from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
@@ -204,27 +203,30 @@ class KnownVersions:
         for subtree in subtrees_of(resource):
             if subtree.root not in state.last_good:
                 if running and subtree.root in running.resource.ranges:
-                    entries.update(subtree.select(running.entries))
+                    entries.update(subtree.select(running.entries_for(subtree)))
                 elif (tested := self._present_without_rollout(subtree.root, state.progress)) is not None:
                     entries.update(subtree.select(tested))
                 else:
                     return None
                 continue
             version = state.good_version(subtree.root)
-            values = self.store.read_entries(version, present.entries, running.entries if running else None)
+            recorded = subtree_of(version.subtree)  # It may have had another trigger.
+            values = self.store.read_entries(
+                version, present.entries_for(recorded), running.entries_for(recorded) if running else None
+            )
             if values is None:
                 return None
             entries.update(values)
-            if values != subtree.select(present.entries):
+            if values != subtree.select(present.entries_for(subtree)):
                 revision = min(revision, version.revision)
         return KeysAt(revision, entries)
 
     def _present_without_rollout(self, root: str, rollout: Progress) -> Entries | None:
-        """Return the present keys, but the last good ones where an open rollout overlaps this new root.
+        """Return a new root's present keys, but the last good keys where an open rollout overlaps it.
 
         A resource file can name the same keys by another root. Returns None if the values are gone.
         """
-        entries = dict(self.present.entries)
+        entries = dict(self.present.entries_for(KeySubtree(root)))
         on_trial = [each for each in map(root_of, rollout.targets) if rollout.is_open and overlap(each, root)]
         for other_root, versions in self.store.read_records(on_trial).last_good.items():
             values = self.store.read_entries(versions[0], self.present.entries)
@@ -307,9 +309,6 @@ class KnownVersions:
 
 def _common_roots(one: Resource, other: Resource) -> tuple[str, ...]:
     """Return the roots of the keys that both resources follow."""
-    roots = []
-    for pair in product(one.ranges, other.ranges):
-        outer, inner = sorted(pair, key=len)
-        if in_subtree(inner, outer):
-            roots.append(inner)
-    return minimal_ranges(roots)
+    inside_other = within(dict.fromkeys(one.ranges), other.ranges)
+    inside_one = within(dict.fromkeys(other.ranges), one.ranges)
+    return minimal_ranges((*inside_other, *inside_one))

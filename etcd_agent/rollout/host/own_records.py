@@ -351,8 +351,8 @@ def _last_effective_write(
 
     That is still the ``known`` one if the subtree's values are not the cause.
     """
-    old = subtree.select(previous.staged) if previous else {}
-    new = subtree.select(present.staged)
+    old = previous.staged_in(subtree) if previous else {}
+    new = present.staged_in(subtree)
     if known and values_of(old) == values_of(new) and not present.resource.trigger:
         return known
     has_only_deletions = previous and old.keys() - new.keys() and newest_put(new) <= previous.revision

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -9,7 +10,7 @@ from etcd_agent.model.settings import Resource
 from etcd_agent.rollout.host.definitions import subtrees_of, urgent_patterns
 from etcd_fleet.protocol.entries import Entries, Revisions, revisions_of, values_of
 from etcd_fleet.protocol.records import Version
-from etcd_fleet.protocol.subtrees import split_urgent
+from etcd_fleet.protocol.subtrees import KeySubtree, by_root, split_urgent
 
 
 @dataclass(frozen=True)
@@ -29,10 +30,25 @@ class HostVersion:
     @cached_property
     def subtrees(self) -> dict[str, Version]:
         """The version of each of its subtrees, by subtree id."""
-        revisions = revisions_of(self.entries)
         return {
-            subtree.id: subtree.version(revisions, self.revision) for subtree in subtrees_of(self.resource)
+            subtree.id: subtree.version(revisions_of(self.entries_for(subtree)), self.revision)
+            for subtree in subtrees_of(self.resource)
         }
+
+    def entries_for(self, subtree: KeySubtree) -> Entries:
+        """Return the entries of a subtree and of its trigger, without a search of all entries."""
+        own = self._by_root[subtree.root] if subtree.root in self._by_root else subtree.select(self.entries)
+        trigger = self.entries.get(subtree.trigger)
+        return own if trigger is None else {**own, subtree.trigger: trigger}
+
+    def staged_in(self, subtree: KeySubtree) -> Entries:
+        """Return the staged entries of a subtree."""
+        own = subtree.select(self.entries_for(subtree))
+        return {key: entry for key, entry in own.items() if key in self.staged}
+
+    @cached_property
+    def _by_root(self) -> Mapping[str, Entries]:
+        return by_root(self.entries, self.resource.ranges)
 
     @cached_property
     def staged(self) -> Entries:
