@@ -236,15 +236,23 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 def agent_adapt(
     resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
 ) -> Adapted | None:
-    """With ``keep_other_lines``, put the rendered lines among the others of the files on disk."""
-    settings = settings_of(resource)
-    if settings is None or not settings.keep_other_lines:
+    """Put the rendered lines among the others of each file that the agent shares with an application."""
+    if (settings := settings_of(resource)) is None:
         return None
     contents, warnings = {}, []
     for dest, form in _line_formats(resource).items():
-        if dest in files:
-            contents[dest] = shared_file.merged(form, dest, files[dest], previous.get(dest, b""))
-            warnings += conflicts.warnings(form, dest, files[dest], contents[dest])
+        present = previous.get(dest, b"")
+        if dest not in files or not (settings.keep_other_lines or shared_file.is_shared(form, dest, present)):
+            continue
+        contents[dest] = shared_file.merged(form, dest, files[dest], present)
+        warnings += conflicts.warnings(form, dest, files[dest], contents[dest])
+        if not settings.keep_other_lines:
+            warnings.append(
+                f"{dest}: the lines outside the agent's two comments stay, but an older agent would delete "
+                "them: set keep_other_lines = true again, or remove these lines"
+            )
+    if not contents:
+        return None
     return Adapted(contents, tuple(warnings), own_parts={dest: files[dest] for dest in contents})
 
 
@@ -262,12 +270,12 @@ def agent_conflicts(
 
 @hookimpl
 def agent_restore(resource: Resource, dest: str, saved: bytes, present: bytes) -> bytes | None:
-    """With ``keep_other_lines``, a rollback restores only the agent's lines."""
-    settings = settings_of(resource)
-    if settings is None or not settings.keep_other_lines:
+    """In a file that the agent shares with an application, a rollback restores only the agent's lines."""
+    settings, form = settings_of(resource), _line_formats(resource).get(dest)
+    if settings is None or form is None:
         return None
-    form = _line_formats(resource).get(dest)
-    return shared_file.restored(form, dest, saved, present) if form else None
+    is_shared = settings.keep_other_lines or shared_file.is_shared(form, dest, present)
+    return shared_file.restored(form, dest, saved, present) if is_shared else None
 
 
 @hookimpl

@@ -66,6 +66,15 @@ def merged(form: Format, dest: str, own: bytes, present: bytes) -> bytes:
     return _merged(form, dest, own, present)
 
 
+def is_shared(form: Format, dest: str, present: bytes) -> bool:
+    """Whether the file has the agent's marks, and lines of others. RenderError if one mark is missing."""
+    if BEGIN not in present:
+        return False
+    statements = list(form.statement.finditer(present))
+    own = set(_own(dest, statements))
+    return bool(own) and any(found[0].strip() for number, found in enumerate(statements) if number not in own)
+
+
 def names_in(form: Format, own: bytes) -> list[str]:
     """Return the variables that the agent's lines set."""
     return [found["name"].decode() for found in form.statement.finditer(own) if found["name"]]

@@ -216,3 +216,16 @@ def strict_umask() -> Iterator[None]:
 def test_other_users_can_enter_a_new_folder_under_a_strict_umask(host: Host) -> None:
     assert host.init("files", host.folder / "a/b/c.json", "--no-plan")[0] == 0
     assert [(host.folder / name).stat().st_mode & 0o777 for name in ("a", "a/b")] == [0o755, 0o755]
+
+
+def test_the_other_lines_outlast_the_setting_that_keeps_them(host: Host) -> None:
+    target = host.file("shop.env", "SECRET_KEY=only\nDATABASE_URL=old\n")
+    assert host.init("database", target, "--no-plan")[0] == 0
+    host.apply("first")
+    path = host.folder / "etc/conf.d/database.toml"
+    path.write_text(path.read_text().replace("keep_other_lines = true", ""))
+    host.apply("second")
+    assert target.read_text().startswith("SECRET_KEY=only\n") and "second" in target.read_text()
+    target.write_text(target.read_text().removeprefix("SECRET_KEY=only\n"))
+    host.apply("third")
+    assert "BEGIN" not in target.read_text() and "third" in target.read_text()
