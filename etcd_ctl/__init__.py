@@ -72,6 +72,7 @@ FAMILIES = {
         "join": "setup.profile:join",
         "grant": "setup.invite:grant",
         "revoke": "setup.invite:revoke",
+        "upgrade": "setup.upgrade:upgrade",
         "profile": "setup.profile:profile",
         "auth": "security.auth:auth",
         "user": "security.users:user",

@@ -30,7 +30,7 @@ _OPTIONS_OF_V2 = frozenset(
 """Those with a value, which looks like a command to v3."""
 _ADDED = frozenset({"doctor", "grep", "log", "replace", "revert", "rollout", "secret"})
 """They do not take the beginning of an older command away: `g` stays `get`."""
-_ONLY_IN_FULL = frozenset({"grant", "invite", "join", "profile", "revoke"})
+_ONLY_IN_FULL = frozenset({"grant", "invite", "join", "profile", "revoke", "upgrade"})
 """At the top level these have no short form, so that `rev` stays `revert`."""
 _TRUE, _FALSE = {"1", "t", "T", "true", "True", "TRUE"}, {"0", "f", "F", "false", "False", "FALSE"}
 

@@ -21,9 +21,9 @@ from etcd_client.v2.keys import KeysV2
 WITHOUT_KEYS = {
     "ctl": """alarm audit auth cert check cluster-health compaction completion defrag discovery doctor
         downgrade elect endpoint fleet grant group invite join lock member move-leader options profile revoke
-        role rollout secret snapshot status top user version""",
-    "agent": """accept-cluster adopt check-config completion convert fleet init join plugin plugins reload
-        roles rollout schema""",
+        role rollout secret snapshot status top upgrade user version""",
+    "agent": """accept-cluster adopt check-config completion convert downgrade fleet init join plugin plugins
+        reload roles rollout schema upgrade""",
 }
 """The commands that set something up or only handle the programs' own records. `fleet.py` times those of
 a large fleet."""

@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 __all__ = ["CHANGES", "cli", "main"]
 _SYNC_ONLY = click.option("--sync-only", is_flag=True, help="write files; check and reload nothing")
 FAMILIES = {
-    "Set up": ("join", "init", "adopt", "convert", "check-config", "roles"),
+    "Set up": ("join", "init", "adopt", "convert", "check-config", "roles", "upgrade", "downgrade"),
     "Run": ("run", "reload", "once", "exec"),
     "Change keys": ("explain", "plan", "put", "render"),
     "This host": ("status", "history", "apply", "rollback", "accept-cluster"),
@@ -73,6 +73,7 @@ MODULES = {
     "convert": "convert",
     "check-config": "config_check",
     "roles": "roles",
+    **dict.fromkeys(("upgrade", "downgrade"), "upgrade"),
     "exec": "child",
     "reload": "reload",
     "explain": "explain",
@@ -91,6 +92,8 @@ SUMMARIES = {
     "convert": "Translate the files of confd or consul-template.",
     "check-config": "Check the configuration, without the store.",
     "roles": "Print the commands that create this agent's role and user.",
+    "upgrade": "Add the protections of a new host to older settings.",
+    "downgrade": "Prepare the settings for an earlier release.",
     "exec": "Run a command with keys as its environment.",
     "reload": "Make the running agent read its configuration again.",
     "explain": "Show which resources, templates and hosts read a key.",

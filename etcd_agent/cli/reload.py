@@ -26,7 +26,12 @@ def reload(load_config: LoadConfig, pid: int | None) -> None:
     the old one.
     """
     state_dir = load_config().state_dir if pid is None else state_dir_of(pid)
+    echo(reload_running_agent(state_dir))
+
+
+def reload_running_agent(state_dir: str) -> str:
+    """Have the agent read its configuration, and return its answer. Raises ConfigError if it refuses."""
     answer = order(state_dir, "/reload", {}, _LIMIT_S)
     if "error" in answer:
         raise ConfigError(answer["error"])
-    echo(answer["message"])
+    return str(answer["message"])

@@ -76,7 +76,6 @@ class EventLog:
         state = self._engine.state
         self._log_sickness()
         self._log_early_compaction()
-        self._log_revocations()
         if (state.leader_id, state.header.term) != (self._leader_id, self._term):
             self._log_leader(now)
         if not state.leader_id:
@@ -112,15 +111,6 @@ class EventLog:
                 log.error("a disk has lost entries of the log", extra={"error": state.lost_entries})
             else:
                 log.info("this member's log agrees with the leader's again")
-
-    def _log_revocations(self) -> None:
-        revoked = self._engine.orphaned_permissions.revoked
-        for role, prefix in revoked:
-            log.warning(
-                "revoked a group's permission for the proposals of a prefix that it may not read",
-                extra={"role": role, "prefix": prefix.decode(errors="replace")},
-            )
-        revoked.clear()
 
     def _log_early_compaction(self) -> None:
         revision = self._engine.early_compaction.revision

@@ -276,8 +276,8 @@ def test_saved_logins_work_and_open_invitations_can_be_used(tmp_path: Path, name
 def test_a_group_keeps_no_permission_of_a_revoked_prefix(tmp_path: Path, name: str) -> None:
     unpack(name, tmp_path)
     with LiveServer(tmp_path, name="invited") as server:
-        if name == "d20b7092":
-            wait_until(lambda: "/_proposals/revoked/" in server.output, "the warning")
+        plan = proposals.ctl(PROGRAMS, server.url, "--user=root:secret", "upgrade", "--yes").stdout
+        assert ("revoke read prefix /_proposals/revoked/" in plan) == (name == "d20b7092")
         held = proposals.ctl(PROGRAMS, server.url, "--user=root:secret", "role", "get", "group-web").stdout
     assert "/_proposals/shop/" in held and "/revoked" not in held
 

@@ -22,6 +22,7 @@ from etcd_fleet.setup.accounts import Accounts
 from etcd_server.api.levels import FIRST_LEVEL_NESTED
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.version import VERSION
+from tests.ctl import run_ctl
 from tests.limits import STEADY, expiring
 from tests.live import CALL_S, COMPACT, GRANT, TXN, Calls, LiveServer, assert_no_traceback
 from tests.live_cluster import LiveCluster, LiveMember, Writer
@@ -363,6 +364,5 @@ def test_members_of_both_releases_agree_on_a_revoked_prefix(earlier: list[str], 
             users = Users(client)
             for span in (Span(b"/shop/", b"/shop0"), Span(b"/shop")):
                 users.revoke_permission("group-web", span)
-            restart(cluster, old, THIS)
-            wait_until(lambda: "/shop" not in str(users.permissions_of("group-web")), "the last revocation")
+        assert run_ctl(new.url, "upgrade", "--yes").returncode == 0
         assert_all_hold()

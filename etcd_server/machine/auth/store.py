@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from etcd_common.implied_permissions import Held, Range, has_managed_name, implied_by, orphaned
+from etcd_common.implied_permissions import Held, Range, has_managed_name, implied_by
 from etcd_server.api import errors
 from etcd_server.api.encoding import bytes_field
 from etcd_server.api.proto import auth_pb2, command_pb2, rpc_pb2
@@ -325,9 +325,7 @@ class AuthStore:
         self._changed(*self._tables.users_of(request.role))
 
     def _note_lapsed(self, role: str, revoked: Range) -> None:
-        held = self.held_by(role)
-        lapsed = [revoked] if revoked in orphaned(role, held) else implied_by(revoked, role, held)
-        self.lapsed.extend((role, span) for span in lapsed)
+        self.lapsed.extend((role, span) for span in implied_by(revoked, role, self.held_by(role)))
 
 
 def encode_hash(password_hash: str) -> str:

@@ -49,7 +49,6 @@ from etcd_server.services.member.early_compaction import EarlyCompaction
 from etcd_server.services.member.handover import Handover
 from etcd_server.services.member.leader_duties import LeaderDuties
 from etcd_server.services.member.lost_entries import LostEntries, needs_the_cluster
-from etcd_server.services.member.orphaned_permissions import OrphanedPermissions
 from etcd_server.services.member.probes import Probes
 from etcd_server.services.member.publication import Publication
 from etcd_server.services.member.root_password import RootPassword
@@ -217,7 +216,6 @@ class Engine:
         self.coroutines.take_events = self._streams.take
         self.coroutines.close_stream = self._streams.close
         self._leader_duties = LeaderDuties(self.state)
-        self.orphaned_permissions = OrphanedPermissions(self.state)
         self._publication = Publication(self.state)
         self.root_password = RootPassword(self.state)
         self._seen_term = machine.applied_term
@@ -493,7 +491,6 @@ class Engine:
         """Propose the member's name and URLs, a new password of root, and a leader's changes."""
         if self.state.is_leader:
             self._leader_duties.propose()
-            self.orphaned_permissions.propose()
         self._publication.propose()
         self.root_password.propose()
 

@@ -119,14 +119,3 @@ def test_a_file_of_roles_can_keep_the_key(roles):
     for change in plan(Access(roles={GROUP: before}), Access(roles={GROUP: wanted})):
         getattr(roles, change.method)(*change.arguments)
     assert roles.held(GROUP) == wanted
-
-
-def test_a_new_leader_revokes_the_proposals_that_an_earlier_release_has_left(roles):
-    kept, left = of_group("web", ["/pay/eu/", "/_proposals/shop/"], []), Permission("read", PROPOSED)
-    roles.create(GROUP, [*kept, left])
-    roles.create("group-by-hand", [left])
-    successor = rpc_pb2.MoveLeaderRequest(targetID=roles.cluster.followers[0].engine.state.settings.member_id)
-    roles.cluster.leader.call("/etcdserverpb.Maintenance/MoveLeader", successor, caller=roles.root)
-    roles.cluster.pass_time(1)
-    assert (roles.held(GROUP), roles.held("group-by-hand")) == (set(kept), {left})
-    roles.revoke_permission(GROUP, PROPOSED)
