@@ -8,12 +8,13 @@ NO_HARM_TESTS := $(BOOTED)/test_no_harm.py $(BOOTED)/test_several_units.py $(BOO
 GROUP_TESTS := $(BOOTED)/test_group_mistakes.py
 PLUGIN_TESTS := $(BOOTED)/test_plugin_contract.py
 SETUP_TESTS := $(BOOTED)/test_lifetime.py $(BOOTED)/test_recover.py $(BOOTED)/test_ansible_setup.py $(BOOTED)/test_one_member.py
+UPGRADING_TESTS := $(BOOTED)/test_upgrading_page.py
 LATER_TESTS := $(BOOTED)/test_later_days.py
 PLATFORM_TESTS := $(BOOTED)/test_kind_of_machine.py $(BOOTED)/test_first_hour.py $(BOOTED)/test_no_harm.py \
 	$(BOOTED)/test_wrong_values.py
 ON_MACHINES := TEST_PACKAGES=1 $(PYTHON) -m pytest
 PACKAGE_TESTS := $(ON_MACHINES) -n 3 --dist loadfile --durations 10 $(BOOTED) \
-	$(addprefix --ignore=,$(NO_HARM_TESTS) $(GROUP_TESTS) $(PLUGIN_TESTS) $(SETUP_TESTS) $(LATER_TESTS))
+	$(addprefix --ignore=,$(NO_HARM_TESTS) $(GROUP_TESTS) $(PLUGIN_TESTS) $(SETUP_TESTS) $(LATER_TESTS) $(UPGRADING_TESTS))
 REBUILT := $(CURDIR)/build/rebuilt
 .DEFAULT_GOAL := help
 
@@ -112,6 +113,9 @@ rpm: ## build the RPMs, and a signed repository of them: build/rpm/repository; A
 rpm-unoptimised: setup-packages ## build RPMs for tests, with the libraries of `make test`: build/rpm-unoptimised
 	@UNOPTIMISED=1 packaging/rpm/build.sh
 
+rpm-released: rpm-unoptimised ## build the RPMs of the latest release, for tests: build/releases
+	@$(PYTHON) -m tests.upgrade.packages latest
+
 srpm: ## build the source RPM, which can be rebuilt without a network: build/rpm/srpm
 	@packaging/rpm/build.sh source
 
@@ -142,6 +146,9 @@ test-setup: machines rpm ## setup and join under kills, a clock moved by years, 
 
 test-later-days: machines rpm ## the first hour's cluster through encryption, a program's login, a lost member, a lost quorum and a restore (root)
 	@$(ON_MACHINES) $(LATER_TESTS)
+
+test-upgrading: machines rpm ## the manual's upgrade from the packages of earlier releases, and its way back (root)
+	@$(PYTHON) -m tests.upgrade.packages c8cd30a3 d20b7092 && $(ON_MACHINES) $(UPGRADING_TESTS)
 
 test-debian13: setup-packages deb ## the first hour, the judges and the Debian packages on Debian 13, with EL 10's systemd (root)
 	@tests/packages/booted/make_base.sh "$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}/debian13/base" trixie
