@@ -354,6 +354,7 @@ class Follower(threading.Thread):
     ``denied``: the store's user may not read everything below ``above``. ``rejected``: the last attempt
     failed because the API is not served, or not to this user. ``quiet``: the caller logs the trouble.
     ``grace`` holds reports back after an outage, while expired registrations may still return.
+    ``poll_s``: without ``watch``, only ``tops`` are listed, again after each such pause.
     """
 
     def __init__(
@@ -369,12 +370,14 @@ class Follower(threading.Thread):
         on_trouble: Callable[[], None],
         quiet: bool = False,
         grace: Grace[str] | None = None,
+        poll_s: float | None = None,
     ) -> None:
         super().__init__(name=f"follow {above or '/'}", daemon=True)
         self.above = above
         self.tops = tuple(tops)
         self._store = store
         self._watching = watch
+        self._poll_s = poll_s
         self._retry = retry
         self._on_list = on_list
         self._on_batch = on_batch
@@ -448,7 +451,7 @@ class Follower(threading.Thread):
     def _list_and_follow(self) -> None:
         replacements = self._store.replacements
         try:
-            snapshot = self._store.read(self.tops, self.above)
+            snapshot = self._store.read(self.tops, None if self._poll_s else self.above)
         except StoreError as error:
             self._note_denied(error.__cause__)
             self._grace.note_failed_listing()
@@ -464,7 +467,7 @@ class Follower(threading.Thread):
         if self._watching:
             self._follow(snapshot, replacements)
         else:
-            self._wake.wait()
+            self._wake.wait(self._poll_s)
 
     def _follow(self, listed: Snapshot, replacements: int) -> None:
         """Read batches until the watch ends for a reason that a new list resolves.
@@ -515,7 +518,7 @@ class Follower(threading.Thread):
                         self.relist()
 
     def _note_denied(self, error: BaseException | None) -> None:
-        if isinstance(error, PermissionDenied) and self.above not in self.tops:
+        if isinstance(error, PermissionDenied) and self.above not in self.tops and not self._poll_s:
             self.denied = True
 
     def _fail(self, error: StoreError, failures: int) -> None:

@@ -42,7 +42,7 @@ class Group:
     """The subtrees ``tops`` below ``above``: one watch, one mirror.
 
     ``refused`` is why the last list, from the cluster ``offered``, was refused; the batches after such a
-    list are ignored. ``rejected`` and ``grace``: as of the follower.
+    list are ignored. ``rejected`` and ``grace``: as of the follower. ``is_polled``: it has no watch.
     """
 
     above: str
@@ -56,6 +56,7 @@ class Group:
     accepts_any: bool = False
     rejected: bool = False
     grace: Grace[str] = field(default_factory=Grace)
+    is_polled: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +79,9 @@ class GroupFailed:
 
 
 _REFUSED_S = 2.0
+_MOST_WATCHES = 128
+"""For one resource in one group. Each watch takes a connection and two threads."""
+_POLL_S = 2.0
 
 GroupEvent = GroupListed | GroupChanged | GroupFailed
 
@@ -128,6 +132,7 @@ class WatchGroups:
         if config.schema_prefix:
             wanted.add((config.schema_prefix, (config.schema_prefix,), True))
         kept = [] if anew else [group for group in self._groups if _name(group) in wanted]
+        kept = [group for group in kept if not group.is_polled]  # The user may have got the permission since.
         for group in self._groups:
             if group not in kept and group.follower is not None:
                 group.follower.stop()
@@ -157,7 +162,8 @@ class WatchGroups:
             store,
             group.above,
             minimal_ranges(group.tops),
-            watch=config.watch,
+            watch=config.watch and not group.is_polled,
+            poll_s=_POLL_S if config.watch and group.is_polled else None,
             grace=group.grace,
             quiet=config.backend.type == "etcd",
             retry=replace(config.backend.retry, attempts=0),
@@ -197,22 +203,32 @@ class WatchGroups:
         return found.values()
 
     def _split(self, group: Group) -> None:
-        """Use one watch for each subtree, because the user may not read everything below ``above``."""
+        """Follow only the group's subtrees, because the user may not read everything below ``above``."""
         assert group.follower is not None
         group.follower.stop()
-        tops = minimal_ranges(group.tops)
-        logger.info(
-            "store: the user may not watch all of %s; watching %d subtrees one by one", group.above, len(tops)
-        )
+        polled = self._too_many_to_watch(group)
+        watched = sorted(set(group.tops).difference(polled))
         parts = [
             Group(top, inside, Mirror(inside))
-            for top in tops
-            for inside in [tuple(each for each in group.tops if in_subtree(each, top))]
+            for top in minimal_ranges(watched)
+            for inside in [tuple(each for each in watched if in_subtree(each, top))]
         ]
+        reason = f"the user may not watch all of {group.above}"
+        if parts:
+            logger.info("store: %s; watching %d subtrees one by one", reason, len(parts))
+        if polled:
+            logger.warning("store: %s; reading %d subtrees every %g s instead", reason, len(polled), _POLL_S)
+            parts.append(Group(group.above, polled, Mirror(polled), is_polled=True))
         self._groups = [*(each for each in self._groups if each is not group), *parts]
         for part in parts:
             self._group_of.update(dict.fromkeys(part.tops, part))
             self._start(part, *self._started_with)
+
+    def _too_many_to_watch(self, group: Group) -> tuple[str, ...]:
+        """Return the group's subtrees of those resources that would need too many watches."""
+        tops = set(group.tops)
+        shares = (tops.intersection(resource.ranges) for resource in self._resources)
+        return tuple(sorted({top for share in shares if len(share) > _MOST_WATCHES for top in share}))
 
     def _accepts(self, group: Group, snapshot: Snapshot) -> bool:
         """Whether a list is accepted; a change of that is logged.
