@@ -52,7 +52,7 @@ class Destinations:
                 settings = readers.access_settings(template, self.present.get(dest), self.readers[dest])
                 sample = sample.with_template_settings(number, settings)
         target = self.present.get(sample.target)
-        return sample.keeping_other_lines() if target and target.content.strip() else sample
+        return sample.keeping_other_lines(target.content) if target and target.content.strip() else sample
 
     def foreign(self, applier: ResourceApplier, resource: Resource) -> dict[str, FileState]:
         """Return the files with content that the resource has not written."""

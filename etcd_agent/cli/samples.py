@@ -33,6 +33,8 @@ _PREPARATION = re.compile(r"^# Before the agent starts:\n((?:#   .*\n)+)", re.MU
 _PLUGINS_WITH_UNIT = ("systemd", "zones", "rsyslog", "keepalived")
 """They know whether their service needs a restart, so ``[reload]`` must not replace them."""
 _SOURCES_OF_LINES = ("database:env.j2", "database:jdbc.properties.j2", "database:spring.properties.j2")
+_VARIABLE = re.compile(rb"^(?:export +)?[A-Z][A-Z0-9_]*=", re.MULTILINE)
+_SECTION = re.compile(rb"^\[\w[^\n]*\]\s*$", re.MULTILINE)
 OWN_TEMPLATE = "template"
 """The sample without a plugin."""
 
@@ -143,9 +145,12 @@ class Sample:
         text = document.as_string()
         return Sample(re.sub(r"(?m)^#group = .*\n", "", text) if "group" in settings else text)
 
-    def keeping_other_lines(self) -> Sample:
+    def keeping_other_lines(self, content: bytes) -> Sample:
         """The sample that shares its target with the lines of others, if the format allows that."""
-        if targets.source_for(self.plugin, self.target) not in _SOURCES_OF_LINES:
+        source = targets.source_for(self.plugin, self.target)
+        if source is None and _VARIABLE.search(content) and not _SECTION.search(content):
+            source = self.source  # the name does not tell, as that of shop.conf, but the content does
+        if source not in _SOURCES_OF_LINES:
             return self
         return Sample(with_settings(self.text, {"plugins.database.keep_other_lines": True}, self.target))
 

@@ -41,14 +41,19 @@ def is_changed_by_dotenv(value: str) -> bool:
     return has_variable or (quoted(value).startswith('"') and ("$" in value or "`" in value))
 
 
-def lines(variables: Mapping[str, str], exact: Container[str] = (), reader: str = "any") -> str:
+def lines(
+    variables: Mapping[str, str],
+    exact: Container[str] = (),
+    reader: str = "any",
+    names: re.Pattern[str] = NAME,
+) -> str:
     """The file. RenderError for an invalid name.
 
     A variable of ``exact`` that dotenv would change is refused if ``reader`` includes dotenv. If no reader is
     stated it is only a warning, because the file is right for a shell and systemd.
     """
     for name, value in variables.items():
-        if not NAME.fullmatch(name):
+        if not names.fullmatch(name):
             raise RenderError(f"{name!r} is not the name of an environment variable")
         if reader != "shell" and name in exact and is_changed_by_dotenv(value):
             problem = (

@@ -182,7 +182,9 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
     def chosen(form: Callable[[dict[str, str]], str]) -> Callable[..., str]:
         return single(lambda database: form(variables.values(database, settings.variables)))
 
-    environment = chosen(lambda values: envfile.lines(values, values, settings.env_reader))
+    environment = chosen(
+        lambda values: envfile.lines(values, values, settings.env_reader, variables.DOTENV_NAME)
+    )
     return functions | {
         "database_env": environment,
         "libpq_env": environment,
@@ -220,7 +222,7 @@ def agent_check_settings(resource: Resource) -> Problem | None:
         setting = "keep_other_lines" if settings.keep_other_lines else "variables"
         return Problem(f"{setting}: expected one of the templates {', '.join(shared_file.FORMATS)}")
     for name in settings.variables:
-        if shared_file.ENVIRONMENT in forms and not envfile.NAME.fullmatch(name):
+        if shared_file.ENVIRONMENT in forms and not variables.DOTENV_NAME.fullmatch(name):
             return Problem(f"variables: expected the name of an environment variable, not {name!r}")
     for template in resource.templates:
         if not template.sensitive:

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from etcd_agent import Problem, RenderError
 
-from . import assignments, file_logins, in_force, shared_file, stale_login
+from . import assignments, file_logins, in_force, lost_parts, shared_file, stale_login
 from .model import Database
 from .shared_file import Format
 
@@ -36,6 +36,8 @@ def before_first_write(
         fields |= {each.name: "password" for each in found if file_logins.split_name(each.name) in passwords}
     problems += in_force.doubts(form, dest, names, present)
     problems += in_force.overrides(form, dest, names, present)
+    for database in stored:
+        problems += lost_parts.problems(form, dest, own, present, fields, database)
     problems += stale_login.problems(form, dest, fields, present, stored)
     return list(dict.fromkeys(problems))
 

@@ -252,13 +252,15 @@ def _is_writable(assignment: Assignment, field: str, of_keys: _Known) -> bool:
     if assignment.document or not assignment.is_plain or not variables.NAME.fullmatch(assignment.name):
         return False
     if field != "url":
-        return field != "host" or assignment.value.count(":") != 1
+        return True
     scheme = assignment.value.removeprefix("jdbc:").partition("://")[0]
     return scheme in urls.ENGINES or scheme in of_keys.values("scheme")
 
 
 def _written_as(assignment: Assignment, field: str) -> str:
     """Return the field of the setting ``variables`` that keeps the form of the value."""
+    if field == "host" and re.search(r"^[^:]+:\d+$|\]:\d+$", assignment.value):
+        return "address"
     if field != "url" or not assignment.value.startswith("jdbc:"):
         return field
     return "jdbc_url_with_login" if "password" in file_logins.facts_in(assignment.value) else "jdbc_url"

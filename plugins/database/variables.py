@@ -13,12 +13,17 @@ from .model import Database
 
 NAME = re.compile(r'[\w%][\w%.,/"\[\]-]*', re.ASCII)
 """The names that need no escape in a properties file."""
+DOTENV_NAME = re.compile(r"[A-Za-z_][\w.]*", re.ASCII)
+"""The names in an environment file. Unlike a shell, dotenv libraries allow dots."""
 FIELDS: Mapping[str, Callable[[Database], str | None]] = {
     "url": formats.application_url,
     "jdbc_url": formats.jdbc_url,
     "jdbc_url_with_login": formats.jdbc_url_with_login,
     "host": lambda database: database.host_list,
     "port": lambda database: database.stated_port if database.has_service else database.port_list,
+    "address": lambda database: ",".join(
+        f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in database.hosts
+    ),
     "database": lambda database: database.database,
     "user": lambda database: database.user,
     "password": lambda database: database.password,

@@ -101,6 +101,7 @@ REPLACED_WHOLE = [
     ("settings.py", "SECRET_KEY = 'a'\n"),
     ("appsettings.json", '{"Logging": {}}'),
     ("my.cnf", "[mysqld]\nskip-networking\n"),
+    ("app.conf", "[server]\nport = 80\n"),
     ("setenv.sh", f"export {URL} KEY=1\n"),
 ]
 OTHER_NAMES = [
@@ -147,7 +148,7 @@ ORDINARY = [
     (ENV, f"{URL}\nMIGRATIONS=postgresql://owner:other@127.0.0.1/shop\nPOSTGRES_PASSWORD=other\n"),
     (ENV, f"{URL}\nMAIL_USER=ann\nMAIL_PASSWORD=old-pw\n"),
     (ENV, f"{URL.replace('old-pw', 'shop')}\nAPP_NAME=shop\n"),
-    (ENV, f"{URL}?sslmode=disable&connect_timeout=5 # was A=1; it's old-pw\n"),
+    (ENV, f"{URL}?user=shop&port=5432 # was A=1; it's old-pw\n"),
     (ENV, f"KEY=a(b$(c&(d\nTITLE=Ann's shop\n{URL}\n# don't\nWORDS=all done\n"),
     (ENV, "DATABASE_PASSWORD=two words\nDATABASE_USER = shop\nDATABASE_NAME=a;b\n"),
     (ENV, f"{URL};\nexport DATABASE_URL\nCOPY=$DATABASE_URL\nDB_PASSWORD=${{DATABASE_PASSWORD}}\n"),
@@ -273,7 +274,7 @@ def test_a_line_that_is_added_later_fails_the_pass(host: Host, text: str) -> Non
         ("database", "a.json", "A=user"),
         ("database", ENV, "A"),
         ("database", ENV, "A=old-pw"),
-        ("database", ENV, "a.b=user"),
+        ("database", ENV, "a%b=user"),
         ("database", JAVA, "a b=user"),
     ],
 )
@@ -291,3 +292,52 @@ def test_the_agent_is_not_started_to_remove_settings(host: Host, monkeypatch: py
     status, said = host.init("files", target, "--prefix", "/shop", "--start")
     assert status == 1 and "part of it: TOKEN\n" in said and not starts
     assert host.init("files", target, "--prefix", "/shop", "--start", "--yes")[0] == 0 and starts
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "lost"),
+    [
+        (ENV, f"{URL}?sslmode=require", "lose sslmode"),
+        (ENV, f"{URL}?schema=shop&connection_limit=5", "lose schema, connection_limit"),
+        (ENV, URL.replace("postgresql", "postgresql+asyncpg"), "lose its driver"),
+        (ENV, URL.replace("postgresql", "postgis"), "lose its driver"),
+        (JAVA, f"url={JDBC}?ssl=true&ApplicationName=a&connectTimeout=5", "lose ssl"),
+        (APPLICATION, f"spring.datasource.url={JDBC}?currentSchema=a&sslmode=require", "lose currentSchema"),
+        (
+            APPLICATION,
+            "spring.datasource.url=jdbc:mysql://127.0.0.1/shop?useSSL=false&serverTimezone=UTC",
+            "lose",
+        ),
+    ],
+)
+def test_a_url_loses_no_part_that_the_key_lacks(host: Host, name: str, text: str, lost: str) -> None:
+    target = host.file(name, f"{text}\n")
+    assert lost in refusal(host, target)
+    url = text.partition("=")[2]
+    host.store.put({"/app/databases/main": url + "&user=shop&password=a" * url.startswith("jdbc:")})
+    status, said = host.init("database", target)
+    assert status == 0, said
+
+
+def test_a_url_keeps_its_kind_and_its_database(host: Host) -> None:
+    target = host.file(ENV, f"DATABASE_URL={JDBC}\n")
+    assert "--variable DATABASE_URL=jdbc_url" in refusal(host, target)
+    host.store.put({"/app/databases/main": '{"host": "127.0.0.1", "user": "shop", "password": "a"}'})
+    assert "another database, main" in refusal(host, target, "--variable", "DATABASE_URL=jdbc_url")
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "written"),
+    [
+        ("shop.conf", f"{URL}\n", "DATABASE_PASSWORD=first"),
+        (".rbenv-vars", "DB_PASSWORD=old-pw\n", "DB_PASSWORD=first"),
+        (ENV, "database.default.username = shop\ndatabase.default.password = old-pw\n", ".password=first"),
+        (ENV, "WP_DB_HOST=127.0.0.1:5432\nWP_DB_USER=shop\nWP_DB_PASSWORD=old-pw\n", "HOST=127.0.0.1:1\n"),
+    ],
+)
+def test_unusual_names_of_files_and_variables(host: Host, name: str, text: str, written: str) -> None:
+    target = host.file(name, f"WORKERS=4\n{text}")
+    options = host.init("database", target)[1].partition("repeat init with: ")[2].partition("\n")[0]
+    assert host.init("database", target, *shlex.split(options))[0] == 0
+    host.apply("first")
+    assert target.read_text().startswith("WORKERS=4\n") and written in target.read_text()
