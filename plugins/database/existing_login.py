@@ -55,6 +55,8 @@ def as_keys(
             values = _values(shared_file.FORMATS[template.src], files[template.dest])
             known = chosen or _FIELDS.get(template.src, of_env)
             if fields := {field: values[variable] for variable, field in known.items() if variable in values}:
+                if address := fields.pop("address", ""):
+                    fields["host"], _, fields["port"] = address.rpartition(":")
                 if "@" in fields.get("url", ""):  # Beside a whole login, the others may mean anything.
                     fields = {"url": fields["url"]}
                 key = f"{resource.prefix}/databases/{name or 'main'}"

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from etcd_agent.apply.files.plan import Plan
+from etcd_agent.apply.files.plan import Plan, sha256
 from etcd_agent.apply.modes import Override
 from etcd_agent.apply.service import probe_command, probes
 from etcd_agent.apply.service.probe_memory import ProbeMemory
@@ -19,7 +19,7 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.probe import Probe, ProbeResult, Target
-from etcd_agent.model.results import NO_KEYS, ActionKind, Snapshot
+from etcd_agent.model.results import NO_KEYS, ActionKind, FileState, Snapshot
 from etcd_agent.model.settings import Resource
 
 _Contents = Callable[[], Mapping[str, bytes]]
@@ -167,8 +167,9 @@ class Prober:
         }
 
     def _edited_targets(self, plan: Plan, standing: Content) -> dict[str, tuple[str, ...]] | None:
-        """Return the addresses that show in files whose edit the plan repairs; None if it repairs none."""
-        if not any(each.kind is ActionKind.REPLACE and each.dest in plan.drift for each in plan.actions):
+        """Return the addresses that show in files whose edit the plan overwrites; None without such a file."""
+        replaced = (each for each in plan.actions if each.kind is ActionKind.REPLACE)
+        if not any(_was_edited(each.dest, each.before, standing) for each in replaced):
             return None
         found = self._targets(self._on_disk(standing), "", NO_KEYS)
         return {each.name: each.addresses for each in found if each.addresses and each.login is None}
@@ -264,6 +265,11 @@ class Prober:
         failures = tuple((probe.target, probe.address, probe.cause) for probe in obstacles)
         pause_s = probes.pause_s(min(waited_s))
         return ProbeError(probes.describe_wait(obstacles), tuple(names), pause_s, failures)
+
+
+def _was_edited(dest: str, state: FileState | None, written: Content) -> bool:
+    """Whether a file has other bytes than the agent has given it."""
+    return state is not None and dest in written.files and sha256(state.content) != written.files[dest].sha256
 
 
 def _is_open(saved: SavedTarget) -> bool:

@@ -369,3 +369,13 @@ def test_a_repair_does_not_bring_back_a_value_that_fails(host):
     host.database.password = "rotated"
     assert "wrong password" in str(host.waits())
     assert host.put(password="rotated").kind == "applied" and "rotated" in host.file
+
+
+def test_an_edited_file_gets_no_dead_login_with_another_change(tmp_path):
+    host = Host(tmp_path)
+    host.put(host="db1", password="first-secret")
+    host.database.password = "changed-by-hand"
+    (tmp_path / "app.conf").write_text(host.file.replace("first-secret", "changed-by-hand"))
+    assert "wrong password" in str(host.waits(workers="4"))
+    host.put(password="changed-by-hand")
+    assert host.file == "db1 changed-by-hand 4 ."
