@@ -54,7 +54,7 @@ def plan_downgrade(config: AgentConfig, release: str) -> Edits:
             edits.rename(resource.source, resource.source + _DISABLED, reason)
             edits.warnings.append(
                 f"{_destinations(resource)} stays as it is, and follows no keys until the next upgrade: "
-                "change a password there by hand"
+                "make each change there by hand, and in its key too"
             )
         elif required := [name for name in resource.requires if name in harmful]:
             raise GuardError(
@@ -67,9 +67,14 @@ def plan_downgrade(config: AgentConfig, release: str) -> Edits:
     return edits
 
 
+def disabled_resources(config: AgentConfig) -> list[str]:
+    """Return the paths of the resource files that a downgrade has disabled."""
+    return sorted(glob.glob(f"{glob.escape(config.confdir)}/conf.d/*.toml{_DISABLED}"))
+
+
 def plan_return(edits: Edits, config: AgentConfig) -> None:
     """Plan to take a downgrade back, except in files that were edited since. Raises AgentError."""
-    for path in sorted(glob.glob(f"{glob.escape(config.confdir)}/conf.d/*.toml{_DISABLED}")):
+    for path in disabled_resources(config):
         edits.rename(path, path.removesuffix(_DISABLED), "enable the resource again")
     for path in (config.source, *(resource.source for resource in config.resources)):
         if not os.path.exists(path + _COPY):

@@ -115,6 +115,7 @@ def test_a_resource_whose_file_the_release_would_damage_is_disabled(tmp_path, re
     before = host.files()
     status, said = host.run(f"downgrade {release} --yes")
     assert status == 0 and ".env stays as it is, and follows no keys" in said
+    assert "follows no keys until you run" in host.run("check-config")[1]
     assert "db.toml" not in host.files() and "keep_other" not in host.files()["agent.toml"][0]
     assert host.run("upgrade --yes")[0] == 0 and host.files() == before
 
