@@ -167,9 +167,9 @@ class Prober:
         }
 
     def _edited_targets(self, plan: Plan, standing: Content) -> dict[str, tuple[str, ...]] | None:
-        """Return the addresses that show in files whose edit the plan overwrites; None without such a file."""
+        """Return the addresses that show in files whose edit the plan overwrites; None if there is none."""
         replaced = (each for each in plan.actions if each.kind is ActionKind.REPLACE)
-        if not any(_was_edited(each.dest, each.before, standing) for each in replaced):
+        if not standing.hash or not any(_was_edited(each.dest, each.before, standing) for each in replaced):
             return None
         found = self._targets(self._on_disk(standing), "", NO_KEYS)
         return {each.name: each.addresses for each in found if each.addresses and each.login is None}
