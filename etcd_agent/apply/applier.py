@@ -17,6 +17,7 @@ from functools import partial
 from etcd_agent.apply.announcer import Announcer
 from etcd_agent.apply.audit import Audit
 from etcd_agent.apply.context import ApplyContext
+from etcd_agent.apply.files.early_edits import is_taken_back
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.one_pass import Pass, unchanged
@@ -312,17 +313,21 @@ class ResourceApplier:
         # This may run a command, so it is asked here: the gate calls `observe` under its lock.
         is_stopped = wanted.installer.work.inspector.awaits_boot(self.manifest(resource).current)
         observe = partial(self._host_files, resource, snapshot, is_stopped)
-        apply = partial(self._run_step, gate, wanted.timing)
+        apply = partial(self._run_step, gate, wanted)
         return gate.reconcile(resource, snapshot, observe, apply, force=wanted.override is Override.ALL)
 
-    def _run_step(self, gate: Gate, timing: Timing, step: ApplyStep) -> PassResult:
+    def _run_step(self, gate: Gate, wanted: Pass, step: ApplyStep) -> PassResult:
         """Run a pass with the version that the gate has chosen. First files and urgent keys need no slot."""
-        resource, kind = step.resource, step.kind
+        resource, kind, timing = step.resource, step.kind, wanted.timing
         is_idle = (
             kind is ApplyKind.REPAIR and step.snapshot and not step.is_present and not resource.interval_s
         )
         if is_idle and (manifest := self.manifest(resource)).phase is Phase.IDLE and self.intact(resource):
             return unchanged(manifest)
+        if self._has_change_by_hand(wanted, step):
+            if not step.is_present:
+                return unchanged(self.manifest(resource))
+            step = replace(step, force=True)  # no file differs, but the host must still take its turn
         if kind in (ApplyKind.FIRST_FILES, ApplyKind.RESTORE):
             timing = Timing.NOW
         if kind in (ApplyKind.FIRST_FILES, ApplyKind.URGENT) and step.snapshot is not None:
@@ -331,6 +336,26 @@ class ResourceApplier:
         return self._announced(
             replace(one_pass, on_rendered=partial(gate.rendered, step.resource)), Pass.apply
         )
+
+    def _has_change_by_hand(self, wanted: Pass, step: ApplyStep) -> bool:
+        """Whether an edit has anticipated the present keys: in a line that the step repairs, or wholly."""
+        resource, expected = wanted.resource, ApplyKind.CHANGE if step.is_present else ApplyKind.REPAIR
+        if step.kind is not expected or step.snapshot is None or wanted.snapshot is None or resource.trigger:
+            return False
+        manifest = self.manifest(resource)
+        if manifest.phase is not Phase.IDLE or not manifest.current.hash or self.intact(resource):
+            return False
+        with (
+            self._concealed(resource, wanted.snapshot),
+            contextlib.suppress(AgentError),
+        ):  # the step reports it
+            change = self._planner.plan(resource, wanted.snapshot)
+            if self.hold_of(resource, change) or self.record(resource).attempts_with_keys_of(change.target):
+                return False
+            if step.is_present:
+                return not change.actions and change.target.hash != manifest.current.hash
+            return is_taken_back(change, by=self._planner.plan(step.resource, step.snapshot))
+        return False
 
     def _host_files(self, resource: Resource, snapshot: Snapshot | None, is_stopped: bool) -> HostFiles:
         """Return what the gate must know of the files on disk."""

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from etcd_agent.disk.locks import is_locked
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.servers import start_server
@@ -93,3 +94,24 @@ def test_doctor_warns_of_a_service_that_fails_before_its_rollback(group):
     (group.folder / "app.conf").write_text("it has started")
     group.shows("rollout status web", "#2: DONE")
     wait_until(lambda: "the service fails" not in group.ctl("doctor") + group.ctl("fleet"), "the report")
+
+
+@pytest.mark.parametrize(
+    ("edit", "loaded"),
+    [
+        ("second on h00\n", ["second"]),
+        ("second on h00\n# in a hurry\n", ["second"]),
+        ("other\n", ["first", "second"]),
+    ],
+)
+def test_a_host_that_got_a_change_by_hand_does_not_go_back_before_its_turn(group, edit, loaded):
+    script, history = group.fleet.folder / "reload", group.folder / "loaded"
+    history.touch()
+    script.write_text(script.read_text().replace("sleep 0.02", f"cat {group.folder}/app.conf >>{history}"))
+    group.fleet.signal(HOST, signal.SIGTERM)
+    wait_until(lambda: not is_locked(str(group.folder / "state")), "the end of the agent")
+    (group.folder / "app.conf").write_text(edit)
+    group.ctl("put /app/value second")
+    group.fleet.start(HOST)
+    group.shows("rollout status web", "#2: DONE")
+    assert (history.read_text().split()[::3], group.fleet.content(HOST)) == (loaded, "second on h00\n")
