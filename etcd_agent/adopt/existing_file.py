@@ -63,12 +63,6 @@ def losses(old: bytes, new: bytes) -> str:
     return ", ".join(parts)
 
 
-def has_settings(content: bytes) -> bool:
-    """Whether a line sets a name, unlike the lines of a password file, or a bare URL."""
-    lines = content.decode(errors="replace").splitlines()
-    return any(_names(line) for line in lines)
-
-
 def _names(line: str) -> list[str]:
     """Return the names that a line sets, in the usual formats of configuration files."""
     found = _SETTING.match(line)

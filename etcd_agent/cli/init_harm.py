@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from etcd_agent.adopt import existing_file
 from etcd_agent.apply.applier import ResourceApplier, snapshot_with
 from etcd_agent.apply.preview import Preview
-from etcd_agent.cli import targets
 from etcd_agent.cli.samples import Sample
 from etcd_agent.errors import AgentError
 from etcd_agent.model.results import NO_KEYS, FileState, RenderedFile, Snapshot
@@ -46,10 +45,7 @@ def harm_to(
     if sample.plugin == "database":
         # No key can give the application's other settings back, so example keys show the loss too.
         lost = list(_losses(resource, foreign, files))
-        is_final = any(
-            targets.source_for(sample.plugin, dest) or existing_file.has_settings(state.content)
-            for dest, state in foreign.items()
-        )
+        is_final = True
     else:
         # A script may still write the keys or the template. A service's own syntax is meant to be replaced.
         lost = list(_losses(resource, foreign, preview.plan.files if preview.plan else ()))

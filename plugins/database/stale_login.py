@@ -173,7 +173,9 @@ def _stale(own: Login, logins: Sequence[Login], of_keys: _Known) -> Iterator[tup
         if not (is_main or _is_same(login, known)):
             continue
         # A replica, or a second database of the same account, must keep its address.
-        is_elsewhere = not is_main and any(known.differs(login, field) for field in ("host", "database"))
+        is_elsewhere = not is_main and any(
+            known.differs(login, field) for field in ("host", "port", "database")
+        )
         for each, field in login.members.items():
             if field in ("user", "password") or (field and not is_elsewhere):
                 yield each, _written_as(each, field) if _is_writable(each, field, of_keys) else ""

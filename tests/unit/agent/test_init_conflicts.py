@@ -101,6 +101,7 @@ REPLACED_WHOLE = [
     ("settings.py", "SECRET_KEY = 'a'\n"),
     ("appsettings.json", '{"Logging": {}}'),
     ("my.cnf", "[mysqld]\nskip-networking\n"),
+    (".pgpass", "127.0.0.1:5432:shop:shop:old-pw\n"),
     ("app.conf", "[server]\nport = 80\n"),
     ("setenv.sh", f"export {URL} KEY=1\n"),
 ]
@@ -341,3 +342,9 @@ def test_unusual_names_of_files_and_variables(host: Host, name: str, text: str, 
     assert host.init("database", target, *shlex.split(options))[0] == 0
     host.apply("first")
     assert target.read_text().startswith("WORKERS=4\n") and written in target.read_text()
+
+
+def test_no_advice_moves_a_replica_to_the_primary(host: Host) -> None:
+    replica = URL.replace("127.0.0.1", "127.0.0.1:5433")
+    said = refusal(host, host.file(ENV, f"{URL}\nREPLICA_{replica}\n"))
+    assert "REPLICA_DATABASE_URL would keep" in said and "--variable" not in said
