@@ -234,7 +234,7 @@ def _confirm(written: ExitStack) -> None:
             return
     if not terminal.is_interactive():
         echo("Follow the warnings above, choose another --target, or go on with --yes.", err=True)
-    echo("Nothing was changed.", err=True)
+    echo("The files above are as they were before.", "Nothing was changed.", err=True)
     sys.exit(1)
 
 

@@ -48,10 +48,7 @@ def upgrade(context: click.Context, dry_run: bool, yes: bool) -> None:
     config = load(place.path, place.instance)
     with store_of(config) as store, progress("reading the settings, and trying the sites"):
         edits = plan_upgrade(place, config, store)
-    if not _carry_out(place, config, edits, dry_run=dry_run, yes=yes):
-        return
-    if is_locked(config.state_dir):
-        echo(f"The running agent has them: {reload_running_agent(config.state_dir)}")
+    _carry_out(place, config, edits, dry_run=dry_run, yes=yes)
     if place.is_packaged and any(path.endswith(".conf") for path in edits.reasons):
         try:
             host.run("systemctl", "daemon-reload")
@@ -82,8 +79,8 @@ def downgrade(context: click.Context, release: str, dry_run: bool, yes: bool) ->
     echo(f"You can now install the packages of {release}.")
 
 
-def _carry_out(place: AgentPlace, config: AgentConfig, edits: Edits, *, dry_run: bool, yes: bool) -> bool:
-    """Show the plan, ask, and write the files. Returns False if there is nothing to write."""
+def _carry_out(place: AgentPlace, config: AgentConfig, edits: Edits, *, dry_run: bool, yes: bool) -> None:
+    """Show the plan, ask, write the files, and have the running agent load them."""
     for path, reasons in edits.reasons.items():
         echo(styled(path, bold=True), *(f"  {line}" for reason in reasons for line in reason.split("\n")))
     warnings = list(edits.warnings)
@@ -93,7 +90,7 @@ def _carry_out(place: AgentPlace, config: AgentConfig, edits: Edits, *, dry_run:
         echo(styled(f"warning: {warning}", fg="yellow"), err=True)
     if not edits.reasons:
         echo("There is nothing to change.")
-        return False
+        return
     if dry_run:
         sys.exit(CHANGES)
     try:
@@ -105,4 +102,5 @@ def _carry_out(place: AgentPlace, config: AgentConfig, edits: Edits, *, dry_run:
         sys.exit(1)
     edits.carry_out(place, config)
     echo("The new settings are written.")
-    return True
+    if is_locked(config.state_dir):
+        echo(f"The running agent has them: {reload_running_agent(config.state_dir)}")
