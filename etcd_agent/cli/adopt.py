@@ -20,7 +20,7 @@ from etcd_agent.apply.preview import Preview
 from etcd_agent.cli import agent_setup, preview
 from etcd_agent.cli.agent_setup import checked
 from etcd_agent.cli.selinux import show_denials
-from etcd_agent.cli.support import CHANGES, store_of
+from etcd_agent.cli.support import store_of
 from etcd_agent.cli.terminal import echo, progress
 from etcd_agent.config import converters
 from etcd_agent.config.agent_file import load
@@ -30,7 +30,6 @@ from etcd_agent.errors import AgentError, CheckError, ConfigError, HealthError
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 from etcd_common.connection_options import name_and_password
-from etcd_common.display.questions import NoTerminal, is_confirmed
 from etcd_common.display.streams import styled
 
 
@@ -179,7 +178,11 @@ def _adopt(draft: Draft, store: Store, request: Request, options: Mapping[str, A
     agent_setup.warn_of_hidden(draft.place, draft.config, plan.adoption.writable)
     if not agent_setup.passes_in_sandbox(draft.place, partial(adopter.check_in_sandbox, plan)):
         _stop(CheckError.exit_status)
-    _ask("Change these settings?" if plan.adopts_nothing else "Adopt these upstreams?", options)
+    agent_setup.ask(
+        "Change these settings?" if plan.adopts_nothing else "Adopt these upstreams?",
+        dry_run=options["dry_run"],
+        yes=options["yes"],
+    )
     with progress("reloading"):
         adopted = adopter.carry_out(plan, found)
     echo("", f"Adopted: {adopted.detail}", *adopted.writes, "")
@@ -222,7 +225,7 @@ def _undo(undo: Undo, options: Mapping[str, Any]) -> None:
     for path in undo.backup.outdated():
         _warn(f"the keys of {path} have changed since; the restored files have the servers of that time")
     _show_diff(found)
-    _ask("Restore these files?", options)
+    agent_setup.ask("Restore these files?", dry_run=options["dry_run"], yes=options["yes"])
     with progress("restoring"):
         outcome = undo.carry_out(_warn)
     echo("", f"Restored: {outcome.detail or 'the service has the old files already'}")
@@ -267,15 +270,3 @@ def _show_diff(found: Preview) -> None:
     preview.show([found])
     if found.error is not None:
         _stop(found.error.exit_status)
-
-
-def _ask(question: str, options: Mapping[str, Any]) -> None:
-    """End the command unless the change is to be made."""
-    if options["dry_run"]:
-        sys.exit(CHANGES)
-    try:
-        is_wanted = options["yes"] or is_confirmed(question)
-    except NoTerminal:
-        raise ConfigError("there is no terminal for the question: pass --yes. Nothing was changed") from None
-    if not is_wanted:
-        _stop(1)

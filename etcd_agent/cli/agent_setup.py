@@ -1,8 +1,9 @@
-"""What ``init`` and ``adopt`` share: their options for agent.toml, and their warnings."""
+"""What the commands that write settings share: options for agent.toml, warnings, and the question."""
 
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,7 @@ import click
 
 from etcd_agent.adopt.place import AgentPlace
 from etcd_agent.adopt.sandbox_check import credential_files
-from etcd_agent.cli.support import common
+from etcd_agent.cli.support import CHANGES, common
 from etcd_agent.cli.terminal import echo, progress
 from etcd_agent.config import converters
 from etcd_agent.config import toml_table as tables
@@ -20,6 +21,7 @@ from etcd_agent.errors import CheckError, ConfigError
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.systemd import drop_in
 from etcd_agent.systemd.sandbox import NoSandboxError
+from etcd_common.display.questions import NoTerminal, is_confirmed
 from etcd_common.display.streams import styled
 from etcd_fleet.setup import SetupError, host
 
@@ -117,6 +119,19 @@ def passes_in_sandbox(place: AgentPlace, check: Callable[[], Mapping[str, str]])
     if not problems:
         echo(f"The checks also pass inside the sandbox of {place.unit}.service.")
     return not problems
+
+
+def ask(question: str, *, dry_run: bool, yes: bool) -> None:
+    """End the command unless the change is to be made."""
+    if dry_run:
+        sys.exit(CHANGES)
+    try:
+        is_wanted = yes or is_confirmed(question)
+    except NoTerminal:
+        raise ConfigError("there is no terminal for the question: pass --yes. Nothing was changed") from None
+    if not is_wanted:
+        echo("Nothing was changed.", err=True)
+        sys.exit(1)
 
 
 def check_start(place: AgentPlace, options: Mapping[str, Any]) -> None:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import sys
-
 import click
 
 from etcd_agent.adopt.place import AgentPlace
-from etcd_agent.cli.agent_setup import place_of
+from etcd_agent.cli.agent_setup import ask, place_of
 from etcd_agent.cli.reload import reload_running_agent
-from etcd_agent.cli.support import CHANGES, store_of
+from etcd_agent.cli.support import store_of
 from etcd_agent.cli.terminal import echo, progress
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import load
@@ -20,7 +18,6 @@ from etcd_agent.model.settings import AgentConfig
 from etcd_agent.upgrade.back import RELEASES, plan_downgrade
 from etcd_agent.upgrade.edits import Edits
 from etcd_agent.upgrade.forward import plan_upgrade
-from etcd_common.display.questions import NoTerminal, is_confirmed
 from etcd_common.display.streams import styled
 from etcd_fleet.setup import SetupError, host
 
@@ -91,15 +88,7 @@ def _carry_out(place: AgentPlace, config: AgentConfig, edits: Edits, *, dry_run:
     if not edits.reasons:
         echo("There is nothing to change.")
         return
-    if dry_run:
-        sys.exit(CHANGES)
-    try:
-        is_wanted = yes or is_confirmed("Change these files?")
-    except NoTerminal:
-        raise ConfigError("there is no terminal for the question: pass --yes. Nothing was changed") from None
-    if not is_wanted:
-        echo("Nothing was changed.", err=True)
-        sys.exit(1)
+    ask("Change these files?", dry_run=dry_run, yes=yes)
     edits.carry_out(place, config)
     echo("The new settings are written.")
     if is_locked(config.state_dir):
