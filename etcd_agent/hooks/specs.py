@@ -89,6 +89,17 @@ class AgentSpecs:
         """
 
     @hookspec
+    def agent_urgent_keys(self, resource: Resource, keys: View) -> list[str] | None:
+        """Name the keys that programs keep up to date, such as registrations. *Observation.* Since 1.3.
+
+        Each is an absolute pattern, with wildcards as in ``rollout.urgent``, and covers the keys below it.
+        Their changes skip the stages of a rollout, and are not rolled back. Keys with a lease need no naming.
+
+        Called in every pass, so it must be quick, and must not fail for a wrong value. The answer must not
+        depend on the named keys themselves.
+        """
+
+    @hookspec
     def agent_adapt(
         self,
         resource: Resource,

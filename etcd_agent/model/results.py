@@ -276,6 +276,8 @@ class PassOutcome:
     findings: Findings = Findings()
     is_late: bool = field(default=False, kw_only=True)
     """The rollback is of files that an earlier pass has applied."""
+    is_urgent: bool = field(default=False, kw_only=True)
+    """Since the pass before, only keys that programs keep up to date have changed."""
     wait_reason: WaitReason | None = None
     """Why the rollout group has not permitted the change; ``detail`` has it in words."""
 
