@@ -9,9 +9,10 @@ address is left out with a warning. So is any other key in the folder of service
 from __future__ import annotations
 
 import contextlib
+import glob
 import hashlib
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -19,6 +20,7 @@ from etcd_agent import RenderError, Resource, Table, View, tables, warn
 from etcd_client import registry
 from etcd_client._discovery import drain, formats
 
+from . import urgent
 from .key_reader import NAME, Reader, host_port
 
 SETTING = "services"
@@ -71,6 +73,25 @@ def registrations(view: View, plugin: str) -> Registrations:
     return Registrations(keys, frozenset(drained))
 
 
+def urgent_keys(resource: Resource, plugin: str, tops: Iterable[str], names: str = "") -> list[str] | None:
+    """Answer ``agent_urgent_keys`` with the folder of services and the marks of drained instances.
+
+    ``tops`` are patterns of the plugin's own folders of instances, such as "/upstreams/*/servers".
+    ``names`` is a pattern of the services' names, if people's keys lie in their folder too.
+    """
+    if resource.settings(plugin) is None:
+        return None
+    # The mark lies beside the last part of the ID, and an ID may be HOST/PORT.
+    patterns = [f"{top}{deeper}/{drain.FOLDER}" for top in tops for deeper in ("", "/*")]
+    if folder := glob.escape(_folder(resource, plugin)):
+        patterns.append(f"{folder}/{names}" if names else folder)
+    return urgent.absolute(resource, patterns)
+
+
+def _folder(resource: Resource, plugin: str) -> str:
+    return str((resource.settings(plugin) or {}).get(SETTING, "")).rstrip("/")
+
+
 def setting(table: Table, resource: Resource) -> str:
     """The setting ``services``: the folder whose children are services; "" for none. Raises ConfigError."""
 
@@ -91,7 +112,7 @@ class Instances(Reader):
 
     def __init__(self, view: View, plugin: str) -> None:
         super().__init__(view)
-        self.folder: str = (view.resource.settings(plugin) or {}).get(SETTING, "").rstrip("/")
+        self.folder = _folder(view.resource, plugin)
 
     def services(self) -> list[str]:
         """The names in the folder of the setting ``services``."""

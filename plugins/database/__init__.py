@@ -34,6 +34,7 @@ from etcd_agent import (
 )
 
 from ..common import envfile, extra_lines, processes
+from ..common.patroni import urgent_keys as keys_of_patroni
 from . import (
     conflicts,
     drivers,
@@ -232,6 +233,14 @@ def agent_check_settings(resource: Resource) -> Problem | None:
         if template.src == f"{NAME}:pgpass.j2" and template.mode & _PRIVATE:
             return Problem('libpq ignores it with this mode: set mode = "0600"', template.dest)
     return None
+
+
+@hookimpl
+def agent_urgent_keys(resource: Resource, keys: View) -> list[str] | None:
+    """Name Patroni's keys of each cluster that a database follows."""
+    if resource.settings(NAME) is None:
+        return None
+    return [pattern for top in model.clusters(keys) for pattern in keys_of_patroni(resource, top)]
 
 
 @hookimpl

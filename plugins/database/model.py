@@ -16,9 +16,10 @@ from typing import Any, NoReturn
 
 from etcd_agent import RenderError, View, syntax, warn
 
+from ..common import patroni
 from ..common.extra_lines import Extra, Lines
 from ..common.key_reader import HOST, NAME, Reader, choice, matching, port, shown
-from . import patroni, urls
+from . import urls
 
 PLUGIN = "database"
 POSTGRESQL, MYSQL, REDIS, MONGODB = "postgresql", "mysql", "redis", "mongodb"
@@ -170,6 +171,15 @@ def valid_databases(view: View) -> list[Database]:
     return found
 
 
+def clusters(view: View) -> list[str]:
+    """The keys of the Patroni clusters that the databases name, even if their other fields are wrong."""
+    reader, found = _Reader(view), set()
+    for name in view.ls("/databases") if view.resource.covers("/databases") else ():
+        with contextlib.suppress(RenderError, RecursionError):
+            found.add(reader.cluster(name))
+    return sorted(found - {""})
+
+
 def database(view: View, name: str) -> Database:
     """The database ``name``; "" for the only one."""
     reader = _Reader(view)
@@ -209,6 +219,13 @@ class _Reader(Reader):
                     f"/databases/{name}", "expected a name of letters, digits, '_', '.' and '-', or '*'"
                 )
         return names
+
+    def cluster(self, name: str) -> str:
+        """The field ``patroni`` of a database, or ""."""
+        top = f"/databases/{name}"
+        if self.exists(top):
+            return self.field(top, self.fields(top, "url"), "patroni", _CLUSTER, "")
+        return self.text(f"{top}/patroni", _CLUSTER, "")
 
     def database(self, name: str) -> Database:
         top = f"/databases/{name}"

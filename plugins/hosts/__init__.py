@@ -111,6 +111,12 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 
 
 @hookimpl
+def agent_urgent_keys(resource: Resource) -> list[str] | None:
+    # A name such as _http._tcp has the SRV records that people put.
+    return registered.urgent_keys(resource, NAME, ["/hosts", "/hosts/*", "/services/_*"], names="[!_]*")
+
+
+@hookimpl
 def agent_adapt(
     resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
 ) -> Adapted | None:

@@ -39,7 +39,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from ..common import certificates, key_reader, processes, undefined, upstreams, web_service
+from ..common import certificates, key_reader, processes, registered, undefined, upstreams, web_service
 from . import (
     access,
     adoption,
@@ -122,6 +122,11 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
 def agent_check_settings(resource: Resource) -> Problem | None:
     settings_of(resource)
     return certificates.exposed(resource, NAME)
+
+
+@hookimpl
+def agent_urgent_keys(resource: Resource) -> list[str] | None:
+    return registered.urgent_keys(resource, NAME, (f"{top}/*/servers" for top in fields.FOLDERS.values()))
 
 
 @hookimpl

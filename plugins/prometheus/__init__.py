@@ -92,6 +92,11 @@ def agent_check_settings(resource: Resource) -> None:
 
 
 @hookimpl
+def agent_urgent_keys(resource: Resource) -> list[str] | None:
+    return registered.urgent_keys(resource, NAME, ["/targets/*"])
+
+
+@hookimpl
 def agent_observe(resource: Resource) -> ServiceState | None:
     """Report whether Prometheus runs.
 

@@ -1,0 +1,34 @@
+"""Shares pgbouncer's userlist.txt with the users that the host has by itself. Pure.
+
+The agent's users stand between two comments. A user outside them outranks the keys, so that no key can lock
+out a present client, or take the agent's login to the console.
+"""
+
+from __future__ import annotations
+
+import re
+
+from etcd_agent import Resource
+
+SOURCE = "database:userlist.txt.j2"
+_BEGIN, _END = b";; BEGIN etcd-py-agent: changes up to END are overwritten\n", b";; END etcd-py-agent\n"
+_BLOCK = re.compile(rb"^;; BEGIN etcd-py-agent.*\n((?:(?!;; BEGIN ).*\n)*?);; END etcd-py-agent.*\n?", re.M)
+_USER = re.compile(rb'^[ \t]*("(?:[^"\n]|"")*").*\n?', re.M)
+
+
+def dests(resource: Resource) -> list[str]:
+    """Return the paths of the resource's lists of users."""
+    return [template.dest for template in resource.templates if template.src == SOURCE]
+
+
+def merged(rendered: bytes, present: bytes) -> bytes:
+    """Return the present file with the rendered users as the agent's."""
+    others = _BLOCK.sub(b"", present)
+    taken = set(_USER.findall(others))
+    own = b"".join(line[0] for line in _USER.finditer(rendered) if line[1] not in taken)
+    return _BEGIN + own + _END + others  # At the top, so that appending a user moves no line.
+
+
+def restored(saved: bytes, present: bytes) -> bytes:
+    """Return the present file with the agent's users of a saved file."""
+    return merged(b"".join(_BLOCK.findall(saved)), present)
