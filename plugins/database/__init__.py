@@ -42,6 +42,7 @@ from . import (
     formats,
     model,
     option_file,
+    other_users,
     pool,
     probe,
     shared_file,
@@ -77,6 +78,7 @@ class Settings:
     my_cnf_reader: str = ""
     keep_other_lines: bool = False
     variables: Mapping[str, str] = field(default_factory=dict)
+    keep_other_users: bool = False
 
     @property
     def console(self) -> pool.Console:
@@ -104,6 +106,7 @@ def settings_of(resource: Resource) -> Settings | None:
         env_reader=table.take("env_reader", envfile.READER, envfile.UNSTATED),
         my_cnf_reader=table.take("my_cnf_reader", tables.choice(*option_file.READERS), ""),
         keep_other_lines=table.take("keep_other_lines", tables.boolean, False),
+        keep_other_users=table.take("keep_other_users", tables.boolean, False),
         variables=table.take("variables", variables.setting, {}),
     )
     table.finish()
@@ -148,11 +151,11 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         "libpq_uri": single(formats.libpq_uri),
         "libpq_dsn": single(formats.libpq_dsn),
         "libpq_env": lambda view, name="": formats.libpq_env(one(view, name), reader=settings.env_reader),
-        "pgpass": lambda view: formats.pgpass(model.databases(view)),
+        "pgpass": lambda view: formats.pgpass(_databases(view)),
         "pgbouncer_ini": lambda view: pool.ini(
-            model.databases(view), model.pool(view), has_console=bool(settings.pgbouncer)
+            _databases(view), model.pool(view), has_console=bool(settings.pgbouncer)
         ),
-        "pgbouncer_userlist": lambda view: pool.userlist(model.databases(view), model.pool(view)),
+        "pgbouncer_userlist": lambda view: pool.userlist(_databases(view), model.pool(view)),
         "sqlalchemy_url": lambda view, name="", driver="": formats.sqlalchemy_url(
             one(view, name), driver or settings.driver
         ),
@@ -160,7 +163,7 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         "jdbc_properties": single(formats.jdbc_properties),
         "my_cnf": lambda view, name="": formats.my_cnf(one(view, name), settings.my_cnf_reader),
         "django_databases": lambda view: formats.django_databases(
-            model.databases(view), settings.name, _django_aliases(view.resource)
+            _databases(view), settings.name, _django_aliases(view.resource)
         ),
         "mysql_url": single(formats.mysql_url),
         "redis_url": single(formats.redis_url),
@@ -194,6 +197,12 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
     }
 
 
+def _databases(view: View) -> tuple[model.Database, ...]:
+    """All databases. After an upgrade or a loss of the state, only the pool's file has the last addresses."""
+    paths = [template.dest for template in view.resource.templates]
+    return model.databases(view, lambda name: pool.address_in(paths, name))
+
+
 def _line_formats(resource: Resource) -> dict[str, shared_file.Format]:
     """The formats of the resource's environment and properties files, by destination."""
     return {each.dest: form for each in resource.templates if (form := shared_file.FORMATS.get(each.src))}
@@ -222,6 +231,8 @@ def agent_check_settings(resource: Resource) -> Problem | None:
     if (settings.keep_other_lines or settings.variables) and not forms:
         setting = "keep_other_lines" if settings.keep_other_lines else "variables"
         return Problem(f"{setting}: expected one of the templates {', '.join(shared_file.FORMATS)}")
+    if settings.keep_other_users and not other_users.dests(resource):
+        return Problem(f"keep_other_users: expected the template {other_users.SOURCE}")
     for name in settings.variables:
         if shared_file.ENVIRONMENT in forms and not variables.DOTENV_NAME.fullmatch(name):
             return Problem(f"variables: expected the name of an environment variable, not {name!r}")
@@ -251,6 +262,8 @@ def agent_adapt(
     if (settings := settings_of(resource)) is None:
         return None
     contents, warnings = {}, []
+    for dest in files.keys() & other_users.dests(resource) if settings.keep_other_users else ():
+        contents[dest] = other_users.merged(files[dest], previous.get(dest, b""))
     for dest, form in _line_formats(resource).items():
         present = previous.get(dest, b"")
         if dest not in files or not (settings.keep_other_lines or shared_file.is_shared(form, dest, present)):
@@ -283,6 +296,8 @@ def agent_conflicts(
 def agent_restore(resource: Resource, dest: str, saved: bytes, present: bytes) -> bytes | None:
     """In a file that the agent shares with an application, a rollback restores only the agent's lines."""
     settings, form = settings_of(resource), _line_formats(resource).get(dest)
+    if settings and settings.keep_other_users and dest in other_users.dests(resource):
+        return other_users.restored(saved, present)
     if settings is None or form is None:
         return None
     is_shared = settings.keep_other_lines or shared_file.is_shared(form, dest, present)
