@@ -1,11 +1,12 @@
 """From keys to a plan: checks the values, renders, reads the files on disk and calls ``plan.py``.
 
-It changes no file. The caller masks secrets in its errors.
+It changes no destination. The caller masks secrets in its errors.
 """
 
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
@@ -15,6 +16,7 @@ from etcd_agent.apply.files.plan import Plan, guard_no_keys, make_plan, record_o
 from etcd_agent.apply.files.shared import with_lines_of_others
 from etcd_agent.apply.files.way_back import go_back
 from etcd_agent.apply.holds import Holds
+from etcd_agent.apply.known_values import KnownValues
 from etcd_agent.apply.modes import Override
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content
@@ -24,10 +26,12 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Safety, Template
+from etcd_agent.render import last_known
 from etcd_agent.render.isolation import Isolated
 from etcd_agent.render.render_cache import Offer, RenderCache, Rendered
 from etcd_agent.render.renderer import Renderer, owner_ids
 from etcd_agent.store import apis, schema
+from etcd_agent.store.keyspace import View
 
 _Renderers = Callable[[tuple[tuple[str, str], ...]], Renderer]
 """Gives the renderer for the templates in ``Resource.sources``."""
@@ -57,6 +61,7 @@ class Planner:
         self._cache = RenderCache()
         self._holds = Holds(config, context.files)
         self._versions: dict[str, tuple[int, int]] = {}  # of each resource's keys in its last plan
+        self._last_plans: dict[tuple[int, str], Plan] = {}  # by thread, because previews plan too
 
     def isolate(self, limits: RenderLimits) -> None:
         """From now on, check values and render in separate processes, which are copies of this one."""
@@ -73,6 +78,9 @@ class Planner:
 
     def use_acceptance(self, resource: Resource, snapshot: Snapshot, before: Content) -> None:
         """End the acceptance of a store if its keys are in force now. A pass that waits or fails keeps it."""
+        plan = self._last_plans.pop((threading.get_ident(), resource.name), None)
+        if plan is not None and plan.target.revision == snapshot.revision:
+            self.remember(resource, plan)
         if _goes_back(snapshot, before) and not _goes_back(
             snapshot, self._context.manifest(resource).current
         ):
@@ -80,8 +88,31 @@ class Planner:
 
     def render(self, resource: Resource, snapshot: Snapshot) -> tuple[RenderedFile, ...]:
         """Return the resource's files for these keys. Raises SchemaError or RenderError."""
-        render = self._isolated or partial(_render, self._renderers, self._plugins)
-        return self._cache.render(resource, snapshot, render)
+        return self._files_and_values(resource, snapshot)[0]
+
+    def _files_and_values(
+        self, resource: Resource, snapshot: Snapshot
+    ) -> tuple[tuple[RenderedFile, ...], Mapping[str, str]]:
+        """Return the rendered files, and the last known values of the entries in them."""
+        in_worker = self._isolated or partial(_render, self._renderers, self._plugins)
+        values = self._known_values(resource).read() if resource.plugins else {}
+
+        def render(resource: Resource, snapshot: Snapshot, offers: Sequence[Offer]) -> list[Rendered]:
+            nonlocal values
+            templates, values = in_worker(resource, snapshot, offers, values)
+            return list(templates)
+
+        files = self._cache.render(resource, snapshot, render)
+        return files, values
+
+    def remember(self, resource: Resource, plan: Plan) -> None:
+        """Store the plan's last known values. Only a pass may do so: a preview can have made-up keys."""
+        if resource.plugins:
+            self._known_values(resource).save(plan.last_known)
+
+    def _known_values(self, resource: Resource) -> KnownValues:
+        folder = self._context.renames.folder_of(resource.name)
+        return KnownValues(self._context.files, f"{self._config.state_dir}/resources/{folder}")
 
     def plan(
         self,
@@ -95,7 +126,7 @@ class Planner:
         state = self._context.state(resource)
         if override is Override.ALL:
             self._cache.forget(resource)
-        files = self.render(resource, snapshot)
+        files, values = self._files_and_values(resource, snapshot)
         # A write through mmap, or by another host of a network file system, may not show in a signature.
         # So the periodic passes, for which no change waits, read every file.
         version = (snapshot.data_revision, len(snapshot.entries))
@@ -117,13 +148,27 @@ class Planner:
             safety=self._safety(resource, snapshot, manifest.current, accepts_store),
             force=override is not Override.NONE,
             leased=state.leased(),
+            of_programs=self._patterns_of_programs(resource, snapshot, manifest.current),
             folder_groups=self._folder_groups(disk),
         )
         if override is not Override.ALL:
             plan = guard_no_keys(resource, snapshot, plan, manifest)
         of_backend = apis.warnings(self._config.backend, snapshot)
         warnings = (*of_backend, *plan.warnings, *warnings)
-        return replace(plan, warnings=warnings, reload_pending=state.record().is_reload_pending)
+        is_pending = state.record().is_reload_pending
+        plan = replace(plan, warnings=warnings, reload_pending=is_pending, last_known=values)
+        if values:
+            self._last_plans[threading.get_ident(), resource.name] = plan
+        return plan
+
+    def _patterns_of_programs(
+        self, resource: Resource, snapshot: Snapshot, known: Content
+    ) -> tuple[str, ...]:
+        """Return the patterns of the keys that programs write. The guard needs them only if a key is gone."""
+        if known.keys.keys() <= snapshot.entries.keys():
+            return ()
+        keys = View(resource, snapshot)
+        return tuple(self._plugins.gather("agent_urgent_keys", resource=resource, keys=keys))
 
     def hold(self, resource: Resource, target: Content) -> Hold | None:
         """Return the resource's hold, if any. It is of ``target`` if that has the held keys and templates."""
@@ -220,8 +265,16 @@ def _goes_back(snapshot: Snapshot, before: Content) -> bool:
 
 
 def _render(
-    renderers: _Renderers, plugins: PluginSet, resource: Resource, snapshot: Snapshot, offers: Sequence[Offer]
-) -> list[Rendered]:
+    renderers: _Renderers,
+    plugins: PluginSet,
+    resource: Resource,
+    snapshot: Snapshot,
+    offers: Sequence[Offer],
+    known: Mapping[str, str],
+) -> tuple[list[Rendered], dict[str, str]]:
     """Check the values against their schemas, and render the files that the cache does not offer."""
     schema.check(snapshot)
-    return renderers(resource.sources).render_changes(resource, snapshot, plugins.functions(resource), offers)
+    render = renderers(resource.sources).render_changes
+    return last_known.render_with(
+        known, partial(render, resource, snapshot, plugins.functions(resource), offers)
+    )

@@ -14,9 +14,10 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
-from etcd_agent import Resource, View
+from etcd_agent import RenderError, Resource, View
 
 from . import urgent
+from .key_reader import host
 
 ROLES = ("leader", "replicas", "synchronous", "all")
 _PORT = 5432
@@ -24,6 +25,10 @@ _CHILDREN = (
     "leader", "members", "sync", "status", "history", "failover", "config", "initialize", "optime",
     "failsafe",
 )  # fmt: skip
+
+
+class NoServerError(ValueError):
+    """No member has the role at present, which is no mistake in the keys that people write."""
 
 
 def urgent_keys(resource: Resource, top: str) -> list[str]:
@@ -35,31 +40,42 @@ def urgent_keys(resource: Resource, top: str) -> list[str]:
 
 
 def servers(view: View, top: str, role: str) -> list[tuple[str, int]]:
-    """Host and port of the members with this role, by name. The hosts are not checked.
+    """Host and port of the members with this role, by name. Members without a valid address are left out.
 
-    The leader is the first of ``all``, and it replaces standbys if there are none. Raises ValueError if the
-    role has no member.
+    The leader is the first of ``all``, and it replaces standbys if there are none. Raises NoServerError, or
+    ValueError if the cluster is not watched.
     """
     if not view.resource.covers(f"{top}/leader") or not view.resource.covers(f"{top}/members"):
         raise ValueError(f"{top} is not among the resource's keys")
     members = {name: _object(view, f"{top}/members/{name}") for name in view.ls(f"{top}/members")}
-    leader = view.getv(f"{top}/leader", "")
-    standbys = [name for name, member in members.items() if name != leader and _takes_reads(member)]
+    addresses = {name: server for name, member in members.items() if (server := _server(member))}
+    leader = _text(view, f"{top}/leader")
+    standbys = [name for name in addresses if name != leader and _takes_reads(members[name])]
     if role == "synchronous":
         listed = str(_object(view, f"{top}/sync").get("sync_standby") or "").lower().split(",")
         standbys = [name for name in standbys if name.lower() in map(str.strip, listed)]
-    leaders = [leader] if leader in members else []
+    leaders = [leader] if leader in addresses else []
     names = {"leader": leaders, "all": leaders + standbys}.get(role, standbys or leaders)
-    found = [server for name in names if (server := _server(members[name]))]
-    if not found:
+    if not names:
         why = f"its leader {leader!r} has published no address" if leader else "it has no leader"
-        raise ValueError(f"no server in the cluster {view.absolute(top)}: {why}")
-    return found
+        if leader and members.get(leader, {}).get("conn_url"):
+            why += " that is valid: expected a host name or an IP address, and a port"
+        raise NoServerError(f"no server in the cluster {view.absolute(top)}: {why}")
+    return [addresses[name] for name in names]
+
+
+def _text(view: View, key: str) -> str:
+    try:
+        return view.getv(key, "")
+    except RenderError:
+        if not view.resource.covers(key):
+            raise
+        return ""  # The value is not UTF-8.
 
 
 def _object(view: View, key: str) -> Mapping[str, Any]:
     try:
-        value = json.loads(view.getv(key, ""))
+        value = json.loads(_text(view, key))
     except (ValueError, RecursionError):
         return {}
     return value if isinstance(value, dict) else {}
@@ -75,6 +91,8 @@ def _takes_reads(member: Mapping[str, Any]) -> bool:
 def _server(member: Mapping[str, Any]) -> tuple[str, int] | None:
     try:
         url = urlsplit(str(member.get("conn_url", "")))
-        return (url.hostname, url.port or _PORT) if url.hostname else None
+        name = url.hostname or ""
+        host(f"[{name}]" if ":" in name else name, name)
+        return name, url.port or _PORT
     except ValueError:
         return None

@@ -10,11 +10,12 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
 
 from etcd_agent import RenderError, View, syntax, warn
+from etcd_agent.render import last_known
 
 from ..common import patroni
 from ..common.extra_lines import Extra, Lines
@@ -40,6 +41,11 @@ _CLUSTER = matching(re.compile(r"(?:/[^/\s]+)+"), "the key of a cluster, such as
 _SOCKET = re.compile(r"/[A-Za-z0-9._+/:-]*")  # those of Cloud SQL have colons
 _NUMBER = re.compile(r"[0-9]{1,5}")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
+_NOWHERE = (("127.0.0.1", 1),)
+"""The address of an entry that has never had a server. Without an entry, pgbouncer would use FALLBACK."""
+
+OnDisk = Callable[[str], str]
+"""Gives "HOSTS PORTS" of a database in the resource's present files, or ""."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,9 +162,9 @@ class Pool:
     extra: Mapping[str, Lines]
 
 
-def databases(view: View) -> tuple[Database, ...]:
+def databases(view: View, on_disk: OnDisk | None = None) -> tuple[Database, ...]:
     """All databases, by name. RenderError names the first wrong key."""
-    reader = _Reader(view)
+    reader = _Reader(view, on_disk)
     return tuple(reader.database(name) for name in reader.database_names())
 
 
@@ -211,6 +217,10 @@ def pool(view: View) -> Pool:
 
 
 class _Reader(Reader):
+    def __init__(self, view: View, on_disk: OnDisk | None = None) -> None:
+        super().__init__(view)
+        self._on_disk = on_disk
+
     def database_names(self) -> list[str]:
         names = self._view.ls("/databases") if self._view.resource.covers("/databases") else []
         for name in names:
@@ -252,7 +262,7 @@ class _Reader(Reader):
             self.fail(top, "the field 'user' is missing")
         is_of_libpq = has_url and engine == POSTGRESQL and not notation.is_of_jdbc
         default_host = DEFAULT_SOCKET if is_of_libpq else "localhost"
-        servers = self._servers(top, data, None if has_host_field else default_host, default_port)
+        servers = self._servers(top, data, None if has_host_field else default_host, default_port, engine)
         if named == MONGODB_SRV and (len(servers) > 1 or "port" in data):
             self.fail(top, f"{MONGODB_SRV} takes one host name and no port")
         groups: dict[str, Any] = {each: self._options(top, data.get(each, {}), each) for each in GROUPS}
@@ -281,19 +291,45 @@ class _Reader(Reader):
         return found, urls.Notation() if "engine" in data else notation
 
     def _servers(
+        self, top: str, data: Mapping[str, Any], default_host: str | None, default_port: int, engine: str
+    ) -> tuple[tuple[str, int], ...]:
+        """The servers of a database, which are noted for a time when its Patroni cluster has none."""
+        try:
+            servers = self._present_servers(top, data, default_host, default_port)
+        except patroni.NoServerError as error:
+            return self._last_servers(top, RenderError(f"key {self._view.absolute(top)}: {error}"))
+        except ValueError as error:
+            self.fail(top, str(error))
+        if engine == POSTGRESQL:
+            hosts, ports = zip(*servers, strict=True)
+            last_known.note(top, f"{','.join(hosts)} {','.join(map(str, ports))}")
+        return servers
+
+    def _last_servers(self, top: str, error: RenderError) -> tuple[tuple[str, int], ...]:
+        """The servers that a database has had last, with a warning. Raises ``error`` outside a rendering."""
+        known = last_known.recall(top, error)
+        if known is None and self._on_disk is not None:
+            known = self._on_disk(top.rpartition("/")[2])
+        hosts, _, ports = (known or "").partition(" ")
+        try:
+            servers = _hosts(hosts, ports, DEFAULT_SOCKET)
+        except ValueError:
+            servers = _NOWHERE
+        effect = "its clients cannot connect" if servers == _NOWHERE else "the entry keeps its last address"
+        warn(f"{error}; {effect}")
+        return servers
+
+    def _present_servers(
         self, top: str, data: Mapping[str, Any], default_host: str | None, default_port: int
     ) -> tuple[tuple[str, int], ...]:
         if ("host" if "patroni" in data else "role") in data:
             self.fail(top, "expected either host, or patroni and perhaps role")
-        try:
-            if "patroni" not in data:
-                return _hosts(data.get("host", ""), data.get("port", default_port), default_host)
-            cluster = self.field(top, data, "patroni", _CLUSTER)
-            role = self.field(top, data, "role", choice(patroni.ROLES), "leader")
-            servers = patroni.servers(self._view, cluster, role)
-            return tuple((_host(host), port(str(data.get("port", number)))) for host, number in servers)
-        except ValueError as error:
-            self.fail(top, str(error))
+        if "patroni" not in data:
+            return _hosts(data.get("host", ""), data.get("port", default_port), default_host)
+        cluster = self.field(top, data, "patroni", _CLUSTER)
+        role = self.field(top, data, "role", choice(patroni.ROLES), "leader")
+        servers = patroni.servers(self._view, cluster, role)
+        return tuple((_host(host), port(str(data.get("port", number)))) for host, number in servers)
 
     def section(self, top: str) -> dict[str, dict[str, str]]:
         """The entries of ``[users]`` or ``[peers]``: each a JSON object, or one key for each setting."""

@@ -12,13 +12,14 @@ import hashlib
 import json
 import os
 import re
+import statistics
 import tempfile
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import lru_cache
 
-from etcd_agent import ReloadError, RenderError, commands, idle
+from etcd_agent import ReloadError, RenderError, commands, idle, warn
 
 from . import differences, pool_tls
 from .model import FALLBACK, MARKER, POSTGRESQL, Database, Pool
@@ -66,7 +67,7 @@ def ini(databases: Iterable[Database], pool: Pool, *, has_console: bool = False)
     for database in databases:
         if database.engine == POSTGRESQL:
             database.need_address("pgbouncer")
-            pooled.append(database.without_default_socket("pgbouncer"))
+            pooled.append(_on_one_port(database.without_default_socket("pgbouncer")))
     pool, comments = pool_tls.secured(pooled, pool, has_console=has_console)
     sections = {
         "pgbouncer": [f"{name} = {value}" for name, value in sorted(pool.settings.items())],
@@ -85,6 +86,19 @@ def ini(databases: Iterable[Database], pool: Pool, *, has_console: bool = False)
     lines += pool.extra["databases"]
     lines.append(f"{MARKER} = host=127.0.0.1 port=1 dbname={_hash(_canonical(pooled, pool))} pool_size=1")
     return "\n".join(lines) + "\n"
+
+
+def _on_one_port(database: Database) -> Database:
+    """The database with only those of Patroni's members that have the most common port."""
+    ports = [port for _, port in database.hosts]
+    if not database.may_be_standby or len(set(ports)) == 1:
+        return database
+    chosen = statistics.mode(ports)
+    warn(
+        f"/databases/{database.name}: pgbouncer knows one port for all hosts, so only the members on port "
+        f"{chosen} are used"
+    )
+    return replace(database, hosts=tuple(server for server in database.hosts if server[1] == chosen))
 
 
 def _entry(section: str, name: str, settings: Mapping[str, str]) -> str:
@@ -187,6 +201,13 @@ def expected(files: Iterable[str]) -> Files | None:
         if found := _MARKER_LINE.search(text):
             return Files(text, found.group(1), path)
     return None
+
+
+def address_in(paths: Iterable[str], name: str) -> str:
+    """Return "HOSTS PORT" of a database in the agent's file for pgbouncer, or ""."""
+    files = expected(paths)
+    fields = differences.fields(differences.sections(files.text if files else "")["databases"].get(name, ""))
+    return f"{fields['host']} {fields['port']}" if {"host", "port"} <= fields.keys() else ""
 
 
 def _run(console: Console, sql: str, timeout_s: float) -> commands.Result:

@@ -11,7 +11,7 @@ import hashlib
 import re
 import stat
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from etcd_agent.apply.files.origins import mark_of, owned_templates
 from etcd_agent.disk.manifest import Content, FileRecord, Manifest
@@ -21,6 +21,8 @@ from etcd_agent.model.settings import Resource, Safety
 from etcd_agent.store.history import ACCEPT, replaced
 from etcd_client._discovery import drain
 from etcd_common.textfiles.differences import unified_diff
+from etcd_fleet.protocol.entries import tops_of
+from etcd_fleet.protocol.subtrees import is_urgent, split_urgent
 
 NEW_FILE_MODE = 0o644
 SENSITIVE_FILE_MODE = 0o600
@@ -34,7 +36,7 @@ class Plan:
 
     ``drift`` names the files whose content should be the same as last written, but was changed outside the
     agent. Their actions are omitted unless the resource's ``drift`` is "repair". ``warnings`` are what
-    plugins had to leave out of the files.
+    plugins had to leave out of the files. ``last_known`` has the values of ``render/last_known.py``.
     """
 
     resource: str
@@ -44,6 +46,7 @@ class Plan:
     reload_pending: bool = False
     drift: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    last_known: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def removed(self) -> tuple[str, ...]:
@@ -71,19 +74,24 @@ def make_plan(
     safety: Safety = Safety(),  # noqa: B008 (frozen)
     force: bool = False,
     leased: Collection[str] = (),
+    of_programs: tuple[str, ...] = (),
 ) -> Plan:
     """The plan that changes the files on disk to ``files``.
 
     ``disk`` must contain every destination of ``files`` and of the manifest (None: no file). Raises
     GuardError if a guard refuses the change; ``force`` skips the guards about content. ``default_owner`` is
     the uid and gid of new files whose template names none; ``folder_groups`` has another gid for each
-    destination in a set-group-id folder. ``leased``: the applied keys that can expire.
+    destination in a set-group-id folder. ``leased``: the applied keys that can expire. ``of_programs``: the
+    patterns of the other keys that come and go.
     """
     if resource.ranges and not safety.accept_cluster:
         guard_cluster(snapshot, manifest)
         guard_revision(snapshot, manifest)
     if not force:
-        guard_removed(snapshot, manifest, safety.max_removed_ratio, leased)
+        unread = _unread(resource, snapshot, manifest)
+        # If the files change too, the cause may be a typo in the prefix.
+        excused = unread if unread and _have_same_contents(files, disk, manifest) else ()
+        guard_removed(snapshot, manifest, safety.max_removed_ratio, {*leased, *excused}, of_programs)
     standing = manifest.on_disk.files
     actions: list[Action] = []
     records: dict[str, FileRecord] = {}
@@ -125,6 +133,21 @@ def make_plan(
         drift=() if resource.drift == "ignore" else tuple(drift),
         warnings=_taken_files(resource, files, actions, manifest),
     )
+
+
+def _unread(resource: Resource, snapshot: Snapshot, manifest: Manifest) -> set[str]:
+    """Return the applied keys that the resource no longer reads."""
+    gone, ranges = manifest.current.keys.keys() - snapshot.entries.keys(), set(resource.ranges)
+    return {key for key in gone if ranges.isdisjoint(tops_of(key))}
+
+
+def _have_same_contents(
+    files: Sequence[RenderedFile], disk: Mapping[str, FileState | None], manifest: Manifest
+) -> bool:
+    """Whether each rendered file is on disk already, and the resource loses no file."""
+    contents = {dest: state.content for dest, state in disk.items() if state is not None}
+    rendered = {file.dest: file.content for file in files}
+    return manifest.owned.keys() <= rendered.keys() and rendered.items() <= contents.items()
 
 
 def _taken_files(
@@ -183,12 +206,20 @@ def guard_cluster(snapshot: Snapshot, manifest: Manifest) -> None:
 
 
 def guard_removed(
-    snapshot: Snapshot, manifest: Manifest, max_ratio: float, leased: Collection[str] = ()
+    snapshot: Snapshot,
+    manifest: Manifest,
+    max_ratio: float,
+    excused: Collection[str] = (),
+    of_programs: tuple[str, ...] = (),
 ) -> None:
     """Refuse if the number of keys falls by more than ``max_ratio``, and by more than three, at once:
-    probably data loss. Keys with a lease are meant to vanish, and do not count.
+    probably data loss. The ``excused`` keys and those that match ``of_programs`` do not count.
     """
-    lasting = [key for key in manifest.current.keys if key not in leased]
+    lasting = [key for key in manifest.current.keys if key not in excused]
+    if of_programs:
+        lasting = [key for key in lasting if not is_urgent(key, of_programs)]
+        # A registration must not make up for a lost setting.
+        snapshot = replace(snapshot, entries=split_urgent(snapshot.entries, of_programs).staged)
     if reason := vanished(lasting, snapshot, max_ratio):
         raise GuardError(f"{reason}; if that is meant: etcd-py-agent apply --force {manifest.resource}")
 

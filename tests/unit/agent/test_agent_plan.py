@@ -4,6 +4,7 @@ expected diff and actions."""
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import nullcontext
 
 import pytest
 
@@ -197,3 +198,15 @@ def test_the_group_of_a_sensitive_file_does_not_lose_its_access_silently(found, 
             wanted_state(file, before, (0, 0))
     else:
         assert wanted_state(file, before, (0, 0)) == FileState(b"new", *wanted)
+
+
+@pytest.mark.parametrize(
+    ("top", "content", "is_refused"), [("/other", b"a", False), ("/other", b"b", True), ("/web", b"a", True)]
+)
+def test_keys_that_are_no_longer_read_may_go_if_the_files_stay(
+    top: str, content: bytes, is_refused: bool
+) -> None:
+    keys = {f"{top}/{number}": 1 for number in range(9)}
+    manifest = Manifest("web", current=Content(7, 40, 40, "h", {}, keys))
+    with pytest.raises(GuardError, match="9 of 9 keys vanished") if is_refused else nullcontext():
+        plan([RenderedFile(MAIN, content)], {MAIN: file("a")}, manifest)
