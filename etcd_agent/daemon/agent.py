@@ -312,6 +312,7 @@ class Agent:
         self._turned_at = time.monotonic()
         self._watch_groups.relist_if_due(self._turned_at, self._config.interval_s)
         self._start_passes()
+        self._scheduler.show_delays(self._turned_at)
         self._scheduler.show_health(self._applier.is_service_failing)
         self._publish()
 
@@ -336,6 +337,7 @@ class Agent:
                 self._scheduler.wake(name)
             case _Swapping(name):
                 self._scheduler.swapping(name)
+                self._services.swapping(name)
             case _Written(name):
                 self._written.add(name)
                 self._expecting_slot.discard(name)
@@ -357,7 +359,8 @@ class Agent:
             self._expecting_slot.add(resource.name)
         self._scheduler.finished(resource, result, now, pending=message.pending, complete=message.complete)
         if message.key_mark is not None:
-            self._services.saw_keys(resource.name, message.key_mark)
+            is_urgent = isinstance(result, PassOutcome) and result.is_urgent
+            self._services.saw_keys(resource.name, message.key_mark, is_urgent=is_urgent)
         if message.went_back and resource in self._config.resources:
             self._scheduler.changed(resource, now)  # only a pass with the keys can tell whether they are held
         self._metrics.passed(resource.name, result, message.duration_s)

@@ -9,6 +9,11 @@ heap of due times makes an idle agent cheap.
 
 A resource is APPLIED only if its last pass found files and service in agreement with the keys, and no key can
 have changed since that pass started.
+
+Programs may change urgent keys without a pause (churn). A pass that has reloaded for such keys is followed by
+the next pass ``URGENT_INTERVAL_S`` after its start at the earliest; only a ``wake`` is sooner. Some change is
+then always waiting. So the resource stays APPLIED while no change is older than ``URGENT_LAG_S``, and its
+dependants wait only for the changes that came before their own.
 """
 
 from __future__ import annotations
@@ -34,6 +39,9 @@ from etcd_agent.model.settings import Resource, Retry
 from etcd_agent.process.backoff import backoff_s
 
 NEVER = math.inf
+URGENT_INTERVAL_S = 1.0
+URGENT_LAG_S = 2.0
+"""The interval, and as much again for the pass."""
 _FAILING = "the service fails at present; it may still be starting"
 
 
@@ -66,6 +74,11 @@ class Pacer:
     in_force: bool = False
     """The last pass with the keys has left nothing to do, so resources that require this one may follow."""
     warned: int = 0
+    started_at: float = -math.inf
+    was_urgent: bool = False
+    """Only urgent keys were new in the last pass that has had an outcome."""
+    paced_until: float = -math.inf
+    """Changes wait until then, because urgent keys have just caused a reload."""
 
     def changed(self, now: float) -> None:
         """Schedule a pass, because a key of the resource may have changed."""
@@ -85,6 +98,7 @@ class Pacer:
         splay_s = self.resource.reload.splay_s
         if self.first_change_at is not None and self.applied_once and splay_s and not self.reload_waits:
             self.reload_not_before = now + splay_s * self.random()
+        self.started_at = now
         self.first_change_at = None
         self.retry_at = None
         self.woken = False
@@ -109,6 +123,10 @@ class Pacer:
         self.reload_waits = outcome.kind == WRITTEN or (outcome.kind == WAITING and not self.waits_for_slot)
         if outcome.reloaded:
             self.reloaded_at = now
+        self.was_urgent = outcome.is_urgent
+        if outcome.reloaded and outcome.is_urgent:
+            # From the start, so that the time of the health checks does not delay the next failover.
+            self.paced_until = self.started_at + URGENT_INTERVAL_S
         self.warned = self.warned + 1 if outcome.findings.warnings else 0
         if self.warned:  # their cause may end without a change of a key, as when a name resolves again
             self.retry_at = now + backoff_s(self.retry, self.warned, self.random)
@@ -123,6 +141,8 @@ class Pacer:
         self.passed_at = now
         self.waits_for_slot = False
         self.reload_waits = self.reload_waits and pending and self.is_deferred
+        if pending and self.was_urgent:  # A reload that fails keeps the pace too.
+            self.paced_until = self.started_at + URGENT_INTERVAL_S
         if is_pass_repeated(self.failures, self.retry, self.on_error, has_rolled_back=rolled_back):
             self.retry_at = now + backoff_s(self.retry, self.failures, self.random)
 
@@ -140,25 +160,44 @@ class Pacer:
         if self.passed_at is not None and self.resource.interval_s and self.first_change_at is None:
             # Also after a failure, because its cause may be outside the keys. Never before a change settles.
             due = min(due, self.passed_at + self.resource.interval_s)
-        return due
+        return due if self.first_change_at is None else max(due, self.paced_until)
 
     def settled_at(self) -> float:
         assert self.first_change_at is not None
         if not self.applied_once:
             return self.first_change_at
         wait = self.resource.wait
-        return min(self.last_change_at + wait.min_s, self.first_change_at + max(wait.max_s, wait.min_s))
+        quiet_at = min(self.last_change_at + wait.min_s, self.first_change_at + max(wait.max_s, wait.min_s))
+        return max(quiet_at, self.paced_until)
+
+    def keeps_up_until(self) -> float:
+        """Until when the waiting changes count as churn that is followed in time; the past if they do not."""
+        if not self.was_urgent or self.first_change_at is None or self.passed_at is None:
+            return -math.inf
+        is_churn = self.first_change_at < self.passed_at + URGENT_INTERVAL_S
+        return self.first_change_at + URGENT_LAG_S if is_churn else -math.inf
+
+    def has_change_before(self, dependant: Pacer) -> bool:
+        """Whether a change waits that must be applied before the dependant's pass."""
+        if self.first_change_at is None:
+            return False
+        if not self.was_urgent:
+            return True
+        if dependant.first_change_at is None:
+            return False
+        # The dependant may have churn too, and then its last change is never covered.
+        patience_s = 0.0 if dependant.was_urgent else URGENT_INTERVAL_S
+        return self.started_at < min(dependant.last_change_at, dependant.first_change_at + patience_s)
+
+    @property
+    def has_finished(self) -> bool:
+        """Whether the changes up to the last pass are applied and reloaded."""
+        return self.applied_once and self.failures == 0 and not self.reload_waits and not self.waits_for_slot
 
     @property
     def idle(self) -> bool:
         """Whether all known changes are applied and reloaded."""
-        return (
-            self.applied_once
-            and self.first_change_at is None
-            and self.failures == 0
-            and not self.reload_waits
-            and not self.waits_for_slot
-        )
+        return self.has_finished and self.first_change_at is None
 
     def waiting(self) -> tuple[str, float]:
         """The reason why the next pass waits ("" for none), and until when (NEVER: not a matter of time)."""
@@ -214,6 +253,7 @@ class Scheduler:
         self._blocked: set[str] = set()
         self._going_back: set[str] = set()
         self._unseen: frozenset[str] = frozenset()
+        self._keeping_up: dict[str, float] = {}  # until when each stays APPLIED, although churn is waiting
         self.settling: set[str] = set()
         self.statuses: dict[str, ResourceStatus] = {}
 
@@ -250,7 +290,27 @@ class Scheduler:
         pacer.changed(now)
         self._push(resource.name)
         state = self.statuses[resource.name].state
+        if state is State.APPLIED and self._excuse_churn(pacer, now):
+            return
         self._note(pacer, now, State.PENDING if state in (State.APPLIED, State.NOT_RUNNING) else state)
+
+    def _excuse_churn(self, pacer: Pacer, now: float) -> bool:
+        """Return whether the resource may stay APPLIED with its waiting changes, and note until when."""
+        if now < (until := pacer.keeps_up_until()):
+            self._keeping_up.setdefault(pacer.resource.name, until)
+        return pacer.resource.name in self._keeping_up
+
+    def show_delays(self, now: float) -> None:
+        """End the state APPLIED of each resource that has fallen behind its churn."""
+        for name in [name for name, until in self._keeping_up.items() if until <= now]:
+            self._end_excuse(name)
+
+    def _end_excuse(self, name: str) -> None:
+        """Show that a resource under churn has changes to apply."""
+        del self._keeping_up[name]
+        if name in self.statuses and self.statuses[name].state is State.APPLIED:
+            state = State.APPLYING if name in self._running else State.PENDING
+            self._put(replace(self.statuses[name], state=state))
 
     def service_changed(self, resource: Resource, now: float) -> None:
         """Schedule a pass at once, because the service of the resource has started or stopped.
@@ -274,6 +334,8 @@ class Scheduler:
 
     def swapping(self, name: str) -> None:
         """The running pass replaces files, perhaps without a change of a key: by an order, or after drift."""
+        if name in self._keeping_up:
+            return
         if name in self.statuses and self.statuses[name].state in (
             State.APPLIED,
             State.DRIFTED,
@@ -284,6 +346,8 @@ class Scheduler:
     def show_health(self, is_failing: Callable[[Resource], bool]) -> None:
         """Give each resource that is APPLYING an error while its service fails, and none otherwise."""
         for name in self._running:
+            if name in self._keeping_up and name in self._pacers and is_failing(self._pacers[name].resource):
+                self._end_excuse(name)
             if name in self.statuses and self.statuses[name].state is State.APPLYING:
                 error = _FAILING if is_failing(self._pacers[name].resource) else ""
                 self._put(replace(self.statuses[name], error=error))
@@ -372,6 +436,7 @@ class Scheduler:
         if pacer.resource != resource:
             self._push(resource.name)
             return  # the configuration has changed meanwhile
+        self._keeping_up.pop(resource.name, None)
         status = self.statuses[resource.name]
         status = replace(
             status,
@@ -389,9 +454,9 @@ class Scheduler:
         else:
             failures = pacer.failures
             pacer.succeeded(now, result, complete=complete)
-            if result.reloaded and resource.reload.name and resource.reload.min_interval_s:
-                self._share_reload(resource.reload.name, now)
-            status = self._after(status, result, pacer, complete=complete)
+            if result.reloaded and resource.reload.name:
+                self._share_reload(pacer)
+            status = self._after(status, result, pacer, now, complete=complete)
             is_open = result.kind in (ROLLED_BACK, HELD, WAITING, WRITTEN) or bool(result.findings.held)
             pacer.in_force = complete and not is_open
             if (pending or result.retry) and not pacer.reload_waits and not pacer.waits_for_slot:
@@ -404,21 +469,25 @@ class Scheduler:
         waits, _ = pacer.waiting()
         if waits:
             self._note(pacer, now, self.statuses[resource.name].state)
-        if pacer.idle or self._awaits_group(resource.name):
+        if pacer.idle or pacer.was_urgent or self._awaits_group(resource.name):
             self._unblock(resource.name)
 
-    def _share_reload(self, reload: str, now: float) -> None:
+    def _share_reload(self, reloaded: Pacer) -> None:
         """Count a reload for all resources that share it.
 
-        ``min_interval`` of a named reload holds for all of its resources together.
+        ``min_interval`` and the pace of urgent keys hold for all resources of a named reload together.
         """
+        reload = reloaded.resource.reload
+        if not reload.min_interval_s and not reloaded.was_urgent:
+            return
         for name, pacer in self._pacers.items():
-            if pacer.resource.reload.name == reload:
-                pacer.reloaded_at = now
+            if pacer.resource.reload.name == reload.name:
+                pacer.reloaded_at = reloaded.reloaded_at
+                pacer.paced_until = max(pacer.paced_until, reloaded.paced_until)
                 self._push(name)
 
     def _after(
-        self, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer, *, complete: bool
+        self, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer, now: float, *, complete: bool
     ) -> ResourceStatus:
         if outcome.kind in (ROLLED_BACK, HELD):
             warnings = tuple(filter(None, (*outcome.findings.warnings, outcome.findings.service)))
@@ -445,8 +514,10 @@ class Scheduler:
             state = State.DRIFTED
         elif findings.service:
             state = State.NOT_RUNNING
+        elif pacer.first_change_at is None or self._excuse_churn(pacer, now):
+            state = State.APPLIED
         else:
-            state = State.APPLIED if pacer.first_change_at is None else State.PENDING
+            state = State.PENDING
         return replace(
             status,
             state=state,
@@ -464,16 +535,16 @@ class Scheduler:
 
     def _obstacles(self, pacer: Pacer) -> list[str]:
         """The required resources that have work left."""
-        return [name for name in pacer.resource.requires if self._is_obstacle(name, pacer.resource)]
+        return [name for name in pacer.resource.requires if self._is_obstacle(name, pacer)]
 
-    def _is_obstacle(self, name: str, dependant: Resource) -> bool:
+    def _is_obstacle(self, name: str, dependant: Pacer) -> bool:
         required = self._pacers.get(name)
         if required is None:
             return True
-        is_running, is_changed = name in self._running, required.first_change_at is not None
-        if dependant.rollout.group and self._awaits_group(name) and (is_running or not is_changed):
+        is_running, is_changed = name in self._running, required.has_change_before(dependant)
+        if dependant.resource.rollout.group and self._awaits_group(name) and (is_running or not is_changed):
             return False  # the gate holds the dependant's change, but not its urgent keys or its undo
-        return is_running or is_changed or not (required.idle and required.in_force)
+        return is_running or is_changed or not (required.has_finished and required.in_force)
 
     def _unblock(self, name: str) -> None:
         for dependant in self._dependants.get(name, ()):

@@ -1,10 +1,9 @@
 """Writes each host's reports to the store. etcd_fleet/protocol/reports.py has their keys.
 
 The states are those of OpAMP's remote configuration status. Only changes are written, and changes within
-``settle_s`` are written together. A resource that passes through PENDING and APPLYING back to its old state
-causes no report. A new revision alone is reported only if the resource's keys have changed, and waits for
-``REVISION_S``; so an idle agent writes nothing. A report contains no value from the store, and for a resource
-with a sensitive file not even the text of an error. The exception is the address of a probe that fails.
+``settle_s`` are written together. report_pace.py says which changes wait longer; its periodic refresh comes
+every ``REVISION_S``. An idle agent writes nothing. A report contains no value from the store, and for a
+resource with a sensitive file not even the text of an error. The exception is the address of a failing probe.
 
 The main loop passes each status on without waiting; a thread writes them. While the store is unreachable,
 the newest status of each resource is kept, and written afterwards.
@@ -20,11 +19,12 @@ import logging
 import random
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from importlib import metadata
 from typing import Any
 
 from etcd_agent.errors import ConfigError
+from etcd_agent.fleet.report_pace import Document, ReportPacer
 from etcd_agent.model.results import ResourceStatus, State
 from etcd_agent.model.settings import AgentConfig, Resource, Retry
 from etcd_agent.process.backoff import backoff_s
@@ -44,8 +44,6 @@ REVISION_S = 60.0
 _MOST_WARNINGS = 5
 _CHECKS_PER_TTL = 3
 _RETRY = Retry(backoff_s=0.5, max_backoff_s=15.0)
-
-Document = Mapping[str, Any]
 
 
 def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
@@ -83,14 +81,6 @@ def _has_key(lease: Lease) -> bool:
         return bool(lease.time_to_live(keys=True).keys)
     except PermissionDenied:
         return True
-
-
-def is_news(written: Document | None, document: Document) -> bool:
-    """Whether a report must be written now: it differs by more than its revision and its time."""
-    if written is None:
-        return True
-    names = {*document, *written} - {"revision", "since"}
-    return any(document.get(name) != written.get(name) for name in names)
 
 
 def check_prefixes(config: AgentConfig) -> None:
@@ -154,9 +144,10 @@ class StoreReporter:
         self._clock = clock
         self._news = threading.Condition()
         self._latest: dict[str, dict[str, Any]] = {}
-        self._written: dict[str, dict[str, Any]] = {}
-        self._key_marks: dict[str, object] = {}
-        self._written_key_marks: dict[str, object] = {}
+        self._written: dict[str, Document] = {}
+        is_member = not (config.noop or config.sync_only)
+        self._in_group = {each.name for each in config.resources if each.rollout.group and is_member}
+        self._pacers: dict[str, ReportPacer] = {}
         self._lease: Lease | None = None
         self._closing = False
         self._revisions_at = clock() + REVISION_S
@@ -173,8 +164,8 @@ class StoreReporter:
         """Start writing, and report which resources are untested in the configuration now in force."""
         with self._news:
             self._untested = {resource.name for resource in config.resources if _is_untested(resource)}
-            self._latest = {name: self._marked(name, document) for name, document in self._latest.items()}
-            self._news.notify()
+            for name, document in self._latest.items():
+                self._queue(name, document)
         if self._thread.ident is None:
             self._thread.start()
 
@@ -188,13 +179,29 @@ class StoreReporter:
         document = document_of(status, sensitive=self._sensitive.get(status.name, True))
         document["keys"] = self._keys.get(status.name, [])
         with self._news:
-            self._latest[status.name] = self._marked(status.name, document)
-            self._news.notify()
+            self._latest[status.name] = document
+            self._queue(status.name, document)
 
-    def saw_keys(self, name: str, mark: object) -> None:
+    def _queue(self, name: str, document: Document) -> None:
+        """Give a report to the resource's pacer, and wake the thread. With the lock."""
+        if name not in self._pacers:
+            self._pacers[name] = ReportPacer(is_in_group=name in self._in_group)
+        self._pacers[name].changed(self._marked(name, document), self._clock())
+        self._news.notify()
+
+    def swapping(self, name: str) -> None:
+        """Note that the running pass of a resource replaces files."""
+        with self._news:
+            if pacer := self._pacers.get(name):
+                pacer.swapping()
+                self._news.notify()
+
+    def saw_keys(self, name: str, mark: object, *, is_urgent: bool = False) -> None:
         """Note which keys a pass has had, after its status. ``mark`` differs whenever the keys do."""
         with self._news:
-            self._key_marks[name] = mark
+            if pacer := self._pacers.get(name):
+                pacer.saw_keys(mark, self._clock(), is_urgent=is_urgent)
+                self._news.notify()
 
     def offered(self, services: Sequence[Document]) -> None:
         """Queue the state of the host's registered services, if it has changed."""
@@ -230,7 +237,8 @@ class StoreReporter:
         failures = 0
         while True:
             with self._news:
-                self._news.wait_for(self._has_work, timeout=self._next_timer_s())
+                while not self._has_work():
+                    self._news.wait(self._next_timer_s())
                 closing = self._closing
                 if not closing:
                     self._news.wait_for(lambda: self._closing, timeout=self._settle_s)
@@ -255,26 +263,23 @@ class StoreReporter:
         """Whether the thread must close, get a lease, check or write reports. With the lock."""
         if self._closing or self._lease is None or self._lease.lost.is_set():
             return True
-        return self._about is not self._written_about or bool(self._due()) or self._clock() >= self._check_at
+        is_timer_due = self._clock() >= min(self._check_at, self._revisions_at)
+        return is_timer_due or self._about is not self._written_about or bool(self._due())
 
     def _next_timer_s(self) -> float:
-        """Return the time until the stored reports are checked, or their revisions are updated."""
-        return max(0.0, min(self._check_at, self._revisions_at) - self._clock())
+        """Return the time until the stored reports are checked or refreshed, or a delayed report is due."""
+        now = self._clock()
+        delayed = (pacer.next_at(now) for pacer in self._pacers.values())
+        return max(0.0, min(self._check_at, self._revisions_at, *delayed) - now)
 
-    def _due(self) -> dict[str, dict[str, Any]]:
+    def _due(self) -> dict[str, Document]:
         """Return the reports to write now, by resource. With the lock."""
-        are_revisions_due = self._clock() >= self._revisions_at
+        now = self._clock()
         return {
             name: document
-            for name, document in self._latest.items()
-            if is_news(self._written.get(name), document)
-            or (are_revisions_due and self._has_newer_keys(name))
+            for name, pacer in self._pacers.items()
+            if (document := pacer.due(self._written.get(name), now, is_refresh=now >= self._revisions_at))
         }
-
-    def _has_newer_keys(self, name: str) -> bool:
-        """Whether the written revision may be from before the resource's keys last changed. With the lock."""
-        has_changed = self._key_marks.get(name) != self._written_key_marks.get(name)
-        return has_changed and self._latest[name] != self._written.get(name)
 
     def _write(self) -> None:
         """Write the due reports, and the host's own if it has changed. Raises EtcdError."""
@@ -285,7 +290,6 @@ class StoreReporter:
             self._check_stored_keys(lease)
         with self._news:
             due, about = self._due(), self._about
-            marks = {name: self._key_marks.get(name) for name in due}
             if self._clock() >= self._revisions_at:
                 self._revisions_at = self._clock() + REVISION_S
         puts = [self._put(self._resource_key(name), document) for name, document in due.items()]
@@ -298,7 +302,8 @@ class StoreReporter:
             self._mod_revisions[self._resource_key(name).encode()] = revision
         with self._news:
             self._written.update(due)
-            self._written_key_marks.update(marks)
+            for name, document in due.items():
+                self._pacers[name].wrote(document)
             self._written_about = about
 
     def _note_expiry(self) -> None:

@@ -79,10 +79,15 @@ class Services:
         if self._reporter is not None:
             self._reporter.changed(status)
 
-    def saw_keys(self, name: str, mark: object) -> None:
-        """Tell the reporter which keys a pass has had."""
+    def swapping(self, name: str) -> None:
+        """Tell the reporter that a pass replaces files."""
         if self._reporter is not None:
-            self._reporter.saw_keys(name, mark)
+            self._reporter.swapping(name)
+
+    def saw_keys(self, name: str, mark: object, *, is_urgent: bool) -> None:
+        """Tell the reporter which keys a pass has had, and whether only urgent keys were new."""
+        if self._reporter is not None:
+            self._reporter.saw_keys(name, mark, is_urgent=is_urgent)
 
     def report_offered(self) -> None:
         """Report the state of the host's services, if it has changed."""

@@ -14,7 +14,8 @@ from etcd_agent import warn
 from etcd_agent.apply.files.plan import vanished
 from etcd_agent.daemon.control import Order
 from etcd_agent.errors import CheckError, GuardError, ReloadError
-from etcd_agent.fleet.report import document_of, is_news
+from etcd_agent.fleet.report import document_of
+from etcd_agent.fleet.report_pace import is_news
 from etcd_agent.hooks.specs import Adapted, hookimpl
 from etcd_agent.model.results import (
     APPLIED,

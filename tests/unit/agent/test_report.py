@@ -10,7 +10,8 @@ import pytest
 
 from etcd_agent.daemon.scheduler import Scheduler
 from etcd_agent.errors import CheckError, ConfigError, StoreError
-from etcd_agent.fleet.report import StoreReporter, check_prefixes, document_of, is_news
+from etcd_agent.fleet.report import StoreReporter, check_prefixes, document_of
+from etcd_agent.fleet.report_pace import is_news
 from etcd_agent.fleet.sharing import open_gate
 from etcd_agent.masking.declared_secrets import DeclaredSecrets
 from etcd_agent.model.results import (
