@@ -1,7 +1,7 @@
 """Databases: one source of host, port, user, password and options, in the format of each driver and tool.
 
 pgbouncer is reloaded, and a marker proves that it has read its files. Attach the plugin with a table
-``[plugins.database]``; README.md is the manual. The plugin keeps no state.
+``[plugins.database]``; README.md is the manual.
 """
 
 from __future__ import annotations
@@ -52,6 +52,8 @@ from . import (
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
+_PATRONI_KEY = re.compile(r"(?<!/databases)(?<!/clients)/(leader|sync|members(?=/))(?:/[^/]+)?\Z")
+_REPLICA_SETTLE_S = 0.25
 _PRIVATE = 0o077
 _PASSWORD = re.compile(r"\bpassword\s*=|://[^/@]*:[^/@]*@", re.IGNORECASE)
 _ALIAS = re.compile(r"""(?m)(?:^ {0,4}|^\t|=\s*\{\s*)["']([\w.-]+)["']\s*:""")
@@ -97,7 +99,7 @@ def settings_of(resource: Resource) -> Settings | None:
         environment=table.take("environment", tables.string, "production"),
         pgbouncer=table.take("pgbouncer", _conninfo, ""),
         passfile=table.take("passfile", tables.optional(tables.absolute_path), ""),
-        psql=table.take("psql", tables.absolute_path, "/usr/bin/psql"),
+        psql=table.take("psql", tables.absolute_path, pool.PSQL),
         settle_s=table.take("settle", tables.duration, 2.0),
         restart=table.take("restart", tables.command, None),
         require_running=table.take("require_running", tables.boolean, False),
@@ -364,7 +366,7 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     if files is None:  # none of the files has a marker, so the reload cannot be verified
         pool.tell(settings.console, timeout_s)
         return "pgbouncer was told to reload"
-    if not pool.reload(settings.console, files, before, settings.settle_s, timeout_s):
+    if not pool.reload(settings.console, files, before, _settle_s(settings, applied), timeout_s):
         raise ReloadError(
             f"pgbouncer was told to reload, but after {timeout_s:g} s it has not read its files "
             "to their end; see its log"
@@ -375,6 +377,14 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     if not pool.await_marker(settings.console, files, time.monotonic() + timeout_s, timeout_s):
         raise ReloadError(f"pgbouncer was restarted, but does not answer after {timeout_s:g} s; see its log")
     return f"pgbouncer restarted, because a reload does not change {kept}"
+
+
+def _settle_s(settings: Settings, applied: Applied) -> float:
+    """How long the reload may wait for logins. A server that Patroni has given up may never answer them."""
+    changed = {found[1] for key in applied.keys if (found := _PATRONI_KEY.search(key))}
+    if "leader" in changed:
+        return 0.0
+    return min(settings.settle_s, _REPLICA_SETTLE_S) if changed else settings.settle_s
 
 
 @hookimpl

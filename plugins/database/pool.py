@@ -8,12 +8,14 @@ passwords and is visible to pgbouncer's statistics users, so it is a slow one.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import os
 import re
 import statistics
 import tempfile
+import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
@@ -21,12 +23,15 @@ from functools import lru_cache
 
 from etcd_agent import ReloadError, RenderError, commands, idle, warn
 
-from . import differences, pool_tls
+from . import differences, libpq, pool_tls
 from .model import FALLBACK, MARKER, POSTGRESQL, Database, Pool
 
+PSQL = "/usr/bin/psql"
 _MARKER_LINE = re.compile(rf"^{MARKER} = .* dbname=([0-9a-f]{{16}})\b", re.MULTILINE)
 _AWAY = re.compile(r"Connection refused|No such file or directory")
 _POLL_S = 0.05
+_LOGIN_RETRY = "server_login_retry"
+_QUICK_RETRY_S = 0.1
 _HASH_ROUNDS = 20_000
 # The fields of a database in the marker. One more would change the file on every host at an upgrade.
 _HASHED = (
@@ -211,6 +216,15 @@ def address_in(paths: Iterable[str], name: str) -> str:
 
 
 def _run(console: Console, sql: str, timeout_s: float) -> commands.Result:
+    # Another program may reach a console that this process cannot, as in a container.
+    session = libpq.session(console.conninfo, console.passfile) if console.psql == PSQL else None
+    result = session.run(sql, timeout_s) if session else None
+    if session and sql == "RELOAD":
+        session.close()  # A new login shows whether the files have locked the agent out.
+    return result or _run_psql(console, sql, timeout_s)
+
+
+def _run_psql(console: Console, sql: str, timeout_s: float) -> commands.Result:
     environment = {"PGPASSFILE": console.passfile, "PGCONNECT_TIMEOUT": str(max(2, int(timeout_s)))}
     form = ("-X", "-w", "-q", "-A", "-P", "footer=off", "-F", "\t")
     # The agent keeps only the end of a command's output, and a table may be longer.
@@ -280,10 +294,15 @@ def weak_tls(console: Console, files: Files, timeout_s: float) -> str:
     """Why pgbouncer's TLS to the servers is less than the file expects, or "". ReloadError as ``held``."""
     if not (wanted := pool_tls.expected_mode(files.text)):
         return ""
-    config = {row["key"]: row["value"] for row in differences.rows(_asked(console, "SHOW CONFIG", timeout_s))}
-    if pool_tls.suffices(config.get(pool_tls.MODE, ""), wanted):
+    if pool_tls.suffices(_setting(console, pool_tls.MODE, timeout_s), wanted):
         return ""
     return f"the option 'sslmode' of a database needs a stricter {pool_tls.MODE} in pgbouncer's main file"
+
+
+def _setting(console: Console, name: str, timeout_s: float) -> str:
+    """The value of a setting in the running pgbouncer, or "". ReloadError as ``held``."""
+    rows = differences.rows(_asked(console, "SHOW CONFIG", timeout_s))
+    return next((row["value"] for row in rows if row["key"] == name), "")
 
 
 def reload(console: Console, files: Files, before: Shown, settle_s: float, timeout_s: float) -> bool:
@@ -294,12 +313,46 @@ def reload(console: Console, files: Files, before: Shown, settle_s: float, timeo
     So new logins are prevented, and the reload waits until the current ones have ended.
     """
     deadline_s = time.monotonic() + timeout_s
+    names = moved(before, files.text)
     try:
-        if names := moved(before, files.text):
+        if names and settle_s:
             _end_logins(console, names, min(settle_s, timeout_s), timeout_s)
     finally:
         _asked(console, "RELOAD", timeout_s)
-    return await_marker(console, files, deadline_s, timeout_s)
+    if not await_marker(console, files, deadline_s, timeout_s):
+        return False
+    # RELOAD has also ended the quick retries after an earlier move.
+    if names or console in _quick_retries:
+        with contextlib.suppress(ReloadError):  # The files are in force all the same.
+            _retry_logins_quickly(console, timeout_s)
+    return True
+
+
+_quick_retries: dict[Console, threading.Timer] = {}
+"""The timers that restore ``server_login_retry``. If the agent ends first, the next RELOAD does that."""
+
+
+def _retry_logins_quickly(console: Console, timeout_s: float) -> None:
+    """Lower ``server_login_retry`` until the failed logins to the former servers are older than its value.
+
+    After a failed login, pgbouncer rejects a pool's clients for that time, even if the address has changed.
+    """
+    if earlier := _quick_retries.pop(console, None):
+        earlier.cancel()
+    usual_s = float(_setting(console, _LOGIN_RETRY, timeout_s) or 0)
+    if usual_s <= _QUICK_RETRY_S:
+        return
+
+    def restore() -> None:
+        _quick_retries.pop(console, None)
+        with contextlib.suppress(ReloadError):  # A pgbouncer that has ended needs nothing.
+            if float(_setting(console, _LOGIN_RETRY, timeout_s) or 0) == _QUICK_RETRY_S:
+                _asked(console, f"SET {_LOGIN_RETRY} = '{usual_s:g}'", timeout_s)
+
+    _asked(console, f"SET {_LOGIN_RETRY} = '{_QUICK_RETRY_S}'", timeout_s)
+    timer = _quick_retries[console] = threading.Timer(usual_s, restore)
+    timer.daemon = True
+    timer.start()
 
 
 def await_marker(console: Console, files: Files, deadline_s: float, timeout_s: float) -> bool:

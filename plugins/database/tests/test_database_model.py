@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -282,7 +283,7 @@ def test_a_reload_ends_logins_and_waits_for_its_marker(tmp_path: Path) -> None:
     done, asked = reload(str(ini))
     assert done == "pgbouncer reloaded"
     limit = "SET max_db_connections = 1"
-    assert asked == ["SHOW DATABASES", limit, *["SHOW POOLS"] * 2, "RELOAD", "SHOW DATABASES"]
+    assert asked == ["SHOW DATABASES", limit, *["SHOW POOLS"] * 2, "RELOAD", "SHOW DATABASES", "SHOW CONFIG"]
     assert plugin.agent_health(resource=resource, applied=Applied(1, (str(ini),), ())) is None
     assert reload("/userlist.txt") == ("pgbouncer was told to reload", ["SHOW DATABASES", "RELOAD"])
 
@@ -327,6 +328,10 @@ def test_settings() -> None:
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("database")
     assert readme.sections == SECTIONS
+    for block in readme.blocks("toml"):
+        for template in tomllib.loads(block)["template"]:
+            assert ("owner" if template["mode"] == "0600" else "group") in template, "the service can read it"
+    monkeypatch.setattr("etcd_agent.render.renderer.owner_ids", lambda template: (None, None))
     files = readme.render(tmp_path, monkeypatch)
     assert "DATABASE_PASSWORD='pa:ss word'\n" in files["/etc/app/database.env"]
     assert "10.0.0.5:5432:app:blue:pa\\:ss word\n" in files["/etc/app/pgpass"]

@@ -7,6 +7,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import socket
 import subprocess
 import tempfile
 import threading
@@ -561,3 +562,36 @@ def test_pgbouncer_follows_patroni(
         write("/main/leader", "two")
         wait_until(lambda: who(port, "app") == "two blue", agent.tail)
         agent.wait_status("pool", state="APPLIED")
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_failover_does_not_wait_for_the_old_primary(world: World, is_silent: bool) -> None:
+    """pgbouncer's pause after a failed login and the plugin's wait for logins are longer than the test."""
+    resource = world.folder / "etc/conf.d/pool.toml"
+    text = resource.read_text().replace('"/clients"', '"/clients", "/main"')
+    resource.write_text(text.replace("[health]", 'settle = "1h"\n[reload]\ntimeout = "1h"\n[health]'))
+    world.start()
+    with socket.socket() as old:
+        old.bind(("127.0.0.1", 0))
+        if is_silent:
+            old.listen()
+        for name, port in (("old", old.getsockname()[1]), ("new", world.clusters["two"].port)):
+            world.put(f"/main/members/{name}", json.dumps({"conn_url": f"postgres://127.0.0.1:{port}"}))
+        world.put("/main/leader", "old")
+        world.put("/pgbouncer/server_login_retry", "3600")
+        world.put("/databases/app", json.dumps({"patroni": "/main", "user": "blue", "password": "blue's"}))
+
+        def shown(table: str) -> str:
+            with world.connect("admin", "ad'min", "pgbouncer") as console:
+                return str(console.execute(f"SHOW {table}").fetchall())
+
+        wait_until(lambda: str(old.getsockname()[1]) in shown("DATABASES"), world.agent.tail)
+        threading.Thread(target=world.answer, daemon=True).start()
+        wait_until(lambda: "'new'" in shown("SERVERS") or "connect failed" in world.log, lambda: world.log)
+        world.agent.wait_status("pool", state="APPLIED")
+        world.put("/main/leader", "new")
+        world.wait_answer("two")
+        world.put("/pgbouncer/server_login_retry", "2")
+        wait_until(lambda: "server_login_retry = 2" in world.ini.read_text(), world.agent.tail)
+        world.agent.wait_status("pool", state="APPLIED")
+        wait_until(lambda: "('server_login_retry', '2'" in shown("CONFIG"), "the setting is restored")
