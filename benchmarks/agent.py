@@ -3,6 +3,7 @@
 An agent follows a server; both are new and on the same disk. Rows:
 
     peer                     one template with 10, 1,000 and 10,000 keys, beside confd (`agent_peer.py`)
+    failover                 from the put of Patroni's leader key until pgbouncer runs it, beside confd
     latency-1, latency-1000  from the response of a put until the file of its resource has the value, and
                              until its reload has run, with one resource and with a thousand, `wait` 0
     coalesced                reloads of a resource with `wait` 100 ms to 1 s after 100 puts within a second
@@ -36,7 +37,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from shutil import which
 
-from benchmarks import agent_peer, agent_probes
+from benchmarks import agent_failover, agent_peer, agent_probes
 from benchmarks.loads import load
 from benchmarks.servers import MIB, BenchError, Binary, Server, cpu_s, memory, running
 from etcd_client import Client, ops
@@ -57,7 +58,20 @@ PEER_RATIOS = {"change_s": (1.0, 2.0, 3.0), "cpu_s": (0.5, 2.0, 3.0), "memory_mi
 PROBE_LIMITS_S = {"nginx": 0.02, "dsn": 0.5}
 PROBE_LIMIT_MIB = 1.0
 """Two agents with the same configuration can differ by that much."""
-ROWS = ("peer", "latency", "coalesced", "idle", "for-each", "nginx", "probes", "commands", "watchers")
+FAILOVER_LIMIT_S = 0.05
+"""How much longer than confd the agent may take."""
+ROWS = (
+    "peer",
+    "failover",
+    "latency",
+    "coalesced",
+    "idle",
+    "for-each",
+    "nginx",
+    "probes",
+    "commands",
+    "watchers",
+)
 COMMAND_RUNS = 5
 
 _AGENT = """\
@@ -281,6 +295,22 @@ def peer(program: Path, confd: str | None, server: Server, changes: int) -> Iter
             yield line
 
 
+def failover(program: Path, confd: str | None, server: Server, failovers: int) -> Iterator[Line]:
+    """The times of each follower, and what each agent's median adds to that of confd."""
+    postgresql = agent_probes.postgresql_programs()
+    if postgresql is None or not os.path.exists(agent_failover.PGBOUNCER):
+        yield Line("failover", "needs pgbouncer and PostgreSQL", "not measured", reached=False)
+        return
+    found = agent_failover.measure(program, confd, postgresql, server, failovers)
+    for name, times_s in found.items():
+        yield Line("failover", f"{name}: leader's key to pgbouncer, p50", _ms(statistics.median(times_s)))
+        yield Line("failover", f"{name}: slowest of {failovers}", _ms(max(times_s)))
+        if confd and name != "confd":
+            added_s = statistics.median(times_s) - statistics.median(found["confd"])
+            wanted, is_reached = f"≤ {FAILOVER_LIMIT_S * 1000:.0f} ms", added_s <= FAILOVER_LIMIT_S
+            yield Line("failover", f"{name}: more than confd, p50", _ms(added_s), wanted, is_reached)
+
+
 def nginx(program: Path, server: Server, changes: int) -> Iterator[Line]:
     """A change of an upstream, as an administrator sees it."""
     if not os.path.exists(agent_probes.NGINX):
@@ -382,6 +412,8 @@ def _rows(options: argparse.Namespace, folder: Path) -> Iterator[Line]:
     with running(binaries[0], folder) as server:
         if "peer" in rows:
             yield from peer(program, options.against, server, max(1, options.puts // 10))
+        if "failover" in rows:
+            yield from failover(program, options.against, server, max(1, options.puts // 10))
         if "latency" in rows:
             with _agent(program, server, 1) as agent:
                 yield from latency(agent, options.puts)

@@ -52,6 +52,11 @@ def configure_confd(program: str, folder: Path, url: str, prefix: str) -> list[s
     (folder / "templates/t").write_text(
         f'{{{{range gets "{prefix}/*"}}}}{{{{.Key}}}} {{{{.Value}}}}\n{{{{end}}}}'
     )
+    return confd_command(program, folder, url)
+
+
+def confd_command(program: str, folder: Path, url: str) -> list[str]:
+    """Write an empty confd.toml into the folder, and return the command of a confd that watches."""
     (folder / "confd.toml").touch()
     places = ("-config-file", f"{folder}/confd.toml", "-confdir", str(folder))
     return [program, *places, "-backend", "etcdv3", "-node", url, "-watch"]

@@ -125,7 +125,7 @@ def postgresql_programs() -> Path | None:
 
 
 @contextmanager
-def _process(command: Sequence[str | Path], log: Path, **options: Any) -> Iterator[int]:
+def running_process(command: Sequence[str | Path], log: Path, **options: Any) -> Iterator[int]:
     """Run a program until the context ends, and give its process ID."""
     with log.open("ab") as file, subprocess.Popen(command, stdout=file, stderr=file, **options) as process:
         try:
@@ -135,7 +135,7 @@ def _process(command: Sequence[str | Path], log: Path, **options: Any) -> Iterat
 
 
 @contextmanager
-def _postgresql(programs: Path, port: int, log: Path) -> Iterator[None]:
+def running_postgresql(programs: Path, port: int, log: Path, hosts: str = "127.0.0.1") -> Iterator[None]:
     """Run a server with the user app, which logs each connection. It refuses to run as root."""
     user = "postgres" if os.geteuid() == 0 else None
     with tempfile.TemporaryDirectory() as folder:
@@ -144,8 +144,8 @@ def _postgresql(programs: Path, port: int, log: Path) -> Iterator[None]:
             shutil.chown(folder, user)
         initdb = [str(programs / "initdb"), "-N", "-Ddata", "-Uapp", "-Ascram-sha-256", "--pwfile=password"]
         subprocess.run(initdb, cwd=folder, user=user, check=True, stdout=subprocess.DEVNULL)
-        flags = f"-D data -h 127.0.0.1 -p {port} -k {folder} -c log_connections=on -c lc_messages=C"
-        with _process([programs / "postgres", *flags.split()], log, cwd=folder, user=user):
+        flags = f"-D data -h {hosts} -p {port} -k {folder} -c log_connections=on -c lc_messages=C"
+        with running_process([programs / "postgres", *flags.split()], log, cwd=folder, user=user):
             seconds_until(lambda: "ready to accept" in log.read_text(), time.monotonic(), "PostgreSQL starts")
             for name in _DATABASES:  # The probe of an empty database also tries the old value.
                 dsn = f"postgresql://app:secret@127.0.0.1:{port}/{name}"
@@ -165,8 +165,8 @@ def _agent(program: Path, folder: Path, url: str, probe: str) -> Iterator[_Agent
     for name, text in _RESOURCES.items():
         (folder / f"conf.d/{name}.toml").write_text(text.format(folder=folder) + probe)
     with (
-        _process([NGINX, "-c", folder / "nginx.conf"], folder / "nginx.log"),
-        _process([program, "--config", folder / "agent.toml", "run"], folder / "log") as pid,
+        running_process([NGINX, "-c", folder / "nginx.conf"], folder / "nginx.log"),
+        running_process([program, "--config", folder / "agent.toml", "run"], folder / "log") as pid,
     ):
         yield _Agent(folder, pid)
 
@@ -206,7 +206,7 @@ def measure(program: Path, programs: Path, server: Server, changes: int, idle_s:
     with ExitStack() as stack:
         folder, client, backends = _prepare(stack, server)
         log, (port,) = folder / "logins", free_ports(1)
-        stack.enter_context(_postgresql(programs, port, log))
+        stack.enter_context(running_postgresql(programs, port, log))
         values = {
             "nginx": [f"127.0.0.1:{backend.getsockname()[1]}" for backend in backends],
             "dsn": [f"postgresql://app:secret@127.0.0.1:{port}/{name}" for name in _DATABASES],

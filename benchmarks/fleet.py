@@ -1,4 +1,6 @@
-"""Measures a rollout in a large group: `make bench-fleet`, or `python -m benchmarks.fleet --help`.
+"""Measures a large group: `make bench-fleet`, or `python -m benchmarks.fleet --help`.
+
+In the case `churn` instances register and depart (`churn.py`). The rest is about the case `rollout`.
 
 The member has TLS and users, each host has the login of an invitation, and the group has the default policy.
 Applying and baking take no time, so all of a rollout's time is that of the protocol. Calls and events are
@@ -24,7 +26,6 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from functools import partial
 from itertools import pairwise
 from multiprocessing.connection import Connection
@@ -32,11 +33,12 @@ from pathlib import Path
 
 import requests
 
-from benchmarks import fleet_hosts, loads
+from benchmarks import churn, fleet_hosts, loads
+from benchmarks.fleet_reports import LIMIT_S, have_reported, seconds_until
 from benchmarks.invited import GROUP, SecuredMember, login_of
 from benchmarks.servers import MIB, BenchError, Binary, Certificates, Server, places
 from etcd_agent.config.agent_file import load
-from etcd_client import Client, EtcdError
+from etcd_client import Client
 from etcd_fleet.protocol.codec import load as load_record
 from etcd_fleet.protocol.codes import RolloutResult
 from etcd_fleet.protocol.paths import Paths
@@ -44,7 +46,6 @@ from etcd_fleet.protocol.progress import Progress
 
 HOSTS_OF_A_PROCESS = 200
 HOSTS_AT_ONCE, LOGINS_OF_EACH = 30, 50
-LIMIT_S = 600.0
 SETTLE_S = 1.0
 """Time for the writes that follow a pass."""
 _AGENT = """\
@@ -62,25 +63,8 @@ _RENEWAL_S = 10.0
 _COMMANDS = {"fleet": ["fleet"], "rollout status": ["rollout", "status", GROUP]}
 _SPAWN = multiprocessing.get_context("spawn")
 _BUSY = [sys.executable, "-c", "while True: pass"]
-_REPORTS = "/_agents/status/"
+_ROLLOUT_HOSTS = (30, 300, 3000)
 _PATHS = Paths("/_agents/rollout", GROUP)
-
-
-def _seconds_until(condition: Callable[[], bool], what: str) -> float:
-    began_s = time.monotonic()
-    while time.monotonic() - began_s < LIMIT_S:
-        with suppress(EtcdError, requests.RequestException):  # the server is starting
-            if condition():
-                return time.monotonic() - began_s
-        time.sleep(0.25)
-    raise BenchError(f"not within {LIMIT_S:g} s: {what}")
-
-
-def _have_reported(client: Client, hosts: int) -> bool:
-    """Each host has a key of its own and a report. They are counted first, which costs the store less."""
-    if client.get_prefix(_REPORTS, count_only=True).count < 2 * hosts:
-        return False
-    return sum(b'"APPLIED"' in kv.value for kv in client.get_prefix(_REPORTS).kvs) == hosts
 
 
 def _total(member: SecuredMember, name: str, label: str = "") -> float:
@@ -115,7 +99,7 @@ def measure(binary: Binary, folder: Path, size: int, rollouts: int) -> Iterator[
                 pipes.append(ours)
                 processes.append(_SPAWN.Process(target=fleet_hosts.serve, args=(str(path), some, theirs)))
                 processes[-1].start()
-                _seconds_until(partial(_have_reported, client, end), "the first value")
+                seconds_until(partial(have_reported, client, end), "the first value")
             yield from _figures(server, member, client, path, size, pipes)
             yield from _after_a_restart(server, member, client, size, rollouts)
     finally:
@@ -176,7 +160,7 @@ def _roll_out(client: Client, size: int, value: str) -> float:
         progress = load_record(Progress, found.value if found else b"")
         return (progress.revision, progress.result, progress.done) == wanted
 
-    return _seconds_until(is_done, f"the rollout of {value!r}")
+    return seconds_until(is_done, f"the rollout of {value!r}")
 
 
 def _figures(
@@ -195,7 +179,7 @@ def _figures(
     time.sleep(2)
     before, first_history, first_archive = totals(), history_bytes(), archive_bytes()
     yield "rollout, s", _roll_out(client, size, "second")
-    _seconds_until(partial(_have_reported, client, size), "the reports")
+    seconds_until(partial(have_reported, client, size), "the reports")
     calls, events = ((after - earlier) / size for after, earlier in zip(totals(), before, strict=True))
     yield "calls for each host", calls
     yield "events for each host", events + 1
@@ -237,7 +221,7 @@ def _after_a_restart(
     with ThreadPoolExecutor(1) as pool:
         slowest_login = pool.submit(_slowest_login_s, member, are_all_back := threading.Event())
         try:
-            yield "back after a restart, s", _seconds_until(are_back, "all hosts are back")
+            yield "back after a restart, s", seconds_until(are_back, "all hosts are back")
         finally:
             are_all_back.set()
     yield "  CPU for each host, ms", 1000 * (server.cpu_s() - started_cpu_s) / size
@@ -250,23 +234,52 @@ def _after_a_restart(
             busy.kill()
 
 
+def _print_run(size: int, directory: str, run: Callable[[Path], churn.Figures]) -> dict[str, float]:
+    """Make a run in a new folder, print its figures as they come, and return them."""
+    figures = {}
+    with tempfile.TemporaryDirectory(dir=directory, prefix="bench-fleet-") as folder:
+        for figure, value in run(Path(folder).resolve()):
+            print(f"{size:>5} hosts  {figure:<36} {value:>8.2f}", flush=True)
+            figures[figure] = value
+    return figures
+
+
+def _run_cases(options: argparse.Namespace) -> None:
+    """Print the figures of each chosen case and size. Raises BenchError."""
+    binary = Binary.of(options.server)
+    if "rollout" in options.cases:
+        loads.build_loadgen()
+        for size in options.hosts or _ROLLOUT_HOSTS:
+            _print_run(
+                size, options.directory, partial(measure, binary, size=size, rollouts=options.rollouts)
+            )
+    if "churn" in options.cases:
+        for size in options.hosts or [churn.Load().hosts]:
+            sizes = churn.Load(size, options.instances, options.rate, options.seconds)
+            figures = _print_run(size, options.directory, partial(churn.measure, binary, load=sizes))
+            if caveat := churn.caveat(figures):
+                print(caveat)
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="bench-fleet", description=__doc__)
-    parser.add_argument("--hosts", type=int, nargs="+", default=[30, 300, 3000], metavar="N")
+    cases, full = ("rollout", "churn"), churn.Load()
+    parser.add_argument("--cases", nargs="+", choices=cases, default=cases, help="the default is both")
+    parser.add_argument("--hosts", type=int, nargs="+", metavar="N", help="default: 30 300 3000; churn: 300")
+    parser.add_argument("--instances", type=int, default=full.instances, metavar="N", help="of the churn")
+    parser.add_argument("--rate", type=float, default=full.rate, metavar="N", help="its writes a second")
+    parser.add_argument("--seconds", type=float, default=full.seconds, metavar="S", help="its duration")
     parser.add_argument("--rollouts", type=int, default=1, metavar="N", help="beside a busy core")
     parser.add_argument("--server", default=str(Path(sys.executable).with_name("etcd-py")), metavar="PROGRAM")
     parser.add_argument("--directory", default="build", metavar="DIR", help="where all data go")
     options = parser.parse_args(arguments)
+    if min(options.instances, options.rate, options.seconds, *options.hosts or ()) <= 0:
+        parser.error("expected positive numbers for --hosts, --instances, --rate and --seconds")
     Path(options.directory).mkdir(parents=True, exist_ok=True)
     most_files = limits.getrlimit(limits.RLIMIT_NOFILE)[1]
     limits.setrlimit(limits.RLIMIT_NOFILE, (most_files, most_files))
     try:
-        loads.build_loadgen()
-        for size in options.hosts:
-            with tempfile.TemporaryDirectory(dir=options.directory, prefix="bench-fleet-") as folder:
-                figures = measure(Binary.of(options.server), Path(folder).resolve(), size, options.rollouts)
-                for figure, value in figures:
-                    print(f"{size:>5} hosts  {figure:<36} {value:>7.1f}", flush=True)
+        _run_cases(options)
     except BenchError as error:
         print(f"bench-fleet: {error}", file=sys.stderr)
         return 1

@@ -21,7 +21,7 @@ from benchmarks.invited import KEYS, TlsTransport, address_of, name_of
 from etcd_agent.config.agent_file import load
 from etcd_agent.errors import AgentError
 from etcd_agent.fleet.report import StoreReporter
-from etcd_agent.model.gate import ApplyKind, ApplyStep, HostFiles
+from etcd_agent.model.gate import ApplyKind, ApplyStep, HostFiles, PassResult
 from etcd_agent.model.results import APPLIED, UNCHANGED, WAITING, PassOutcome, ResourceStatus, Snapshot, State
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.rollout.gate import FleetGate
@@ -30,17 +30,49 @@ from etcd_fleet.protocol.entries import entries_of, revisions_of
 from etcd_fleet.setup.invitation import Kind
 
 
-class Host:
-    """Its file has the revisions of its keys, and is kept in memory, like its record of them."""
+class MemoryHost:
+    """A member of the group. Its file has the revisions of its keys, and is in memory, like its record."""
+
+    def __init__(self, config: AgentConfig, client: Client, wake: Callable[[str], None]) -> None:
+        self._resource = config.resources[0]
+        self._files, self._record = HostFiles(), b""
+        self._gate = FleetGate(config, client, wake, lambda name: self)
+
+    def read(self) -> bytes:
+        return self._record
+
+    def write(self, content: bytes) -> None:
+        self._record = content
+
+    def _reconcile(self, snapshot: Snapshot) -> PassResult:
+        return self._gate.reconcile(self._resource, snapshot, lambda: self._files, self._apply)
+
+    def _apply(self, step: ApplyStep) -> PassResult:
+        keys = revisions_of(step.snapshot.entries) if step.snapshot else self._files.keys
+        self._gate.rendered(self._resource, files_hash := _hash_of(keys))
+        if step.snapshot is None or keys == self._files.keys:
+            return PassOutcome(UNCHANGED, self._files.revision, hash=self._files.hash)
+        revision = step.snapshot.revision
+        needs_slot = step.kind not in (ApplyKind.FIRST_FILES, ApplyKind.URGENT)
+        try:
+            if needs_slot and self._gate.acquire(self._resource, revision):
+                return PassOutcome(WAITING, revision)
+        except AgentError as error:
+            return error
+        self._files = HostFiles(files_hash, keys, revision)
+        return PassOutcome(APPLIED, revision, reloaded=True, hash=files_hash)
+
+
+class Host(MemoryHost):
+    """A host that makes a pass whenever it is woken, and reports the result."""
 
     def __init__(
         self, config: AgentConfig, client: Client, pool: ThreadPoolExecutor, latest: Callable[[], Snapshot]
     ) -> None:
-        self._resource, self._pool, self._latest = config.resources[0], pool, latest
-        self._gate = FleetGate(config, client, lambda name: self.wake(), lambda name: self)
+        super().__init__(config, client, lambda name: self.wake())
+        self._pool, self._latest = pool, latest
         self._skipped_s = 0.0
         self._reporter = StoreReporter(config, client, clock=lambda: time.monotonic() + self._skipped_s)
-        self._files, self._record = HostFiles(), b""
         self._lock = threading.Lock()
 
     def wake(self) -> None:
@@ -51,16 +83,10 @@ class Host:
         self._skipped_s += interval_s
         self._pass()
 
-    def read(self) -> bytes:
-        return self._record
-
-    def write(self, content: bytes) -> None:
-        self._record = content
-
     def _pass(self) -> None:
         with self._lock:
             name, snapshot = self._resource.name, self._latest()
-            result = self._gate.reconcile(self._resource, snapshot, lambda: self._files, self._apply)
+            result = self._reconcile(snapshot)
             if isinstance(result, AgentError):
                 threading.Timer(1.0, self.wake).start()
                 return
@@ -70,26 +96,13 @@ class Host:
             self._reporter.changed(ResourceStatus(name, state, revision, time.time(), hash=files_hash))
             self._reporter.saw_keys(name, snapshot.data_revision)
 
-    def _apply(self, step: ApplyStep) -> PassOutcome | AgentError:
-        keys = revisions_of(step.snapshot.entries) if step.snapshot else self._files.keys
-        self._gate.rendered(self._resource, _hash_of(keys))
-        if step.snapshot is None or keys == self._files.keys:
-            return PassOutcome(UNCHANGED, self._files.revision)
-        revision = step.snapshot.revision
-        try:
-            if step.kind is not ApplyKind.FIRST_FILES and self._gate.acquire(self._resource, revision):
-                return PassOutcome(WAITING, revision)
-        except AgentError as error:
-            return error
-        self._files = HostFiles(_hash_of(keys), keys, revision)
-        return PassOutcome(APPLIED, revision)
-
 
 def _hash_of(keys: object) -> str:
     return hashlib.sha256(repr(keys).encode()).hexdigest()
 
 
-def _connect(config: AgentConfig, number: int, password: str) -> Client:
+def connect(config: AgentConfig, number: int, password: str) -> Client:
+    """Return the client of a host."""
     return Client(
         config.nodes,
         user=Kind.AGENT.user(name_of(number)),
@@ -114,7 +127,7 @@ def serve(path: str, passwords: Mapping[int, str], pipe: Connection) -> None:
     config = load(path)
     latest = [Snapshot(0, 0, {})]
     pool = ThreadPoolExecutor(16)
-    clients = {name_of(number): _connect(config, number, password) for number, password in passwords.items()}
+    clients = {name_of(number): connect(config, number, password) for number, password in passwords.items()}
     hosts = [
         Host(replace(config, host_id=name), client, pool, lambda: latest[0])
         for name, client in clients.items()

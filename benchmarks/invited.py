@@ -23,7 +23,7 @@ from etcd_client.admin.users import Users
 from etcd_client.connection.plain import PlainTransport
 from etcd_common.invited import new_password, own_role
 from etcd_ctl.setup import permissions
-from etcd_fleet.protocol.group_policy import DEFAULT_POLICY
+from etcd_fleet.protocol.group_policy import DEFAULT_POLICY, GroupPolicy
 from etcd_fleet.setup.accounts import Accounts
 from etcd_fleet.setup.invitation import Kind
 from etcd_fleet.state.policies import write_policy
@@ -31,6 +31,7 @@ from etcd_fleet.state.policies import write_policy
 GROUP = "web"
 KEYS = "/app/"
 _THREADS = 8
+_WITHOUT_BAKING = replace(DEFAULT_POLICY, bake_s=0.0, reload_bake_s=0.0)
 
 
 class _Connection(HTTPSConnection):
@@ -80,7 +81,7 @@ def _context_of(ca_file: str) -> ssl.SSLContext:
 class SecuredMember:
     """Switches authentication on at a running member with TLS, and creates the group."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, policy: GroupPolicy = _WITHOUT_BAKING) -> None:
         assert server.certificates is not None
         self.url, self.ca_file = server.url, str(server.certificates.authority)
         self.root_password = new_password()
@@ -90,7 +91,6 @@ class SecuredMember:
             users.enable()
         with self.root_client() as client:
             Accounts(client).grant(permissions.group_role(GROUP), permissions.of_group(GROUP, [KEYS], []))
-            policy = replace(DEFAULT_POLICY, bake_s=0.0, reload_bake_s=0.0)
             write_policy(client, permissions.paths_of(GROUP), policy, replaces=0)
 
     def root_client(self) -> Client:

@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-from benchmarks.agent import SETTLE_S, Agent, coalesced, for_each, latency, nginx, probes
+from benchmarks.agent import SETTLE_S, Agent, coalesced, failover, for_each, latency, nginx, probes
 from benchmarks.servers import Binary, running
 
 PROGRAMS = Path(sys.executable).parent
@@ -32,6 +32,13 @@ def test_the_time_until_nginx_has_reloaded(tmp_path: Path) -> None:
     with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
         (line,) = nginx(PROGRAMS / "etcd-py-agent", server, 2)
     assert float(line.value.removesuffix(" ms")) > 0
+
+
+def test_the_time_of_a_failover(tmp_path: Path) -> None:
+    """The row fails by itself unless each pgbouncer runs the new leader."""
+    with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
+        lines = list(failover(PROGRAMS / "etcd-py-agent", None, server, 1))
+    assert {line.figure.partition(":")[0] for line in lines} == {"probe", "plugin", "signal"}
 
 
 def test_the_cost_of_probes(tmp_path: Path) -> None:

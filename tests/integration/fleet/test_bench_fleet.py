@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import fleet, loads
+from benchmarks import churn, fleet, loads
+from benchmarks.churn_hosts import Reload
 from benchmarks.invited import SecuredMember
 from benchmarks.servers import BenchError, Binary, running
 
@@ -22,6 +23,20 @@ def test_three_hosts(tmp_path):
     assert figures["logins of hosts after an invite"] == 0
     assert figures["light hosts back after a restart, s"] > 0
     assert figures["rollout beside a busy core, s"] > 0
+
+
+def test_churn_reaches_real_and_simulated_hosts(tmp_path):
+    figures = dict(churn.measure(SERVER, tmp_path, churn.Load(hosts=2, instances=20, rate=10, seconds=1)))
+    assert figures["writes of instances"] == 10
+    assert figures["real agent: departure, p50, s"] > 0
+    assert figures["simulated: departure, p50, s"] > 0
+
+
+def test_a_departure_lasts_until_the_first_reload_without_the_instance():
+    reloads = [Reload(2, "a"), Reload(5, "c"), Reload(9, "d")]
+    assert churn.delays_s(reloads, {"a": 1, "b": 3, "c": 4}) == [4, 2, 5]
+    with pytest.raises(BenchError, match="gone back"):
+        churn.delays_s([*reloads, Reload(10, "c")], {})
 
 
 def test_a_light_host_that_is_refused_fails_the_row(tmp_path):
