@@ -1,7 +1,7 @@
 """``etcd-py-agent init``: from a sample to a working configuration, and its first plan.
 
 It writes all files or none: if the result does not load, or would harm a file without consent, the previous
-files are restored. It writes no key and no destination, and restarts the agent only with ``--start``.
+files are restored. It writes no key and no rendered file, and restarts a unit only with ``--start``.
 """
 
 from __future__ import annotations
@@ -40,10 +40,13 @@ from etcd_agent.cli.agent_setup import (
 )
 from etcd_agent.cli.init_files import Destinations, exposed_secrets, warn
 from etcd_agent.cli.init_harm import harm_to
+from etcd_agent.cli.init_patroni import Clusters
 from etcd_agent.cli.samples import OWN_TEMPLATE, Sample, is_same_request, samples, template_text
 from etcd_agent.cli.selinux import show_denials
 from etcd_agent.cli.support import CHANGES, read, selected, store_of
 from etcd_agent.cli.terminal import echo
+from etcd_agent.cli.wiring import haproxy, pgbouncer
+from etcd_agent.cli.wiring.plan import Wiring
 from etcd_agent.config import converters
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import load
@@ -60,6 +63,7 @@ from etcd_common.display import printable
 from etcd_common.display.streams import styled
 
 _NO_PLUGIN = "none"
+_POOL = "pgbouncer"
 
 
 def _target(text: str) -> str:
@@ -112,7 +116,21 @@ def _plugins() -> dict[str, Sample]:
     help="with --plugin database: a name to write instead of the usual names, as in DB_USER=user; "
     "may be repeated",
 )
-@click.option("--yes", is_flag=True, help="go on if an existing target would lose a part or keep its login")
+@click.option(
+    "--database",
+    type=checked(converters.name),
+    metavar="NAME",
+    help="with --plugin database: which database, if the keys have several",
+)
+@click.option(
+    "--patroni",
+    type=checked(key_prefix),
+    metavar="KEY",
+    multiple=True,
+    help="with --plugin pgbouncer, database or haproxy: a Patroni cluster to follow, as /NAMESPACE/SCOPE; "
+    "may be repeated",
+)
+@click.option("--yes", is_flag=True, help="go on despite a warning, such as that the target loses a part")
 @click.option("--plan/--no-plan", default=True, help="connect to the store and show the plan (default)")
 @click.option("--force", is_flag=True, help="overwrite a resource file, template or drop-in that differs")
 @START
@@ -133,6 +151,9 @@ def init(context: click.Context, /, **options: Any) -> None:
     the lines and changes nothing, unless you confirm or give --yes. The same holds if --start would remove
     settings with --plugin files or environment.
 
+    With --plugin pgbouncer, and with --plugin haproxy --patroni, it also adds the lines to the service's own
+    files that make it read the target, and keeps copies. With --patroni, the prefix is Patroni's namespace.
+
     If the store has no keys below the prefix yet, the plan uses example keys. The checks are repeated inside
     the sandbox of the agent's unit. If the new configuration does not load, the old one is restored. To try
     the agent without root, point --config into an empty folder.
@@ -144,6 +165,7 @@ def init(context: click.Context, /, **options: Any) -> None:
     Examples:
       etcd-py-agent init
       etcd-py-agent init --plugin nginx --start
+      etcd-py-agent init --plugin pgbouncer --patroni /service/main --start
       etcd-py-agent init --plugin none --target /etc/app.conf --reload app.service
       etcd-py-agent --config try/agent.toml init --plugin files --target try/app.json
     """
@@ -153,20 +175,21 @@ def init(context: click.Context, /, **options: Any) -> None:
     options["units"] = list(dict.fromkeys(options["units"]))
     options["unit"] = next(iter(options["units"]), None)
     if options["plugin"] is None:
+        if options["patroni"]:
+            raise click.UsageError("--patroni needs --plugin pgbouncer, database or haproxy", context)
         if not terminal.is_interactive():
             raise click.UsageError("expected --plugin, because there is no terminal for questions", context)
         _ask(options, place, store_known=any(dns.values()))
     sample = _plugins()[options["plugin"]]
+    clusters = _clusters(options)
     name = options["name"] or (sample.prefix[1:] if options["plugin"] == _NO_PLUGIN else options["plugin"])
     target = _target_for(sample, options)
-    preparation = [*targets.doubts(options["plugin"], target, sample.source), *sample.preparation(target)]
-    sample = sample.adapted(options["prefix"] or sample.prefix, target)
-    if options["variables"]:
-        if sample.plugin != "database":
-            raise click.UsageError("expected --variable only with --plugin database", context)
-        sample = sample.with_variables(options["variables"])
-    destinations = Destinations.of(sample, _units(options))
-    sample = destinations.fitted(sample)
+    wiring = _wiring(_requested(sample, target, clusters, options), place, name, options)
+    preparation = list(targets.doubts(options["plugin"], target, sample.source))
+    if not wiring.command:
+        preparation += sample.preparation(target)
+    destinations = Destinations.of(wiring.sample, _units(options))
+    sample = wiring.sample if options["plugin"] == _POOL else destinations.fitted(wiring.sample)
     with ExitStack() as undo:
         done = [write(place.path, agent_file(place, options, dns), undo, force=True)]
         for path, text in _files(load(place.path, place.instance), name, sample, options).items():
@@ -182,8 +205,9 @@ def init(context: click.Context, /, **options: Any) -> None:
         foreign = destinations.foreign(applier, resource)
         for dest, state in foreign.items():
             done.append(f"copied     {dest} to {existing_file.keep_copy(config.confdir, dest, state, undo)}")
+        done += wiring.write_files(config.confdir, undo)
         written = undo.pop_all()
-    echo(*done)
+    echo(*dict.fromkeys(done))
     if resource.health.http:
         _try_health(resource.health)
     elif (options["unit"] or sample.unit) and "\n#[health]" in sample.text:
@@ -192,23 +216,29 @@ def init(context: click.Context, /, **options: Any) -> None:
     warn_of_hidden(place, config, [sample.target])
     examples = {config.prefix + key: value for key, value in sample.examples.items()}
     status, found = 0, None
+    harms = list(wiring.harms)
     if options["plan"]:
-        status, examples, found = _first_plan(place, config, applier, resource, examples)
+        status, examples, found = _first_plan(place, config, applier, resource, examples, clusters)
+    if clusters and found and found.snapshot:
+        harms += clusters.doubts(found.snapshot, resource.prefix)
     if not options["plan"] or status == StoreError.exit_status:  # otherwise the plan has shown them
         show_denials(applier.denials(resource))
     starts_agent = options["start"] and not status and not preparation
     harm = harm_to(foreign, applier, sample, found or Preview(resource), starts_agent=starts_agent)
-    doubts = [*destinations.lost_access(resource, foreign), *harm.lines]
-    for warning in (*exposed_secrets(found), *destinations.unreadable(resource), *doubts):
+    doubts = [*destinations.lost_access(resource, foreign), *harm.lines, *harms]
+    for warning in (*exposed_secrets(found), *destinations.unreadable(resource), *wiring.warnings, *doubts):
         warn(warning)
-    if doubts and not options["yes"] and (harm.needs_consent or terminal.is_interactive()):
+    if doubts and not options["yes"] and (harm.needs_consent or harms or terminal.is_interactive()):
         _confirm(written)
     steps = list(_next_steps(place, config, resource, examples, preparation, failed=status != 0))
     if starts_agent:
+        wiring.activate()
         start(place)
     else:
         if options["start"]:
             steps.insert(0, "# the agent was not started, because these steps come first")
+        if wiring.command:
+            steps.append(shlex.join(wiring.command))
         steps += place.start_commands()
     if steps:
         echo("", styled("Next:", bold=True), *(f"  {line}" for line in steps))
@@ -216,8 +246,51 @@ def init(context: click.Context, /, **options: Any) -> None:
 
 
 def _units(options: Mapping[str, Any]) -> list[str]:
-    """The units of the options, or that of the answer."""
-    return list(options["units"] or filter(None, [options["unit"]]))
+    """The units of the options, or the unit of the answer, or pgbouncer's usual unit."""
+    default = pgbouncer.UNIT if options["plugin"] == _POOL else None
+    return list(options["units"] or filter(None, [options["unit"] or default]))
+
+
+def _clusters(options: dict[str, Any]) -> Clusters | None:
+    """Return the clusters of --patroni, and set the defaults of the other options. Raises UsageError."""
+    if not options["patroni"]:
+        return None
+    clusters = Clusters.of(options["patroni"], options["prefix"], options["plugin"])
+    options["prefix"] = clusters.prefix
+    if options["plugin"] == "haproxy":  # The host may have the usual resource for its sites too.
+        options["name"] = options["name"] or "haproxy-patroni"
+        options["target"] = options["target"] or f"{haproxy.FOLDER}/{options['name']}.cfg"
+    return clusters
+
+
+def _requested(sample: Sample, target: str, clusters: Clusters | None, options: Mapping[str, Any]) -> Sample:
+    """Return the sample with the keys, the target and the database of the options. Raises UsageError."""
+    sample = sample.adapted(options["prefix"] or sample.prefix, target)
+    for option, setting, value in (
+        ("--variable", "variables", list(options["variables"])),
+        ("--database", "name", options["database"]),
+    ):
+        if value and options["plugin"] != "database":
+            raise click.UsageError(f"expected {option} only with --plugin database")
+        if value:
+            sample = sample.with_settings({f"plugins.database.{setting}": value})
+    if options["database"]:
+        (example,) = sample.examples.values()
+        sample = sample.with_examples({f"{sample.prefix}/databases/{options['database']}": example})
+    return clusters.followed_by(sample, options["plugin"], options["database"]) if clusters else sample
+
+
+def _wiring(sample: Sample, place: AgentPlace, name: str, options: Mapping[str, Any]) -> Wiring:
+    """Plan the changes of the service's own files. Raises AgentError or UsageError."""
+    if options["plugin"] == _POOL:
+        unit, *others = _units(options)
+        if others:
+            raise click.UsageError("the plugin pgbouncer serves one unit; expected one --reload")
+        return pgbouncer.plan(sample, f"{os.path.dirname(place.path)}/{name}.pgpass", unit)
+    is_usual = place.is_packaged and Path(sample.target).match(f"{haproxy.FOLDER}/*.cfg")
+    if options["plugin"] == "haproxy" and options["patroni"] and is_usual:
+        return haproxy.plan(sample, starts=options["start"])
+    return Wiring(sample)
 
 
 def _try_health(health: Health) -> None:
@@ -277,6 +350,8 @@ def _ask(options: dict[str, Any], place: AgentPlace, *, store_known: bool) -> No
 def _target_for(sample: Sample, options: Mapping[str, Any]) -> str:
     """The destination. Raises UsageError if it, or the unit, belongs to a service with another syntax."""
     target: str = options["target"] or sample.default_target(options["unit"])
+    if options["patroni"] and options["plugin"] == "database" and "pgbouncer" in Path(target).parts:
+        raise click.UsageError(f"--plugin database writes an application's file; expected --plugin {_POOL}")
     if service := targets.other_reader(options["plugin"], target, options["unit"] or ""):
         raise click.UsageError(
             f"--plugin {options['plugin']} writes {sample.source}, which {service} cannot read as {target}; "
@@ -288,7 +363,9 @@ def _target_for(sample: Sample, options: Mapping[str, Any]) -> str:
 def _files(config: AgentConfig, name: str, sample: Sample, options: Mapping[str, Any]) -> dict[str, str]:
     """The texts of the resource file and its template, by path."""
     path = f"{config.confdir}/conf.d/{name}.toml"
-    if len(options["units"]) > 1:
+    if options["plugin"] == _POOL:  # Only a reload on its console can be verified.
+        files = {path: sample.text}
+    elif len(options["units"]) > 1:
         files = {path: sample.with_units(options["units"], path)}
     else:
         files = {path: sample.with_unit(options["unit"], path) if options["unit"] else sample.text}
@@ -317,13 +394,14 @@ def _first_plan(
     applier: ResourceApplier,
     resource: Resource,
     examples: dict[str, str],
+    clusters: Clusters | None,
 ) -> tuple[int, dict[str, str], Preview | None]:
     """Show the plan. Returns the exit status, the examples unless the store has keys, and the plan."""
     echo()
     with store_of(config) as store:
         try:
             stored = read(config, store, resource)
-            if stored.entries:
+            if clusters.own_values(stored, resource.prefix) if clusters else stored.entries:
                 examples = {}
         except StoreError as error:
             echo(styled(f"There is no plan: {error}", fg="red"), err=True)
@@ -336,9 +414,8 @@ def _first_plan(
             echo(f"{remedy} in {place.path}.", err=True)
             return error.exit_status, examples, None
         if examples:
-            echo(
-                f"The store has no keys below {resource.prefix} yet. This is the plan with example keys:", ""
-            )
+            where = f"{'of yours ' if clusters else ''}below {resource.prefix}"
+            echo(f"The store has no keys {where} yet. This is the plan with example keys:", "")
         change = Change({key: value.encode() for key, value in examples.items()})
         found = preview.previews(config, store, [resource], change, probe=not examples)
     preview.show(found)

@@ -14,6 +14,8 @@ from etcd_agent.errors import AgentError
 from etcd_agent.model.results import NO_KEYS, FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource
 
+_USER_LIST = "database:userlist.txt.j2"
+
 
 @dataclass(frozen=True, slots=True)
 class Harm:
@@ -66,8 +68,9 @@ def _rendered(
         resource.prefix + key.removeprefix(sample.prefix): value.encode()
         for key, value in sample.examples.items()
     }
-    with suppress(AgentError):  # the template may need other keys
-        return applier.render(resource, snapshot_with(NO_KEYS, examples)), NO_KEYS
+    for others in (NO_KEYS, stored or NO_KEYS):
+        with suppress(AgentError):  # the template may need other keys, such as Patroni's
+            return applier.render(resource, snapshot_with(others, examples)), NO_KEYS
     return (), NO_KEYS
 
 
@@ -78,7 +81,11 @@ def _losses(
     if any(each.get("keep_other_lines") or each.get("managed_block") for each in resource.plugins.values()):
         return
     planned = {file.dest: file.content for file in files}
+    keeps_users = resource.plugins.get("database", {}).get("keep_other_users")
+    shared = {each.dest for each in resource.templates if keeps_users and each.src == _USER_LIST}
     for dest, state in foreign.items():
+        if dest in shared:
+            continue
         if lost := existing_file.losses(state.content, planned.get(dest, b"")):
             what = "and no key gives" if dest in planned else "so keys must give"
             yield f"the agent will replace all of {dest}, {what} this part of it: {lost}"

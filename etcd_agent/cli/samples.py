@@ -154,9 +154,21 @@ class Sample:
             return self
         return Sample(with_settings(self.text, {"plugins.database.keep_other_lines": True}, self.target))
 
-    def with_variables(self, variables: Sequence[str]) -> Sample:
-        """The sample of the plugin "database" that writes these ``NAME=FIELD``."""
-        return Sample(with_settings(self.text, {"plugins.database.variables": list(variables)}, self.target))
+    def with_settings(self, settings: Mapping[str, Any]) -> Sample:
+        """The sample with these settings, by their dotted names."""
+        return Sample(with_settings(self.text, settings, self.target))
+
+    def with_values(self, replacements: Mapping[str, str]) -> Sample:
+        """The sample with other texts in place of these, in whichever setting."""
+        document: Any = tomlkit.parse(self.text)
+        _replace_values(document, replacements)
+        return Sample(document.as_string())
+
+    def with_examples(self, examples: Mapping[str, str]) -> Sample:
+        """The sample with other keys to try."""
+        present = list(_EXAMPLE.finditer(self.text))
+        lines = "\n".join(f"#   {key}={value}" for key, value in examples.items())
+        return Sample(self.text[: present[0].start()] + lines + self.text[present[-1].end() :])
 
     def adapted(self, prefix: str, target: str) -> Sample:
         """The sample with other keys and another destination. Further destinations move to its folder."""

@@ -41,10 +41,10 @@ from etcd_agent import (
     templates_beside,
 )
 
-from ..common import certificates, processes, undefined, upstreams, web_service
+from ..common import certificates, processes, registered, undefined, web_service
 from ..common.versions import Program
-from . import access, check, control, fields, inherited, model, references, runtime
-from .targets import targets_in
+from . import access, check, clusters, control, fields, inherited, model, old_leaders, references, runtime
+from .targets import probe, targets_in
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
@@ -116,13 +116,20 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 
 
 @hookimpl
+def agent_urgent_keys(resource: Resource, keys: View) -> list[str] | None:
+    """Name the registrations, their drains, and Patroni's keys of each cluster that a backend follows."""
+    patterns = registered.urgent_keys(resource, NAME, ["/backends/*/servers"])
+    return None if patterns is None else [*patterns, *clusters.urgent_keys(keys)]
+
+
+@hookimpl
 def agent_adapt(
     resource: Resource,
     files: Mapping[str, bytes],
     previous: Mapping[str, bytes],
     snapshot: Snapshot = undefined.NO_KEYS,
 ) -> Adapted | None:
-    """Adapt the files to missing backends and unresolved names.
+    """Adapt the files to missing backends, missing leaders and unresolved names.
 
     Neither a backend without keys nor a host name that does not resolve may stop the other servers.
     """
@@ -130,10 +137,12 @@ def agent_adapt(
     if settings is None:
         return None
     view = View(resource, snapshot)
+    kept = clusters.with_last_leaders(files, previous)
+    files = {**files, **kept}
     shortened = inherited.without_fallbacks(view, settings.conf, files) if settings.inherit_defaults else {}
     losses = inherited.losses(files, shortened, previous)
     adapted = references.adapt(resource, settings.conf, {**files, **shortened}, previous)
-    return Adapted({**shortened, **adapted.files}, (*adapted.warnings, *losses))
+    return Adapted({**kept, **shortened, **adapted.files}, (*adapted.warnings, *losses))
 
 
 @hookimpl
@@ -176,7 +185,7 @@ def agent_targets(resource: Resource, files: Mapping[str, bytes], snapshot: Snap
 def agent_probe(resource: Resource, targets: Sequence[Target]) -> list[Probe] | None:
     """Connect to the servers of the backends."""
     own = [target for target in targets if target.plugin == NAME]
-    return upstreams.probe(own, resource.probe.timeout_s) if own and resource.probe else None
+    return probe(own, resource.probe.timeout_s) if own and resource.probe else None
 
 
 @hookimpl
@@ -244,9 +253,12 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
 def agent_reload(resource: Resource, applied: Applied) -> str | None:
     """Use the socket if only weights, states and addresses differ; otherwise reload."""
     settings = settings_of(resource)
-    if settings is None or not settings.socket or resource.reload.configured:
+    if settings is None or not settings.socket:
         return None
     marked = _marked(applied)
+    old_leaders.disconnect(marked, settings.socket, settings.master_socket)
+    if resource.reload.configured:
+        return None
     before = control.look(settings.socket, marked[0].variable if marked else "NONE")
     if before is None:
         if control.master_pid(settings.pid) is None:

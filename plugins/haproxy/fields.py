@@ -5,13 +5,14 @@ A field without ``write`` depends on others; ``model.py`` or ``frontend.py`` wri
 
 from __future__ import annotations
 
+import ipaddress
 import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
 from etcd_agent import syntax
 
-from ..common import certificates
+from ..common import certificates, patroni
 from ..common.directives import Directive, Field, Table, line, unless_zero
 from ..common.key_reader import address, boolean, choice, integer, listen, matching, several, shown
 from ..common.web_values import (
@@ -34,6 +35,7 @@ BINARY = "/usr/sbin/haproxy"
 MOST_WEIGHT = 256
 LEVELS = ("/", "/global", "/backends/*", "/backends/*/servers/*", "/frontends/*", "/frontends/*/bind")
 READY, DRAIN, MAINT = "ready", "drain", "maint"
+CLUSTER = re.compile(r"(?:/[^/\s]+)+")
 HOST = "hdr(host),field(1,:),lower"
 # What a map is searched for: the sample, and the converter that searches.
 MAP_LOOKUPS = {"host": f"{HOST},map_str", "path": "path,map_str", "path_beg": "path,map_beg"}
@@ -49,6 +51,16 @@ _PERCENT = re.compile(
 )
 _BALANCE = ("roundrobin", "leastconn", "random", "first", "source", "uri")
 _SEND_PROXY = {"v1": "send-proxy", "v2": "send-proxy-v2", "off": "no-send-proxy no-send-proxy-v2"}
+
+
+def is_numeric(where: str) -> bool:
+    """Whether an address is an IP with a port: only those can be changed and compared at runtime."""
+    name, _, _ = where.rpartition(":")
+    try:
+        ipaddress.ip_address(name.strip("[]"))
+    except ValueError:
+        return False
+    return True
 
 
 def _format(convert: Callable[[Any], str]) -> Callable[[Any], syntax.Quoted]:
@@ -151,6 +163,8 @@ BACKEND_HTTP: Table = {
 }
 BACKEND: Table = {
     "mode": _mode,
+    "patroni": Field(matching(CLUSTER, "the key of a cluster below the prefix, such as /main")),
+    "role": Field(choice(patroni.ROLES)),
     "balance": Field(choice(_BALANCE), "balance {}", "roundrobin"),
     "check": Field(_check, default="tcp"),
     "check_method": Field(choice(("GET", "HEAD", "OPTIONS"))),

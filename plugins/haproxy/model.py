@@ -7,7 +7,6 @@ part of it, because the running process accepts them through its socket (``runti
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -15,7 +14,8 @@ from dataclasses import dataclass
 from etcd_agent import View
 
 from ..common.directives import Directive, Keys, Values, digest, line, parameters, written
-from . import fields
+from . import clusters, fields
+from .fields import is_numeric
 from .frontend import Frontend
 from .releases import Release, status_pattern
 
@@ -37,16 +37,6 @@ class Model:
     directives: tuple[Directive, ...]
 
 
-def is_numeric(where: str) -> bool:
-    """Whether an address is an IP with a port: only those can be changed and compared at runtime."""
-    name, _, _ = where.rpartition(":")
-    try:
-        ipaddress.ip_address(name.strip("[]"))
-    except ValueError:
-        return False
-    return True
-
-
 def variable(resource_name: str) -> str:
     """The environment variable of HAProxy that holds the structure's hash; one for each resource."""
     return "ETCD_PY_AGENT_" + re.sub(r"[^A-Z0-9]", "_", resource_name.upper())
@@ -64,7 +54,7 @@ def build(view: View) -> Model:
         backends |= frontend.backends
     found = keys.extra("/global")
     for name in sorted(backends):
-        found += _backend(keys, release, name)
+        found += _backend(view, keys, release, name)
     found += [*frontends, *keys.extra("/")]
     return Model(
         variable(view.resource.name), digest(found, lambda word: not isinstance(word, _Live)), tuple(found)
@@ -88,15 +78,19 @@ def _entries(keys: Keys, top: str) -> dict[str, str]:
     return found
 
 
-def _backend(keys: Keys, release: Release, name: str) -> Iterator[Directive]:
+def _backend(view: View, keys: Keys, release: Release, name: str) -> Iterator[Directive]:
     """The section. Without servers, HAProxy answers 503."""
     top = f"/backends/{name}"
     values = keys.folder(top, fields.BACKEND, ["servers"])
+    keys.needs(top, values, {"patroni": ["role"]})
+    if "patroni" in values:
+        values, servers = clusters.backend(view, keys, top)
+    else:
+        servers = keys.servers(top, fields.SERVER, fields.MOST_WEIGHT)
     for field in (*fields.BACKEND_HTTP, "header"):
         if values["mode"] != "http" and (field in values or field in values.get("stick", ())):
             keys.fail(top, f"{field} needs mode http")
     release.check(top, values)
-    servers = keys.servers(top, fields.SERVER, fields.MOST_WEIGHT)
     yield line("backend {}", name).around(())
     yield from written(fields.BACKEND, values)
     if values["balance"] in ("source", "uri"):

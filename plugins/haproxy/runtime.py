@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from .model import is_numeric
+from .fields import is_numeric
 
 _MARK = re.compile(r"^    setenv (ETCD_PY_AGENT_[A-Z0-9_]+) ([0-9a-f]{16})$", re.MULTILINE)
 _LINE = re.compile(r"^(?:backend (\S+)|    server (\S+) (\S+) weight (\d+)( disabled)?\b.*)$", re.MULTILINE)

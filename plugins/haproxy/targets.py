@@ -1,4 +1,4 @@
-"""Finds the backends in a resource's files, with their servers. Reads HAProxy's files."""
+"""Finds the backends in a resource's files, and probes their servers. Reads HAProxy's files."""
 
 from __future__ import annotations
 
@@ -6,18 +6,20 @@ import ipaddress
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from itertools import pairwise
 
-from etcd_agent import Target, View
+from etcd_agent import Probe, ProbeResult, Target, View
 
 from ..common import registered, upstreams
-from . import check, fields, references
+from . import check, clusters, fields, references
 
 # A keyword of a section ends the one before, however it is indented.
 _SECTION = re.compile(
     r"^[ \t]*(?=(?:global|defaults|frontend|backend|listen|peers|resolvers|ring|log-forward)(?:\s|\Z))",
     re.MULTILINE,
 )
+_OF_PATRONI = {"protocol": "postgresql"}
 _LINE = re.compile(r"^[ \t]*(?:backend|listen|server|mode|chroot)[ \t].*", re.MULTILINE)
 
 
@@ -37,7 +39,20 @@ def targets_in(view: View, conf: Sequence[str], files: Mapping[str, bytes]) -> I
         for head in _lines(section, "backend") or (_lines(section, "listen") if lines else []):
             servers = dict(_server(words, chroot) for words in lines if _gets_clients(words))
             is_http = ["mode", "http"] in _lines(section, "mode")
-            yield upstreams.target_of(fields.PLUGIN, f"backend {head[1]}", servers, known, is_http=is_http)
+            target = upstreams.target_of(fields.PLUGIN, f"backend {head[1]}", servers, known, is_http=is_http)
+            if any(words[1].startswith(clusters.MEMBER) for words in lines):
+                target = replace(target, settings={**target.settings, **_OF_PATRONI})
+            yield target
+
+
+def probe(targets: Sequence[Target], timeout_s: float) -> list[Probe]:
+    """Connect to the servers. A failing member of Patroni only warns, as the old primary is no way out."""
+    return [
+        replace(found, result=ProbeResult.CANNOT_BE_TRIED)
+        if found.result is ProbeResult.FAILS and _OF_PATRONI.items() <= target.settings.items()
+        else found
+        for target, found in zip(targets, upstreams.probe(targets, timeout_s), strict=True)
+    ]
 
 
 def _lines(text: str, keyword: str) -> list[list[str]]:

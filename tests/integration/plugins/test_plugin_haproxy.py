@@ -9,6 +9,8 @@ import re
 import socket
 import subprocess
 from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -17,7 +19,7 @@ from etcd_client import Client
 from tests.plugin_load import NGINX, Backends, HttpLoad, ask
 from tests.plugin_support import AgentProcess, ended, plugin_module
 from tests.servers import Server, free_ports, start_server, stores_of_plugins
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 HAPROXY = "/usr/sbin/haproxy"
 REQUESTS = 10_000
@@ -58,7 +60,7 @@ class World:
                 "haproxy": f"""
 [resource]
 prefix = "/haproxy"
-keys = ["/backends", "/frontends"]
+keys = ["/backends", "/frontends", "/main", "/other"]
 [[template]]
 src = "haproxy:haproxy.cfg.j2"
 dest = "{self.output}"
@@ -223,3 +225,42 @@ def test_a_restart_of_haproxy_keeps_the_changes_through_the_socket(world: World)
     plugin_module("haproxy.control").reload(f"{world.folder}/master.sock", "")
     wait_until(lambda: world.worker() != worker, "HAProxy reloads")
     world.wait_answer("two")
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_a_backend_follows_patroni_and_leaves_the_old_leader(world: World, host: str) -> None:
+    world.write("[probe]", master_socket="")
+    (port,) = free_ports(1)
+    for name in ("one", "two"):
+        address = world.backends.address(name).replace("127.0.0.1", host)
+        world.put(f"/main/members/{name}", json.dumps({"conn_url": f"postgres://{address}/postgres"}))
+    world.put("/main/leader", "one")
+    world.put("/backends/db/patroni", "/main")
+    world.put("/backends/leaderless/patroni", "/other")
+    world.put("/backends/reads/patroni", "/other")
+    world.put("/backends/reads/role", "replicas")
+    for field, value in {"mode": "tcp", "backend": "db", "bind": f"127.0.0.1:{port}"}.items():
+        world.put(f"/frontends/db/{field}", value)
+    world.start()
+
+    def answer(connection: HTTPConnection) -> str:
+        connection.request("GET", "/")
+        return connection.getresponse().read().decode().strip()
+
+    with ExitStack() as stack:
+        early, late = (stack.enter_context(closing(HTTPConnection("127.0.0.1", port, WAIT_S))) for _ in "ab")
+        assert answer(early) == "one"
+        world.client.delete("/demo/haproxy/main/leader")
+        world.serve("two", maxconn=7)  # a reload, so that an earlier worker has a connection
+        world.wait_answer("two")
+        assert answer(early) == answer(late) == "one"
+
+        worker = world.worker()
+        world.put("/main/leader", "two")
+        for connection in (early, late):
+            with suppress(ConnectionResetError):
+                assert connection.sock.recv(1) == b""
+    world.port = port
+    world.wait_answer("two")
+    world.agent.wait_status("haproxy", state="APPLIED")
+    assert (world.worker() == worker) == (host == "127.0.0.1")
