@@ -5,6 +5,7 @@
     0.2.0   is a member without ``protocol``. It names neither its templates, nor its changed keys, nor why it
             asks. In place of an exposure it has ``attempt/`` while it changes, and ``took`` afterwards.
     0.3.0   and 0.4.0 obey their grants, but know no policy of the group when they coordinate it.
+    0.5.0   takes keys with a lease through the stages, and neither gives nor follows ``Guidance``.
 
 Most functions translate such records to today's, so that the rules need not know of them. To drop a release,
 delete its section and the calls of it.
@@ -164,5 +165,15 @@ _KNOWS_POLICY = 4
 
 
 def ignores_policy(record: Member | Assignment) -> bool:
-    """Whether an agent before 0.5.0 has written the record. It coordinates only while no newer one runs."""
+    """Whether an agent before 0.5.0 has written the record."""
     return record.protocol < _KNOWS_POLICY
+
+
+# --- 0.5.0 ---
+
+_KNOWS_GUIDANCE = 5
+
+
+def stages_leased_keys(record: Member | Assignment) -> bool:
+    """Whether an agent before 0.6.0 has written the record. It coordinates only while no newer agent runs."""
+    return record.protocol < _KNOWS_GUIDANCE

@@ -25,6 +25,7 @@ from etcd_agent.apply.planner import Planner
 from etcd_agent.apply.service.hardening import with_remedy
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.apply.service.probes import Decision
+from etcd_agent.apply.urgent.keys import UrgentKeys
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.disk.record import Hold, ServiceRecord
@@ -35,10 +36,14 @@ from etcd_agent.masking.declared_secrets import DeclaredSecrets
 from etcd_agent.masking.redact import Result, cleaned, concealed, masked
 from etcd_agent.masking.sensitive import SensitiveKeys
 from etcd_agent.model.access import ServiceAccess
+from etcd_agent.model.definitions import automatic_patterns
 from etcd_agent.model.gate import ApplyKind, ApplyStep, Gate, HostFiles, PassResult
 from etcd_agent.model.results import HELD, RESUMED, ROLLED_BACK, Entry, PassOutcome, RenderedFile, Snapshot
-from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Rollout
+from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource
+from etcd_agent.model.version import HostVersion
 from etcd_agent.selinux.denials import Denial, denials
+from etcd_agent.store.keyspace import View
+from etcd_fleet.protocol.subtrees import split_urgent
 
 logger = logging.getLogger(__name__)
 
@@ -95,6 +100,10 @@ class ResourceApplier:
     def is_service_failing(self, resource: Resource) -> bool:
         """Whether the running pass waits for a service that fails. From any thread."""
         return self._context.memory(resource).is_service_failing
+
+    def notice(self, resource: Resource, read: Callable[[], Snapshot | None]) -> None:
+        """Give a running pass the newer keys, so that urgent keys can end its waits. From any thread."""
+        self._context.memory(resource).read_newest = read
 
     def stop(self) -> None:
         """The agent stops: rendering ends, and later calls are refused."""
@@ -233,16 +242,25 @@ class ResourceApplier:
         timing = Timing.LATER if defer and self._context.has_services else Timing.NOW
         if not noop:
             self._context.renames.take_over(resource.name)
-        one_pass = self._pass(resource, snapshot, timing, Override.ALL if force else Override.NONE)
+        version = self._newest_version(resource, snapshot)
+        one_pass = self._pass(
+            resource,
+            snapshot,
+            timing,
+            Override.ALL if force else Override.NONE,
+            self._urgent_keys(resource, version, snapshot),
+        )
         if noop:
             result = self._announced(one_pass, Pass.dry_run)
         elif self._gate is not None and resource.rollout.group:
             result = self._run_in_group(self._gate, one_pass)
         else:
-            result = self._announced(one_pass, Pass.apply)
+            result = self._run_alone(one_pass)
+        memory = self._context.memory(resource)
+        earlier, memory.newest = memory.newest, version
         if isinstance(result, AgentError):
             raise result
-        return result
+        return replace(result, is_urgent=True) if _is_written_by_programs(earlier, version) else result
 
     def roll_back(
         self, resource: Resource, number: int | None, snapshot: Snapshot | None = None
@@ -255,22 +273,94 @@ class ResourceApplier:
         """
         started_s = time.monotonic()
         self._context.renames.take_over(resource.name)
+        urgent = self._urgent_keys(resource, self._newest_version(resource, snapshot), snapshot)
+        one_pass = self._pass(resource, snapshot, Timing.NOW, Override.NONE, urgent)
         with self._concealed(resource, snapshot):
             try:
-                outcome, before = self._pass(resource, snapshot, Timing.NOW, Override.NONE).roll_back(number)
+                outcome, before = one_pass.roll_back(number)
             except AgentError as error:
                 raise self._without_declared(resource, snapshot, error) from error.__cause__
             finally:
+                one_pass.end()
                 self._context.end(resource)
             outcome = self._without_declared(resource, snapshot, cleaned(outcome))
             self._announcer.announce(resource, outcome, before, None, time.monotonic() - started_s)
         return outcome
 
     def _pass(
-        self, resource: Resource, snapshot: Snapshot | None, timing: Timing, override: Override
+        self,
+        resource: Resource,
+        snapshot: Snapshot | None,
+        timing: Timing,
+        override: Override,
+        urgent: UrgentKeys | None,
     ) -> Pass:
         """Make one pass over the resource, with an installer of its own."""
-        return Pass(resource, snapshot, self._planner, self._context.begin(resource), timing, override)
+        resource = urgent.resource if urgent else resource
+        return Pass(
+            resource, snapshot, self._planner, self._context.begin(resource, urgent), timing, override
+        )
+
+    def _newest_version(self, resource: Resource, snapshot: Snapshot | None) -> HostVersion | None:
+        """Return the version of the store's keys, with the urgent keys that the plugins name."""
+        if snapshot is None:
+            return None
+        if automatic_patterns(resource):
+            try:
+                named = self._plugins.gather(
+                    "agent_urgent_keys", resource=resource, keys=View(resource, snapshot)
+                )
+                resource = replace(resource, urgent_keys=tuple(sorted(set(named)))) if named else resource
+            except Exception as error:  # any error of a plugin: keys with a lease are urgent all the same
+                logger.warning(
+                    "%s: a plugin has failed in agent_urgent_keys: %s", resource.name, type(error).__name__
+                )
+        version = HostVersion.of(resource, snapshot)
+        if version.expects_urgent_keys and not (self._gate and resource.rollout.group):
+            return HostVersion.of(self._with_sources(resource), snapshot)
+        return version
+
+    def _with_sources(self, resource: Resource) -> Resource:
+        """Return the resource with the texts of its templates, so that a deployment cannot change them."""
+        with contextlib.suppress(RenderError):  # rendering reports it
+            return replace(resource, sources=tuple(sorted(self._planner.renderer.sources(resource).items())))
+        return resource
+
+    def _urgent_keys(
+        self, resource: Resource, version: HostVersion | None, newest: Snapshot | None
+    ) -> UrgentKeys | None:
+        """Make the urgent keys of a pass that applies the version; None without keys."""
+        if version is None or newest is None:
+            return None
+        if version.resource.urgent_keys != resource.urgent_keys:
+            resource = replace(resource, urgent_keys=version.resource.urgent_keys)
+        return UrgentKeys(
+            resource=resource,
+            version=version,
+            snapshot=newest,
+            saved=self._context.versions(resource),
+            memory=self._context.memory(resource),
+            render=self._planner.render,
+            plan=partial(self._planner.plan, override=Override.GUARDS),
+        )
+
+    def _run_alone(self, wanted: Pass) -> PassResult:
+        """Run a pass outside of a group. If its keys are stopped, apply the urgent keys alone."""
+        result, urgent = self._announced(wanted, Pass.apply), wanted.installer.work.urgent
+        if urgent is None or not (isinstance(result, AgentError) or result.kind in (ROLLED_BACK, HELD)):
+            return result
+        version = urgent.brought_up_to_date(self.manifest(wanted.resource).on_disk, takes_listed=False)
+        if version is None or version.equals_except_urgent(urgent.version):
+            return result
+        resource, snapshot = urgent.inputs_for(version)
+        only_urgent = self._urgent_keys(resource, version, urgent.snapshot)
+        second = self._announced(
+            self._pass(resource, snapshot, Timing.NOW, Override.NONE, only_urgent), Pass.apply
+        )
+        wanted.restore_hold()
+        if isinstance(result, PassOutcome) and isinstance(second, PassOutcome):
+            return replace(result, hash=second.hash, reloaded=result.reloaded or second.reloaded)
+        return result
 
     def _announced(self, one_pass: Pass, run: Callable[[Pass, Manifest], PassOutcome]) -> PassResult:
         """Run and end the pass. Returns its outcome or error without secrets, and tells plugins and logs."""
@@ -285,6 +375,7 @@ class ResourceApplier:
             except Exception as error:  # any error must affect this resource only
                 logger.debug("%s: unexpected", resource.name, exc_info=True)
                 result = unexpected(error)
+            one_pass.end()
             self._context.end(resource)
             result = self._without_declared(resource, one_pass.snapshot, cleaned(result))
             self._announcer.announce(
@@ -306,10 +397,7 @@ class ResourceApplier:
 
     def _run_in_group(self, gate: Gate, wanted: Pass) -> PassResult:
         """Let the gate run the pass in steps. It gets the templates' texts, to keep those in force."""
-        resource, snapshot = wanted.resource, wanted.snapshot
-        with contextlib.suppress(RenderError):  # rendering reports it
-            sources = self._planner.renderer.sources(resource)
-            resource = replace(resource, sources=tuple(sorted(sources.items())))
+        resource, snapshot = self._with_sources(wanted.resource), wanted.snapshot
         # This may run a command, so it is asked here: the gate calls `observe` under its lock.
         is_stopped = wanted.installer.work.inspector.awaits_boot(self.manifest(resource).current)
         observe = partial(self._host_files, resource, snapshot, is_stopped)
@@ -331,8 +419,11 @@ class ResourceApplier:
         if kind in (ApplyKind.FIRST_FILES, ApplyKind.RESTORE):
             timing = Timing.NOW
         if kind in (ApplyKind.FIRST_FILES, ApplyKind.URGENT) and step.snapshot is not None:
-            resource = replace(resource, rollout=Rollout())  # the pass then asks for no slot
-        one_pass = self._pass(resource, step.snapshot, timing, _override_of(step))
+            resource = replace(resource, rollout=replace(resource.rollout, group=""))  # it asks for no slot
+        urgent = self._urgent_keys(resource, step.version, wanted.snapshot)
+        if urgent is not None and kind is ApplyKind.URGENT:
+            urgent.take_turn = partial(gate.acquire, step.resource, urgent.snapshot.revision)
+        one_pass = self._pass(resource, step.snapshot, timing, _override_of(step), urgent)
         return self._announced(
             replace(one_pass, on_rendered=partial(gate.rendered, step.resource)), Pass.apply
         )
@@ -364,6 +455,7 @@ class ResourceApplier:
         if hold and not (snapshot and hold.data_revision == snapshot.data_revision):
             hold = None  # it is about other keys
         is_repaired = resource.drift == "repair" and manifest.target is None
+        version = self._context.versions(resource).of(current)
         return HostFiles(
             current.hash,
             current.keys,
@@ -373,7 +465,18 @@ class ResourceApplier:
             is_service_stopped=is_stopped,
             is_held_by_hand=bool(hold and hold.is_by_hand),
             hold_error=hold.error if hold else "",
+            version=version if version and version.expects_urgent_keys else None,
+            old_files_fail=self._context.memory(resource).old_files_fail,
         )
+
+
+def _is_written_by_programs(earlier: HostVersion | None, later: HostVersion | None) -> bool:
+    """Whether keys of programs were written between two passes, and no other keys."""
+    if earlier is None or later is None or not (earlier.has_urgent_keys or later.has_urgent_keys):
+        return False
+    patterns = automatic_patterns(later.resource)
+    old, new = split_urgent(earlier.entries, patterns), split_urgent(later.entries, patterns)
+    return old.staged == new.staged and old.urgent != new.urgent
 
 
 def _override_of(step: ApplyStep) -> Override:

@@ -23,6 +23,7 @@ from etcd_agent.apply.service.prober import Prober
 from etcd_agent.apply.service.reloads import Reloads
 from etcd_agent.apply.service.service_watch import ServiceWatch
 from etcd_agent.apply.service.startup import Startup
+from etcd_agent.apply.urgent.keys import UrgentKeys
 from etcd_agent.disk import stage
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import DestinationLocks
@@ -30,6 +31,7 @@ from etcd_agent.disk.manifest import Manifest
 from etcd_agent.disk.ownership import Owners
 from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.disk.renames import Renames
+from etcd_agent.disk.saved_versions import SavedVersions
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import Gate
@@ -82,6 +84,7 @@ class ApplyContext:
         self._on_swap = on_swap
         self._observer = Observer(plugins, self._sleep)
         self._states: dict[str, StateFolder] = {}
+        self._versions: dict[str, SavedVersions] = {}
         self._memories: defaultdict[str, Memory] = defaultdict(Memory)
         self.files = files or FileSystem()
         self.checker = Checker(self.files, plugins if self.has_services else None)
@@ -105,13 +108,23 @@ class ApplyContext:
     def record(self, resource: Resource) -> ServiceRecord:
         return self.state(resource).record()
 
+    def versions(self, resource: Resource) -> SavedVersions:
+        """Return the versions of the resource's files."""
+        if resource.name not in self._versions:
+            keeps_values = self._safety.sensitive_backups or not resource.sensitive
+            self._versions[resource.name] = self.state(resource).saved_versions(
+                resource, most=self._safety.backups, keeps_values=keeps_values
+            )
+        return self._versions[resource.name]
+
     def memory(self, resource: Resource) -> Memory:
         return self._memories[resource.name]
 
-    def begin(self, resource: Resource) -> Installer:
+    def begin(self, resource: Resource, urgent: UrgentKeys | None = None) -> Installer:
         """Make the installer for one pass over the resource."""
         state, memory = self.state(resource), self.memory(resource)
         gate = self._gate if resource.rollout.group else None
+        is_impatient = urgent is not None and urgent.version.expects_urgent_keys
         inspector = Inspector(
             resource,
             state,
@@ -119,6 +132,8 @@ class ApplyContext:
             plugins=self._plugins,
             observer=self._observer,
             startup=self._startup,
+            is_outdated=urgent.is_outdated if urgent else bool,
+            is_impatient=is_impatient,
             sleep=self._sleep,
         )
         work = Work(
@@ -131,7 +146,8 @@ class ApplyContext:
             swap=Swap(resource, self.files, state, self._plugins),
             inspector=inspector,
             service=self._service(resource, inspector, gate),
-            prober=self.prober(resource),
+            prober=self.prober(resource, inspector.is_outdated if is_impatient else None),
+            urgent=urgent,
             reloads=self._reloads,
             service_watch=self.service_watch,
             gate=gate,
@@ -142,7 +158,7 @@ class ApplyContext:
         )
         return Installer(work)
 
-    def prober(self, resource: Resource) -> Prober | None:
+    def prober(self, resource: Resource, is_outdated: Callable[[], bool] | None = None) -> Prober | None:
         """Make the prober for one pass or preview; None if the resource's changes are not probed."""
         if resource.probe is None or not self.has_services:
             return None
@@ -156,6 +172,7 @@ class ApplyContext:
             saved=state.saved_targets(most=self._safety.backups + 2, keeps_logins=keeps_logins),
             memory=self.memory(resource).probes,
             gate=self._gate,
+            is_outdated=is_outdated,
             clock=self._clock,
         )
 

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
+from etcd_agent.apply.carry_out.urgent import with_present_urgent_keys
 from etcd_agent.apply.files.plan import Plan, awaits_trigger
 from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.modes import Override, Timing
@@ -100,6 +101,7 @@ class Pass:
             known = ", ".join(map(str, numbers)) or "none"
             raise ConfigError(f"{self.resource.name}: there is no generation {number or ''}; kept: {known}")
         generation = state.generations.read(numbers[-1] if number is None else number)
+        generation = with_present_urgent_keys(self.installer.work, generation, None)
         before, plan = state.manifest(), self.planner.plan_return(self.resource, generation)
         if self.snapshot is not None:
             with contextlib.suppress(AgentError):  # keys that cannot be rendered need not be held
@@ -165,8 +167,25 @@ class Pass:
         plan = self.planner.plan(self.resource, snapshot, self.override)
         self.on_rendered(plan.target.hash)
         self._planned = plan.target
+        if urgent := self.installer.work.urgent:
+            urgent.saved.note(plan.target, urgent.version)
+            self.restore_hold()
         self._update_hold()
         return plan
+
+    def restore_hold(self) -> None:
+        """Store the failures of the planned staged keys again, which an apply of urgent keys has ended."""
+        if (urgent := self.installer.work.urgent) and self._planned is not None:
+            self._state.save_record(urgent.with_earlier_failure(self._state.record(), self._planned))
+
+    def end(self) -> None:
+        """Keep what later passes must know of this pass's keys. Call it after any result."""
+        work = self.installer.work
+        work.inspector.end_pass()
+        if work.urgent is not None and self._planned is not None:
+            with contextlib.suppress(AgentError):  # the pass has reported a state that cannot be read
+                work.urgent.note_failure(self._state.record(), self._planned, self._state.manifest().current)
+                work.urgent.saved.save(self._state.manifest())
 
     def _update_hold(self) -> None:
         """If the planned keys are held, store which files and templates they have now."""

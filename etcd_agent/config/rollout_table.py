@@ -44,7 +44,9 @@ def resource_settings(table: Table, default: Rollout) -> Rollout:
     """``[rollout]`` of a resource file. ``urgent = true`` takes the resource out of the group."""
     urgent = table.take("urgent", _urgent, None)
     rollout = _shared(table, default)
-    return Rollout() if urgent is True else replace(rollout, urgent=urgent or ())
+    if urgent is True:
+        return Rollout(auto_urgent=rollout.auto_urgent)
+    return replace(rollout, urgent=urgent or ())
 
 
 def _shared(table: Table, default: Rollout) -> Rollout:
@@ -59,6 +61,7 @@ def _shared(table: Table, default: Rollout) -> Rollout:
         deadline_s=table.take("deadline", converters.positive_duration, default.deadline_s),
         on_failure=table.take("on_failure", tables.choice("halt", "undo"), default.on_failure),
         pause_templates=table.take("pause_templates", tables.boolean, default.pause_templates),
+        auto_urgent=table.take("auto_urgent", tables.boolean, default.auto_urgent),
     )
     if isinstance(limit, _Amount):
         rollout = replace(rollout, max_concurrent=1, concurrent_percent=limit.hosts)

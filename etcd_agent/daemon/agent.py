@@ -327,8 +327,11 @@ class Agent:
         match message:
             case GroupListed() | GroupChanged() | GroupFailed():
                 self._file.touch()
+                running = self._scheduler.running
                 for resource in self._watch_groups.take(message):
                     self._scheduler.changed(resource, now)
+                    if resource.name in running:
+                        self._applier.notice(resource, self._watch_groups.reader(resource, self._store))
                     if self._services.gate is not None:
                         self._services.gate.notice(resource)
             case Finished():

@@ -22,9 +22,11 @@ from etcd_agent.disk.ownership import Owners
 from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.disk.saved_acls import SavedAcls
 from etcd_agent.disk.saved_targets import SavedTargets
+from etcd_agent.disk.saved_versions import SavedVersions
 from etcd_agent.disk.stage import Stage
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.service import Owed
+from etcd_agent.model.settings import Resource
 
 logger = logging.getLogger(__name__)
 
@@ -197,6 +199,12 @@ class StateFolder:
         self._files.sync_above([f"{self._path}/{_SERVICE}"])
         self._stored = replace(stored, service_text=text, side_texts={})
         return self._stored
+
+    def saved_versions(self, resource: Resource, *, most: int, keeps_values: bool) -> SavedVersions:
+        """Read the versions of the resource's files."""
+        return SavedVersions(
+            self._files, f"{self._path}/versions", resource, most=most, keeps_values=keeps_values
+        )
 
     def leased(self) -> frozenset[str]:
         """The keys whose absence is no loss: they had a lease, or were gone before a rollback by hand."""

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from etcd_agent.fleet.plans import answers_prefix, requests_prefix
+from etcd_agent.model.definitions import subtrees_of
 from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.settings import AgentConfig, minimal_ranges
-from etcd_agent.rollout.host.definitions import subtrees_of
 from etcd_agent.store.keyspace import in_subtree
 from etcd_client.admin.permissions import Permission, Span
 from etcd_client.ops import prefix_of

@@ -9,6 +9,7 @@ from typing import Protocol
 from etcd_agent.errors import AgentError
 from etcd_agent.model.results import PassOutcome, Snapshot
 from etcd_agent.model.settings import Resource
+from etcd_agent.model.version import HostVersion
 from etcd_fleet.protocol.codes import ApplyKind as ApplyKind
 from etcd_fleet.protocol.codes import WaitNotice
 
@@ -30,6 +31,8 @@ class ApplyStep:
     force: bool = False
     only_bakes: bool = False
     """The service runs the files already, so the forced step does not reload it."""
+    version: HostVersion | None = None
+    """The version that ``resource`` and ``snapshot`` come from."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +53,10 @@ class HostFiles:
     """The agent is starting, and the service has not started yet."""
     hold_error: str = ""
     """Why the present keys were rolled back, if they are held."""
+    version: HostVersion | None = None
+    """The version of the applied files, if the resource has urgent keys and the apply knows the version."""
+    old_files_fail: bool = False
+    """At the latest failure, the service has failed with the old value too."""
 
 
 class Gate(Protocol):
@@ -89,7 +96,7 @@ class Gate(Protocol):
         """
 
     def bake(self, resource: Resource, baked_s: float) -> float | None:
-        """The bake time that is left after another ``baked_s``. None: urgent keys or an undo interrupt it."""
+        """The bake time that is left after another ``baked_s``. None: an undo interrupts it."""
 
     def close(self) -> None:
         """Leave the group, because the agent stops. The slots of running passes expire with their lease."""

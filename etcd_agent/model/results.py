@@ -8,7 +8,7 @@ the interface of the fleet. Times are seconds in fields that end in ``_s``.
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Any
@@ -17,6 +17,7 @@ from etcd_agent.model.blame import Verdict
 from etcd_fleet.protocol.codes import State as State
 from etcd_fleet.protocol.codes import WaitReason
 from etcd_fleet.protocol.entries import Entry as Entry
+from etcd_fleet.protocol.entries import in_subtree
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +42,13 @@ class Snapshot:
     def data_revision(self) -> int:
         """The newest change among these keys. Unlike ``revision``, it increases only with one of them."""
         return max(map(attrgetter("mod_revision"), self.entries.values()), default=0)
+
+    def with_entries(self, entries: Mapping[str, Entry], *, checked: Collection[str]) -> Snapshot:
+        """Return the snapshot with other entries, and only with the schemas of the ``checked`` keys."""
+        schemas = {
+            root: each for root, each in self.schemas.items() if any(in_subtree(key, root) for key in checked)
+        }
+        return replace(self, entries=entries, schemas=schemas)
 
     def revisions(self) -> dict[str, int]:
         """The revision of each key's last change."""

@@ -36,9 +36,10 @@ class ServiceState:
     since this observation. ``drift``: what someone has changed in the running service; it is only reported.
 
     ``is_required``: the resource demands that it runs, so it gets reload and health check even if it is
-    stopped. The last five fields are for units. ``age_s``: the time since its start began.
+    stopped. The last six fields are for units. ``age_s``: the time since its start began.
     ``is_in_transition``: it is being stopped, or its start is queued. ``ran_s``: the time from that start to
     the end of its process, if it has ended. ``awaits_restart``: it has failed, and systemd restarts it soon.
+    ``can_reload``: it takes new files without a restart.
     """
 
     name: str
@@ -57,6 +58,7 @@ class ServiceState:
     is_in_transition: bool = False
     ran_s: float = field(default=0.0, compare=False)
     awaits_restart: bool = False
+    can_reload: bool = field(default=True, compare=False)
 
     @property
     def is_unit(self) -> bool:

@@ -198,7 +198,8 @@ class Resource:
 
     ``sources``: the names and texts of its template files, if they are not to be read from their folder.
     ``allow_no_keys``: without any key, it may still replace a file that the agent has not written.
-    ``probe``: None if its changes are not tried first.
+    ``probe``: None if its changes are not tried first. ``urgent_keys``: the absolute patterns that plugins
+    have named for the running pass.
     """
 
     name: str
@@ -224,6 +225,7 @@ class Resource:
     sources: tuple[tuple[str, str], ...] = ()
     allow_no_keys: bool = False
     probe: ProbeSettings | None = None
+    urgent_keys: tuple[str, ...] = ()
 
     @property
     def prefixes(self) -> tuple[str, ...]:

@@ -421,6 +421,7 @@ def _service(state: UnitState, *, is_sensitive: bool) -> ServiceState | None:
         is_in_transition=state.is_in_transition,
         ran_s=state.ran_s,
         awaits_restart=state.awaits_restart,
+        can_reload=state.text("CanReload") != "no",
     )
 
 

@@ -181,6 +181,8 @@ def _wait_and_show(
     if not doubts and (roots := observer.unreadable_roots):
         subtrees = counted(len(roots), "subtree")
         echo(f"this user may not read {subtrees} such as {roots[0]}; their hosts report no change", err=True)
+    if not doubts and not observer.has_checked_leases:
+        echo("this user may not ask the hosts about keys with a lease; they report no failure", err=True)
     _print_view(_for_caller(client, caller, view), as_json=as_json, is_watched=False)
     for doubt in doubts[:_SHOWN_DOUBTS]:
         echo(f"not applied everywhere: {doubt.reason}", err=True)

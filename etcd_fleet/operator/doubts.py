@@ -13,6 +13,7 @@ from etcd_fleet.protocol.policy import Rollout
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import HostStatus
 from etcd_fleet.protocol.reports import ResourceReport, has_applied
+from etcd_fleet.protocol.subtrees import root_of
 from etcd_fleet.state.group import Group
 
 _MOMENT_S = 20.0
@@ -40,7 +41,10 @@ NO_READER = Doubt(
 def find_doubts(group: Group, stored: StoredKeys, reports: Reports) -> Iterator[Doubt]:
     """Yield all doubts. There is none if a host lives, and each living one has applied the stored keys."""
     rollouts = rollouts_of(group, stored)
-    unfinished = [rollout for rollout in rollouts if rollout.state != RolloutPhase.DONE]
+    passed = {rollout.resource for rollout in rollouts if _carries_only_later_writes(group, rollout, stored)}
+    unfinished = [
+        each for each in rollouts if each.state != RolloutPhase.DONE and each.resource not in passed
+    ]
     is_stopped = group.halt is not None or any(
         rollout.state != RolloutPhase.IN_PROGRESS for rollout in unfinished
     )
@@ -49,7 +53,8 @@ def find_doubts(group: Group, stored: StoredKeys, reports: Reports) -> Iterator[
     for rollout in unfinished:
         yield Doubt(f"the rollout of {rollout.resource} is {rollout.state}", _patience_s(rollout))
     for resource in group.resources:
-        yield from _doubts_from_records(group, resource, stored, is_stopped=is_stopped)
+        if resource not in passed:
+            yield from _doubts_from_records(group, resource, stored, is_stopped=is_stopped)
         yield from _doubts_from_reports(group, resource, reports, is_stopped=is_stopped)
 
 
@@ -62,6 +67,22 @@ def doubt_about_report(host: str, resource: str, report: ResourceReport, revisio
         return Doubt(f"{host}: {resource}: it has not applied the keys yet", _DEADLINE_S)
     # The failure may still be that of an earlier write.
     return Doubt(f"{host}: {resource} is {state}" + (f": {error}" if error else ""), _MOMENT_S)
+
+
+def _carries_only_later_writes(group: Group, rollout: Progress, stored: StoredKeys) -> bool:
+    """Whether all hosts have got the stored keys, and a steady writer has begun the next rollout since."""
+    state, statuses = group.resources[rollout.resource], group.living(rollout.resource)
+    if not rollout.is_running or rollout.is_undone or rollout.templates or state.undo or stored.unreadable:
+        return False
+    for member, status in statuses.items():
+        good = {name: state.good_version(root_of(name)) for name in status.subtrees}
+        if status.error or status.is_v2 or not status.applied or stored.is_behind(status):
+            return False
+        if stored.is_newer_than(good, counts_urgent=False):
+            return False
+        if state.is_off_last_good(member) and member not in state.exposures:
+            return False
+    return bool(statuses) and stored.is_before(min(rollout.revisions, default=0))
 
 
 def _patience_s(rollout: Progress) -> float:
@@ -94,7 +115,7 @@ def _doubt_about_member(status: HostStatus, stored: StoredKeys, *, is_stopped: b
     """Return why a member may lack the stored keys. ``is_stopped``: the group is not going on now."""
     if status.is_ahead_of_store:
         return Doubt(status.error)
-    is_behind = status.is_stale or stored.is_newer_than(status.subtrees, counts_urgent=True)
+    is_behind = status.is_stale or stored.is_behind(status)
     if is_behind and status.state != HostState.STARTING:
         return Doubt("it has not looked at the newest keys yet", _MOMENT_S if is_stopped else _DEADLINE_S)
     if status.error:

@@ -72,8 +72,12 @@ class ChangeFollower:
         self._revision = revision
         self._files_before = files_before
         self._scope = {*values, *scope}
-        self._stored = {paths: StoredKeys(client, paths) for paths in groups}
-        self._written_at = {key: entry.mod_revision for key, entry in read_entries(client, values).items()}
+        entries = read_entries(client, values)
+        self._written_at = {key: entry.mod_revision for key, entry in entries.items()}
+        may_have_lease = any(key not in entries or entries[key].leased for key in values)
+        self._stored = {
+            paths: StoredKeys(client, paths, revision, counts_leases=may_have_lease) for paths in groups
+        }
 
     def wait(self, ends_at: float, on_progress: Callable[[str], None]) -> Outcome:
         """Poll until the change runs everywhere or cannot go on by itself. ``ends_at`` is monotonic."""
@@ -101,6 +105,8 @@ class ChangeFollower:
         """Add to an outcome how many hosts have the change, their warnings, and the other changes."""
         groups, before = [view.group for view in views], self._files_before or {}
         reach = reach_of(groups, hosts, self._is_in_scope, before, self._values, self._revision)
+        if outcome.result is Result.APPLIED and _unfinished(views):  # The hosts are busy with later writes.
+            reach, views = reach._replace(changed=reach.changed + reach.behind, behind=0), ()
         own = {self._revision, *self._written_at.values()}
         carried = changes_of(self._client, (rollout for _, rollout in _unfinished(views)))
         others = [
@@ -125,6 +131,7 @@ class ChangeFollower:
                     del group.resources[resource]
             if group.resources:
                 stored.read(group)
+                stored.ask_quiet_hosts(group)
                 yield view_of(group, hosts, time.time(), stored)
 
     def _doubts(self, views: Sequence[GroupView], hosts: Sequence[HostReports]) -> Iterator[Doubt]:

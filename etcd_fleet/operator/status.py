@@ -143,6 +143,8 @@ def _has_unreported_change(group: Group, resource: str, stored: StoredKeys | Non
     """Whether the resource has living hosts, and staged keys that are newer than any of them has read."""
     if stored is None or not group.living(resource):
         return False
+    if group.has_quiet_member(resource) or group.resources[resource].progress.defers_writes:
+        return False  # Then a status may rightly be older than the keys.
     return stored.is_newer_than(group.latest_versions(resource), counts_urgent=False)
 
 

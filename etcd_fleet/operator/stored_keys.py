@@ -13,10 +13,9 @@ from etcd_fleet.protocol.entries import (
     entries_of,
     in_subtree,
     is_leased,
-    revisions_of,
 )
 from etcd_fleet.protocol.paths import Paths
-from etcd_fleet.protocol.records import Version
+from etcd_fleet.protocol.records import HostStatus, Version
 from etcd_fleet.protocol.subtrees import is_urgent, subtree_of
 from etcd_fleet.state.batches import read_all, subtree_reads
 from etcd_fleet.state.group import Group
@@ -47,11 +46,17 @@ class StoredKeys:
     The constructor and ``read`` raise EtcdError.
     """
 
-    def __init__(self, client: Client, paths: Paths) -> None:
+    def __init__(
+        self, client: Client, paths: Paths, revision: int = 0, *, counts_leases: bool = True
+    ) -> None:
+        """``revision``: writes after it do not matter; by default, those after the start."""
+        self.counts_leases = counts_leases
+        """Quiet hosts must show that they have the keys with a lease too."""
         self.unreadable: set[str] = set()
         """The ids of the subtrees that the user may not read."""
         self._client = client
-        self._revision = read_revision(client, paths)
+        self._revision = revision or read_revision(client, paths)
+        self._may_ask = True
         self._versions: dict[str, Version] = {}
         self._entries: dict[str, Entries] = {}
 
@@ -86,11 +91,10 @@ class StoredKeys:
         for subtree_id in subtree_ids:
             subtree = subtree_of(subtree_id)
             self._entries[subtree_id] = entries_of(islice(answers, answers_per_subtree))
-            revisions = revisions_of(self._entries[subtree_id])
-            if subtree.trigger and subtree.trigger not in revisions:
+            if subtree.trigger and subtree.trigger not in self._entries[subtree_id]:
                 self._versions[subtree_id] = Version()  # Without the trigger, hosts rightly stay as they are.
             else:
-                self._versions[subtree_id] = subtree.version(revisions)
+                self._versions[subtree_id] = subtree.version(self._entries[subtree_id])
 
     def values_on_their_way(self, group: Group) -> Values:
         """Read the values that the staged keys had at the start, as far as they were not last good yet."""
@@ -112,7 +116,39 @@ class StoredKeys:
         except Compacted:
             return read_values(self._client, keys)
 
-    def is_newer_than(self, versions: Mapping[str, Version], *, counts_urgent: bool) -> bool:
+    def ask_quiet_hosts(self, group: Group) -> bool:
+        """Ask for new statuses if a quiet host seems to be behind. Returns False if the user may not ask.
+
+        A running rollout brings new statuses anyway, and a request without any answer is not repeated.
+        """
+        paths = group.paths
+        is_needed = any(
+            status.is_quiet
+            and self.is_behind(status)
+            and group.revision_of(paths.status(resource, member)) > group.revision_of(paths.refresh)
+            for resource, state in group.resources.items()
+            if not state.progress.is_running and not state.progress.defers_writes
+            for member, status in group.living(resource).items()
+        )
+        if is_needed and self._may_ask:
+            try:
+                self._client.put(paths.refresh, "{}")
+            except PermissionDenied:
+                self._may_ask = False
+        return self._may_ask
+
+    def is_before(self, revision: int) -> bool:
+        """Whether a write of this revision is too new to matter."""
+        return self._revision < revision
+
+    def is_behind(self, status: HostStatus) -> bool:
+        """Whether a member's status lacks a change that matters, be it staged or urgent."""
+        counts_leases = self.counts_leases or not status.is_quiet
+        return self.is_newer_than(status.subtrees, counts_urgent=True, counts_leases=counts_leases)
+
+    def is_newer_than(
+        self, versions: Mapping[str, Version], *, counts_urgent: bool, counts_leases: bool = True
+    ) -> bool:
         """Whether the store is known to have had a change that these versions, by subtree id, lack."""
         for subtree_id, version in versions.items():
             stored = self._versions.get(subtree_id, Version())
@@ -120,6 +156,9 @@ class StoredKeys:
                 continue
             if version.name != stored.name:
                 return True
-            if counts_urgent and version.urgent not in ("", stored.urgent):
+            is_same = (
+                version.has_same_keys(stored) if counts_leases else version.has_same_lasting_keys(stored)
+            )
+            if counts_urgent and version.urgent and not is_same:
                 return True
         return False

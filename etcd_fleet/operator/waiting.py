@@ -58,6 +58,11 @@ class GroupObserver:
         """The roots of the subtrees that the user may not read, and for which the hosts are trusted."""
         return sorted(map(root_of, self._stored.unreadable))
 
+    @property
+    def has_checked_leases(self) -> bool:
+        """Whether the hosts have shown that they have the newest keys with a lease."""
+        return self._stored.counts_leases
+
     def look(self) -> GroupView:
         """Read the group's records and the hosts' reports. Raises NotApplicable for an unknown resource."""
         group = read_group(self._client, self._paths, self._resource)
@@ -80,6 +85,7 @@ class GroupObserver:
                 )
             if awaited is None:
                 awaited = self._stored.values_on_their_way(view.group)
+            self._stored.counts_leases = self._stored.ask_quiet_hosts(view.group)
             doubts = list(find_doubts(view.group, self._stored, view.reports))
             if patience.is_settled(doubts) or (doubts and time.monotonic() >= ends_at):
                 lost = overwritten_keys(self._client, awaited)

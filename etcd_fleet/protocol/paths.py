@@ -129,6 +129,11 @@ class Paths:
         return self.top.removesuffix("/")
 
     @property
+    def refresh(self) -> str:
+        """The key whose put asks all quiet members for their statuses."""
+        return f"{self.top}refresh"
+
+    @property
     def policy_copy(self) -> str:
         """The key of the policy's copy, which the coordinator keeps equal to it."""
         return f"{self.top}policy"

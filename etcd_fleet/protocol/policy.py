@@ -70,6 +70,8 @@ class Rollout:
     """The bake time if no service was restarted; None for ``bake_s``. Only a group's policy sets it."""
     stated_defaults: tuple[str, ...] = ()
     """The settings that the host's files state with their built-in values. Other values are always stated."""
+    auto_urgent: bool = True
+    """Keys with a lease, and the keys that plugins name, are urgent too."""
 
     @property
     def longest_bake_s(self) -> float:

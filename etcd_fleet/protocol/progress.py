@@ -102,6 +102,15 @@ class Progress:
     undo_revision: int = 0
     """The revision of the latest request for an undo that was carried out."""
 
+    # --- what keeps a steady writer from starving the hosts ---
+
+    replacements: int = field(default=0, kw_only=True)
+    """How many running rollouts in a row were replaced on the way to this rollout."""
+    is_repeated: bool = field(default=False, kw_only=True)
+    """A host had taken one of those rollouts already."""
+    is_pinned: bool = field(default=False, kw_only=True)
+    """Newer writes wait for its end, instead of replacing it."""
+
     # --- earlier sizes of the group, so that hosts that come or go cannot release a change ---
 
     followers: int = 0
@@ -129,6 +138,11 @@ class Progress:
     def is_running(self) -> bool:
         """Whether it is open and goes on by itself."""
         return self.is_open and self.state == RolloutPhase.IN_PROGRESS
+
+    @property
+    def defers_writes(self) -> bool:
+        """Whether hosts may leave newer writes for the next rollout."""
+        return self.is_open and self.is_pinned
 
     @property
     def is_undo_in_force(self) -> bool:

@@ -13,8 +13,9 @@ from etcd_fleet.protocol.codec import SparseRecord, load, stored_as
 from etcd_fleet.protocol.codes import GrantVerdict, HaltedBy, HostState, WaitNotice
 from etcd_fleet.protocol.policy import Rollout
 
-PROTOCOL = 4
-"""Agents from 3 on keep the guarantees of docs/how-to/rollouts.md. From 4 on they know a group's policy."""
+PROTOCOL = 5
+"""Agents from 3 on keep the guarantees of docs/how-to/rollouts.md. From 4 on they know a group's policy,
+and from 5 on urgent keys without a setting, and ``Guidance``."""
 MAX_ERROR = 500
 """The most characters of an error in a record."""
 MOST_NAMES = 10
@@ -45,6 +46,8 @@ class Version:
     once gives the last as ``since``, so the cause can be any write after this revision."""
     urgent: str = ""
     """The hash of its urgent keys; "" if the subtree has no urgent patterns."""
+    unleased: str = field(default="", kw_only=True)
+    """The hash of its urgent keys without a lease; "" as for ``urgent``, and from releases before 0.6.0."""
     applied: str = field(default="", metadata=stored_as("has"))
     """Only in a host's status: the name of the version that the host runs."""
     subtree: str = ""
@@ -55,6 +58,12 @@ class Version:
     def has_same_keys(self, other: Version) -> bool:
         """Whether both the staged and the urgent keys are those of the other version."""
         return self.name == other.name and self.urgent == other.urgent
+
+    def has_same_lasting_keys(self, other: Version) -> bool:
+        """Whether the two versions differ at most in urgent keys with a lease, which no undo needs."""
+        if self.unleased and other.unleased:
+            return (self.name, self.unleased) == (other.name, other.unleased)
+        return self.has_same_keys(other)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +124,10 @@ class HostStatus(SparseRecord):
     """The present version is not one that it may run without a stage."""
     is_stale: bool = False
     """A key has changed that it has not looked at yet."""
+    is_quiet: bool = field(default=False, kw_only=True)
+    """It may have read newer keys that need no rollout. It names those late, or on request."""
+    has_deferred: bool = field(default=False, kw_only=True)
+    """The present version has writes that had to wait for the end of an earlier rollout."""
     is_down: bool = False
     """Its service did not run when it last looked."""
     keys: tuple[str, ...] = ()
@@ -220,6 +233,8 @@ class HostFailure:
     template: str = ""
     is_late: bool = field(default=False, kw_only=True)
     """The service had passed its bake time. The host may then no longer know ``rollout``."""
+    old_files_fail: bool = field(default=False, kw_only=True)
+    """The service fails with the old value too, so the cause may lie elsewhere."""
 
 
 # --- written by the coordinator, or by operators ---
@@ -337,6 +352,8 @@ class Grant:
     """The host must return to the last good state even if it is exposed."""
     is_retry: bool = field(default=False, kw_only=True)
     """The host is to try the version that it refuses once more."""
+    on_failure: str = field(default="", kw_only=True)
+    """With a GO: that setting, as it is in force."""
 
     @property
     def has_slot(self) -> bool:
@@ -355,6 +372,18 @@ class Grant:
 
 
 @dataclass(frozen=True, slots=True)
+class Guidance:
+    """Which keys of a resource a member is to read and to report while programs keep writing."""
+
+    up_to: int = 0
+    """If not 0, staged keys that were written after this revision wait for the next rollout."""
+    phase: str = ""
+    """With ``up_to``: the ``RolloutPhase`` of the open rollout. An undo counts as halted."""
+    refresh: int = 0
+    """If not 0, a quiet member is to write its status. Each request has a higher number."""
+
+
+@dataclass(frozen=True, slots=True)
 class Assignment(SparseRecord):
     """All grants of a member. It is the only key that a host watches, and has the coordinator's lease."""
 
@@ -365,6 +394,8 @@ class Assignment(SparseRecord):
     grants: Mapping[str, Grant] = field(default_factory=dict, metadata=stored_as("turns"))
     """The grant for each resource that has one."""
     protocol: int = 0
+    guidance: Mapping[str, Guidance] = field(default_factory=dict, kw_only=True)
+    """The guidance for each resource that needs any."""
 
 
 @dataclass(frozen=True, slots=True)

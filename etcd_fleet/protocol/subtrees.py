@@ -13,13 +13,15 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import cached_property, lru_cache
 from itertools import takewhile
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
-from etcd_fleet.protocol.entries import Revisions, in_subtree, tops_of
+from etcd_fleet.protocol.entries import Entries, Revisions, in_subtree, revisions_of, tops_of
 from etcd_fleet.protocol.records import Version
 
 T = TypeVar("T")
+LEASED = "leased"
+"""Among urgent patterns, it stands for each key with a lease. All other patterns begin with a slash."""
 _WILDCARDS = frozenset("*?[")
 
 
@@ -43,12 +45,19 @@ class KeySubtree:
         """Return the part of a table whose keys are in this subtree."""
         return {key: item for key, item in keys.items() if in_subtree(key, self.root)}
 
-    def version(self, revisions: Revisions, revision: int = 0) -> Version:
+    def version(self, entries: Entries, revision: int = 0) -> Version:
         """Return its version, given all keys of the resource as they were read at ``revision``."""
         if self.trigger:
-            return Version(version_name({self.trigger: revisions.get(self.trigger, 0)}), revision)
-        staged, urgent = split_urgent(self.select(revisions), self.urgent)
-        return Version(version_name(staged), revision, urgent=version_name(urgent) if self.urgent else "")
+            trigger = entries.get(self.trigger)
+            return Version(version_name({self.trigger: trigger.mod_revision if trigger else 0}), revision)
+        staged, urgent = split_urgent(self.select(entries), self.urgent)
+        name = version_name(revisions_of(staged))
+        if not self.urgent:
+            return Version(name, revision)
+        unleased = version_name(
+            {key: entry.mod_revision for key, entry in urgent.items() if not entry.leased}
+        )
+        return Version(name, revision, urgent=version_name(revisions_of(urgent)), unleased=unleased)
 
 
 @lru_cache(maxsize=1 << 14)
@@ -97,23 +106,22 @@ def any_overlap(roots: Iterable[str], other_roots: Collection[str]) -> bool:
     return any(overlap(root, other) for root in roots for other in other_roots)
 
 
-class SplitKeys(NamedTuple, Generic[T]):
-    """A table of keys, divided into those whose changes go through the stages and those that do not."""
+class SplitKeys(NamedTuple):
+    """Entries, divided into those whose changes go through the stages and those that do not."""
 
-    staged: Mapping[str, T]
-    urgent: Mapping[str, T]
+    staged: Entries
+    urgent: Entries
 
 
-def split_urgent(keys: Mapping[str, T], patterns: tuple[str, ...]) -> SplitKeys[T]:
-    """Divide a table into its staged and its urgent keys."""
-    if not patterns:
-        return SplitKeys(keys, {})
-    staged, urgent = {}, {}
-    for key, item in keys.items():
-        if is_urgent(key, patterns):
-            urgent[key] = item
-        else:
-            staged[key] = item
+def split_urgent(entries: Entries, patterns: tuple[str, ...]) -> SplitKeys:
+    """Divide entries into the staged and the urgent ones."""
+    by_lease, by_name = LEASED in patterns, patterns not in ((), (LEASED,))
+    urgent = {
+        key: entry
+        for key, entry in entries.items()
+        if (entry.leased and by_lease) or (by_name and is_urgent(key, patterns))
+    }
+    staged = {key: entry for key, entry in entries.items() if key not in urgent} if urgent else entries
     return SplitKeys(staged, urgent)
 
 

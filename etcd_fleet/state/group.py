@@ -130,6 +130,10 @@ class Group:
         statuses = self.resources[resource].statuses
         return {member: status for member, status in statuses.items() if member in self.members}
 
+    def has_quiet_member(self, resource: str) -> bool:
+        """Whether a living member may have read keys of the resource that its status does not name."""
+        return any(status.is_quiet for status in self.living(resource).values())
+
     def living_hosts(self) -> set[str]:
         """Return the hosts of all members."""
         return {member.host for member in self.members.values()}
@@ -165,7 +169,7 @@ class Group:
                 self.changed.update(self.resources)
                 if self.halt is not None:
                     self.changed.add(self.halt.resource)
-            case ["retry"]:
+            case ["retry" | "refresh"]:
                 self.changed.update(self.resources)
             case ["policy"]:
                 self.policy = _parsed(GroupPolicy, value)

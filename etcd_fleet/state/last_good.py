@@ -22,7 +22,6 @@ from etcd_fleet.protocol.entries import (
     entries_of,
     from_rows,
     key_text,
-    revisions_of,
     rows_of,
 )
 from etcd_fleet.protocol.key_lists import completed
@@ -110,8 +109,13 @@ class LastGoodStore:
         entries = self.history([root_of(version.subtree)], version.revision)
         if _is_version(entries, version):
             return entries
-        entries = self._read_copy(version)
-        return entries if _is_version(entries, version) else None
+        subtree = subtree_of(version.subtree)
+        for entries in (present, running, self._read_copy(version)):  # Their leased keys are of another time.
+            if _is_version(entries, version) or (
+                entries is not None and subtree.version(entries).has_same_lasting_keys(version)
+            ):
+                return entries
+        return None
 
     def _find_with_trigger(self, version: Version, running: Entries | None) -> Entries | None:
         """Return the keys of a version whose name covers only its trigger.
@@ -173,10 +177,10 @@ def _is_version(entries: Entries | None, version: Version) -> bool:
     """Whether the entries are those of a last good version, as far as its names tell."""
     if entries is None:
         return False
-    found = subtree_of(version.subtree).version(revisions_of(entries))
+    found = subtree_of(version.subtree).version(entries)
     return found.name == version.name and version.urgent in ("", found.urgent)
 
 
 def _copy_name(version: Version) -> str:
     """Return the part of a copy's keys that identifies the version."""
-    return f"{version.name}-{version.urgent}" if version.urgent else version.name
+    return f"{version.name}-{version.unleased or version.urgent}" if version.urgent else version.name

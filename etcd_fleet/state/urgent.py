@@ -12,10 +12,13 @@ from typing import NamedTuple
 
 from etcd_fleet.protocol.entries import Entries, Revisions, differing_keys, is_leased, revisions_of
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.subtrees import root_of, split_urgent, subtree_of, within
+from etcd_fleet.protocol.subtrees import LEASED, is_urgent, root_of, subtree_of, within
 
 ReadHistory = Callable[[int], Entries | None]
 """Returns the keys at a revision; None if the revision has been compacted."""
+
+_MOST_READS = 200
+"""A longer history counts as compacted, so that a steady writer cannot delay a new host without limit."""
 
 
 class KeysAt(NamedTuple):
@@ -39,9 +42,9 @@ def with_urgent_changes(
     ``rollout`` is the open rollout that leads away from ``old``, if any; it helps after a compaction.
     """
     entries = dict(old.entries)
-    if not patterns or not _Interval(old.revision, seen, new, patterns).urgent_changes:
+    if not patterns or not _Interval(old, seen, new, patterns).urgent_changes:
         return entries
-    for interval in _intervals(old.revision, seen, new, patterns, read):
+    for interval in _intervals(old, seen, new, patterns, read):
         for key in _independent_changes(interval, entries, rollout):
             entries.pop(key, None)
             if key in interval.end.entries:
@@ -50,32 +53,37 @@ def with_urgent_changes(
 
 
 class _Interval:
-    """What has changed after the revision ``start``, at which the store had ``before``, up to ``end``."""
+    """What has changed after ``start``, at whose revision the store had ``before``, up to ``end``."""
 
-    def __init__(self, start: int, before: Revisions, end: KeysAt, patterns: tuple[str, ...]) -> None:
-        self.start = start
+    def __init__(self, start: KeysAt, before: Revisions, end: KeysAt, patterns: tuple[str, ...]) -> None:
+        self.start = start.revision
         self.end = end
-        at_start = split_urgent(before, patterns)
-        self.at_end = split_urgent(revisions_of(end.entries), patterns)
-        self.staged_changes = differing_keys(at_start.staged, self.at_end.staged)
-        self.urgent_changes = differing_keys(at_start.urgent, self.at_end.urgent)
+        self.at_end = revisions_of(end.entries)
+        self.staged_changes: list[str] = []
+        self.urgent_changes: list[str] = []
+        for key in differing_keys(before, self.at_end):
+            last = end.entries.get(key) or start.entries.get(key)
+            if (last is not None and last.leased and LEASED in patterns) or is_urgent(key, patterns):
+                self.urgent_changes.append(key)
+            else:
+                self.staged_changes.append(key)
 
     def last_staged_put(self) -> int:
         """Return the revision of the latest put of a staged key within the interval, or 0."""
-        revisions = (self.at_end.staged.get(key, 0) for key in self.staged_changes)
+        revisions = (self.at_end.get(key, 0) for key in self.staged_changes)
         return max(
             (revision for revision in revisions if self.start < revision <= self.end.revision), default=0
         )
 
     def last_possible_staged_change(self) -> int:
         """Return the latest revision at which a staged key may have changed. A deletion shows none."""
-        has_deletion = any(key not in self.at_end.staged for key in self.staged_changes)
+        has_deletion = any(key not in self.at_end for key in self.staged_changes)
         return self.end.revision if has_deletion else self.last_staged_put()
 
     def cut_point(self, compacted: int) -> int | None:
         """Return a revision after ``compacted`` that splits the interval; None if none would help."""
         earliest = max(self.start, compacted)
-        if not self.staged_changes or self.end.revision <= earliest + 1:
+        if not (self.staged_changes and self.urgent_changes) or self.end.revision <= earliest + 1:
             return None
         put = self.last_staged_put()
         if put > earliest:
@@ -84,21 +92,22 @@ class _Interval:
 
 
 def _intervals(
-    start: int, before: Revisions, end: KeysAt, patterns: tuple[str, ...], read: ReadHistory
+    start: KeysAt, before: Revisions, end: KeysAt, patterns: tuple[str, ...], read: ReadHistory
 ) -> Iterator[_Interval]:
-    """Yield consecutive intervals up to ``end``: without a staged change, of one revision, or compacted."""
-    compacted = start
+    """Yield consecutive intervals up to ``end``: with one kind of changes, of one revision, or compacted."""
+    compacted, reads = start.revision, 0
     ends = [end]  # A stack, with the earliest on top.
     while ends:
         interval = _Interval(start, before, ends[-1], patterns)
-        cut = interval.cut_point(compacted)
+        cut = interval.cut_point(compacted) if reads < _MOST_READS else None
         if cut is None:
             yield interval
             ends.pop()
-            start, before = interval.end.revision, revisions_of(interval.end.entries)
+            start, before = interval.end, revisions_of(interval.end.entries)
         elif (entries := read(cut)) is None:
             compacted = cut
         else:
+            reads += 1
             ends.append(KeysAt(cut, entries))
 
 
@@ -113,20 +122,21 @@ def _independent_changes(interval: _Interval, earlier: Entries, rollout: Progres
         return sorted(set(interval.urgent_changes) - set(rollout.keys))
     # Only a lease or a later revision still shows that a key has changed by itself.
     last_staged = interval.last_possible_staged_change()
+    staged_puts = {interval.at_end.get(key) for key in interval.staged_changes}
     return [
         key
         for key in interval.urgent_changes
-        if is_leased(key, interval.end.entries, earlier) or interval.at_end.urgent.get(key, 0) > last_staged
+        if (is_leased(key, interval.end.entries, earlier) and interval.at_end.get(key, 0) not in staged_puts)
+        or interval.at_end.get(key, 0) > last_staged
     ]
 
 
 def _lists_all_changes(rollout: Progress, interval: _Interval) -> bool:
     """Whether the rollout carries exactly the interval's staged changes, and its list of keys is complete."""
-    revisions = revisions_of(interval.end.entries)
     roots = [
         root_of(subtree_id)
         for subtree_id, target in rollout.targets.items()
-        if subtree_of(subtree_id).version(revisions).name == target.name
+        if subtree_of(subtree_id).version(interval.end.entries).name == target.name
     ]
     changes = dict.fromkeys(interval.staged_changes)
     return rollout.has_all_keys and within(changes, roots) == changes

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 
 from etcd_agent.errors import CheckError, StoreError
 from etcd_agent.model import settings
+from etcd_agent.model.blame import Verdict
 from etcd_agent.model.gate import ApplyKind, HostFiles
 from etcd_agent.model.results import (
     APPLIED,
@@ -22,6 +23,7 @@ from etcd_agent.model.results import (
     PassOutcome,
     Snapshot,
 )
+from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.coordinator.driver import Coordinator
 from etcd_agent.rollout.host.membership import Membership
 from etcd_client import EtcdError, WatchBatch, ops
@@ -50,6 +52,7 @@ class Content:
     files: dict
     keys: dict
     revision: int
+    version: HostVersion | None = None
 
 
 @dataclass
@@ -63,6 +66,7 @@ class Disk:
     before_crash: Content | None = None  # the way back from files with which the service will crash
     crashes_at: float = math.inf
     is_held_by_hand: bool = False
+    old_files_fail: bool = False
     version: bytes = field(default=b"", repr=False)
 
     def read(self):
@@ -77,7 +81,14 @@ class Disk:
             return HostFiles(is_unfinished=is_unfinished)
         is_missing, keys = self.files is None, current.keys
         return HostFiles(
-            repr(current.files), keys, current.revision, is_unfinished, is_missing, self.is_held_by_hand
+            repr(current.files),
+            keys,
+            current.revision,
+            is_unfinished,
+            is_missing,
+            self.is_held_by_hand,
+            version=current.version if current.version and current.version.expects_urgent_keys else None,
+            old_files_fail=self.old_files_fail,
         )
 
 
@@ -288,7 +299,7 @@ class Host:
             return self._roll_back_late(name, snapshot.revision)
         keys = {key: entry.value.decode() for key, entry in snapshot.entries.items()}
         files = render(name, self.name, step.resource.sources[0][1], keys)
-        content = Content(files, revisions_of(snapshot.entries), snapshot.revision)
+        content = Content(files, revisions_of(snapshot.entries), snapshot.revision, step.version)
         self.member.tracked[name].reconciler.runner.note_rendered(repr(files))
         service = "" if self.is_service_running else "the service does not run"
         if disk.target is None and files == disk.files and not step.force:
@@ -299,6 +310,8 @@ class Host:
             disk.held == (files, content.keys) or (disk.is_held_by_hand and step.is_present)
         ) and not step.force:
             return PassOutcome(HELD, snapshot.revision, error="unhealthy")
+        if is_gated and disk.old_files_fail and self.world.is_outage(disk.files):
+            return PassOutcome(HELD, snapshot.revision, error="unhealthy", verdict=Verdict.SUSPECT)
         if has(files, "invalid"):
             return CheckError("invalid")
         if is_gated and (refusal := (yield from self._acquire(name, snapshot.revision))):
@@ -307,22 +320,41 @@ class Host:
         self.world.ran(self, name, files)
         yield
         while is_gated and (rest_s := self.member.bake(name, STEP_S)) != 0:
-            if rest_s is None:
+            if rest_s is None or self._has_newer_urgent_keys(step):
                 return PassOutcome(WRITTEN, snapshot.revision)
             yield
         disk.target = None
-        if has(files, "bad") and not service and files["a"] not in self.world.mended:
-            disk.held, disk.files = (files, content.keys), disk.current and disk.current.files
+        disk.old_files_fail = is_gated and self.world.is_outage(files)
+        if disk.old_files_fail or (has(files, "bad") and not service and files["a"] not in self.world.mended):
+            disk.current = disk.current and self._with_urgent_keys(step.resource, disk.current)
+            disk.held = () if disk.old_files_fail else (files, content.keys)
+            disk.files = disk.current and disk.current.files
             self.world.rolled_back(self, name)
             if disk.files:
                 self.world.ran(self, name, disk.files)
-            return PassOutcome(ROLLED_BACK, snapshot.revision, error="unhealthy")
+            verdict = Verdict.SUSPECT if disk.old_files_fail else None
+            return PassOutcome(ROLLED_BACK, snapshot.revision, error="unhealthy", verdict=verdict)
         if not has(files, "late"):
             disk.crashes_at = math.inf
         elif disk.crashes_at == math.inf and disk.current:
             disk.before_crash, disk.crashes_at = disk.current, self.world.now + self.world.crash_after_s
         disk.current, disk.held = content, ()
         return PassOutcome(APPLIED, snapshot.revision).with_findings(service=service)
+
+    def _with_urgent_keys(self, resource, old):
+        """The files that a rollback writes."""
+        version = old.version.with_urgent_keys_of(self.member.tracked[resource.name].versions.newest)
+        keys = {key: entry.value.decode() for key, entry in version.entries.items()}
+        files = render(resource.name, self.name, old.files["template"], keys)
+        return (
+            old
+            if files == old.files
+            else Content(files, revisions_of(version.entries), version.revision, version)
+        )
+
+    def _has_newer_urgent_keys(self, step):
+        newest = HostVersion.of(step.resource, self.snapshots[step.resource.name])
+        return not step.version.with_urgent_keys_of(newest).equals(step.version)
 
     def _roll_back_late(self, name, revision):
         """The service has crashed after its apply had ended."""
@@ -372,6 +404,7 @@ class Operator:
 
     def is_applied(self):
         group, stored = self.look()
+        stored.ask_quiet_hosts(group)
         return group.halt is None and not any(find_doubts(group, stored, {}))
 
     def duplicates(self):

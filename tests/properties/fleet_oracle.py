@@ -31,6 +31,8 @@ def render(resource, host, template, keys):
         "a": keys.get(f"/hosts/{host}/app/a", keys.get("/app/a")),
         "b": keys.get(f"{environment_of(host)}/app/b", keys.get("/app/b")),
         "site": site,
+        "leader": keys.get("/app/leader"),
+        "weight": keys.get("/app/weight"),
         "servers": sorted(key for key in keys if key.startswith(f"/app/servers/{site}/")),
         "services": sorted(key for key in keys if key.startswith("/services/")),
     }

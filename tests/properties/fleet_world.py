@@ -92,6 +92,10 @@ class World:
     def shared_layers(self, host):
         return ()
 
+    def is_outage(self, files):
+        """Whether the service fails for a cause that no staged value has a part in."""
+        return False
+
     def unique(self, kind):
         self.count += 1
         return f"{kind} {self.count}"

@@ -6,17 +6,19 @@ import os
 
 import pytest
 
+from etcd_agent.model import definitions, version
 from etcd_agent.rollout.coordinator import driver
 from etcd_agent.rollout.coordinator.rules import extra_canary, failures, undo
 from etcd_agent.rollout.coordinator.rules.admission import Admission
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.slots import assignments_of
-from etcd_agent.rollout.host import known_versions
+from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.own_records import OwnRecords
+from etcd_agent.rollout.host.quiet import StatusPace
 from etcd_fleet.protocol.subtrees import split_urgent
 from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
-from tests.properties import fleet_host
+from tests.properties import fleet_host, fleet_programs
 from tests.properties.fleet_failures import simulate_failures
 from tests.properties.fleet_team import simulate_team
 from tests.properties.fleet_world import simulate
@@ -51,8 +53,8 @@ BUGS = {
     "too many hosts at once": (driver, "assignments_of", one_slot_more),
     "exposed beyond": (Admission, "choose", lambda admission: admission._tally.ready),
     "no files|not back": (LastGoodStore, "_read_copy", lambda *_: None),
-    "torn": (known_versions, "with_urgent_changes", all_urgent_keys),
-    "urgent keys have not arrived": (known_versions, "with_urgent_changes", lambda old, *_: old.entries),
+    "torn": (version, "with_urgent_changes", all_urgent_keys),
+    "urgent keys have not arrived": (version, "with_urgent_changes", lambda old, *_: old.entries),
     "not back after the undo": (
         ResourceState,
         "versions_after_undo",
@@ -99,3 +101,26 @@ def test_each_rule_about_failures_is_missed(owner, rule, replacement, finding, m
     with pytest.raises(AssertionError, match=finding):
         for seed in range(30):
             simulate_failures(seed)
+
+
+@pytest.mark.parametrize("seed", range(SEEDS // 12))
+@pytest.mark.parametrize("story", fleet_programs.STORIES)
+def test_programs_write_keys(story, seed):
+    story(seed)
+
+
+@pytest.mark.parametrize(
+    ("owner", "rule", "answer", "story", "finding"),
+    [
+        (definitions, "automatic_patterns", (), "failovers_come_at_any_time", "failover waits"),
+        (OwnRecords, "note_old_files_fail", None, "the_primary_dies_during_a_bake", "outage"),
+        (Intake, "defers", False, "a_steady_writer_starves_nobody", "starves"),
+        (Intake, "_without_steady", set(), "a_steady_writer_spreads_no_mistake", "a value that is"),
+        (StatusPace, "due_at", 0.0, "heartbeats_cause_no_writes", "answer heartbeats"),
+    ],
+)
+def test_each_rule_about_programs_is_missed(owner, rule, answer, story, finding, monkeypatch):
+    monkeypatch.setattr(owner, rule, lambda *_: answer)
+    with pytest.raises(AssertionError, match=finding):
+        for seed in range(10):
+            getattr(fleet_programs, story)(seed)

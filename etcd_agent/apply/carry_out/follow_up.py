@@ -109,7 +109,12 @@ def check_health(work: Work, seen: Seen) -> PassOutcome | None:
         seen.failure = failure
         return None
     if failing:
-        step = Watch("the service fails its health check, as it did before the change", until_healthy=True)
+        when = (
+            " with the present urgent keys"
+            if current.hash == work.memory.urgent_hash
+            else ", as it did before the change"
+        )
+        step = Watch(f"the service fails its health check{when}", until_healthy=True)
         return watch(work, seen, step).with_findings(unhealthy=str(unhealthy(failing)))
     record = state.record().owing(Owed.NOTHING)
     # Only a unit can still crash within a time to start.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.rules import probation
 from etcd_agent.apply.rules.retries import Now
@@ -35,16 +37,20 @@ def load_new_files(
     state.save(manifest, use_permit(state.record(), permit))
     target = manifest.on_disk
     seen.forget_services()
+    # A host that has waited for its turn has seen the old value work, and may return to it.
+    is_urgent = _is_by_programs(work, manifest) and not (work.urgent and work.urgent.has_taken_turn)
+    work.memory.urgent_hash = target.hash if is_urgent else ""
     try:
-        detail = work.service.load_new_files(manifest)
+        detail = work.service.load_new_files(manifest, is_urgent=is_urgent)
     except BakeInterruptedError:
+        work.memory.interruptions += 1
         # Newer files may now replace these, and a rollback still returns to those before both.
         state.save(manifest.in_phase(Phase.WRITTEN), state.record())
         detail = "the bake time goes on with newer keys"
         return PassOutcome(WRITTEN, target.revision, detail=detail, reloaded=True, hash=target.hash)
     except (ReloadError, HealthError) as error:
         state.save_record(state.record().owing(Owed.RELOAD))
-        seen.failure = Failure(error)
+        seen.failure = Failure(error, is_of_urgent_keys=is_urgent)
         return None
     hold = _accept(work, manifest, applied_at).hold
     return PassOutcome(
@@ -56,17 +62,39 @@ def _accept(work: Work, manifest: Manifest, applied_at: float | None) -> Service
     """End an apply whose files the service has loaded: they become the current ones. Returns the record."""
     loaded, now = work.service.loaded, work.clock()
     record = probation.after_new_files(
-        _after_load(work), manifest, _end_of_probation(loaded, now), work.policy
+        _after_load(work),
+        manifest,
+        _end_of_probation(loaded, now),
+        work.policy,
+        is_urgent=_is_by_programs(work, manifest),
     )
-    return _end_reload(work, manifest.accepted(applied_at or now), record.after_acceptance(manifest.on_disk))
+    return _end_apply(work, manifest, record.after_acceptance(manifest.on_disk), applied_at or now)
+
+
+def _is_by_programs(work: Work, manifest: Manifest) -> bool:
+    """Whether only keys of programs have caused the unfinished apply."""
+    return not work.state.record().is_held_by_hand and bool(
+        work.changed_by_programs(manifest.current, manifest.on_disk)
+    )
+
+
+def _end_apply(work: Work, manifest: Manifest, record: ServiceRecord, applied_at: float) -> ServiceRecord:
+    """Make the new files the current ones. Keys of programs never go back, and leave no generation."""
+    accepted = manifest.accepted(applied_at)
+    if not _is_by_programs(work, manifest):
+        return _end_reload(work, accepted, record)
+    return _end_reload(
+        work, replace(accepted, generation=manifest.generation - 1), record, dropped=manifest.generation
+    )
 
 
 def keep_failed_files(work: Work, error: AgentError) -> None:
     """End an apply with which the service has failed: its files become the current ones, with no way back."""
     is_loaded = isinstance(error, HealthError)
     record = _after_load(work) if is_loaded else work.state.record().owing(Owed.RELOAD)
-    manifest = work.state.manifest().accepted(work.clock())
-    _end_reload(work, manifest, record.after_acceptance(manifest.current).without_probations())
+    manifest = work.state.manifest()
+    work.memory.old_files_fail |= record.do_old_files_fail(manifest.on_disk)
+    _end_apply(work, manifest, record.after_acceptance(manifest.on_disk).without_probations(), work.clock())
     if not is_loaded:
         note_failed_reload(work, error, ReloadFailureKind.RESTART, 1, owed=Owed.RELOAD)
 
@@ -128,12 +156,17 @@ def _end_of_probation(loaded: Loaded, now: float) -> float | None:
     return now + loaded.probation_s if loaded.probation_s else None
 
 
-def _end_reload(work: Work, manifest: Manifest, record: ServiceRecord) -> ServiceRecord:
-    """Store the state after a reload, and remove what only the apply has needed. Returns the record."""
+def _end_reload(work: Work, manifest: Manifest, record: ServiceRecord, *, dropped: int = 0) -> ServiceRecord:
+    """Store the state after a reload, and remove what only the apply has needed. Returns the record.
+
+    ``dropped``: the number of a generation that is not kept.
+    """
     if not record.is_reload_pending and record.owed is not Owed.WITHHELD_RELOAD:
         manifest = manifest.with_changed(())
     record = record.after_check(work.checker.identity(work.resource))
     work.state.save(manifest, record)
     work.state.acls.note(manifest.current.files)
+    if dropped:
+        work.state.generations.remove(dropped)
     work.tidy()
     return record

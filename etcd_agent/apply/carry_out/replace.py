@@ -7,6 +7,7 @@ import logging
 from dataclasses import replace
 from functools import partial
 
+from etcd_agent.apply.carry_out import urgent
 from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
@@ -18,6 +19,7 @@ from etcd_agent.errors import FilesError
 from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, PassOutcome, Snapshot
 from etcd_agent.model.service import Owed
 from etcd_agent.process import workers
+from etcd_fleet.protocol.subtrees import is_urgent
 
 logger = logging.getLogger(__name__)
 
@@ -32,13 +34,28 @@ def replace_files(
     check_and_lock(work, plan, snapshot)
     if work.gate is not None and seen.timing is Timing.LATER:
         return PassOutcome(WAITING, revision, detail="min_interval")
-    if waiting := probe(work, seen, plan, snapshot) or ask_for_slot(work, revision):
+    by_programs = (
+        []
+        if seen.override.is_forced
+        else work.changed_by_programs(work.state.manifest().on_disk, plan.target)
+    )
+    if by_programs:
+        waiting = _admit_urgent(work, seen, plan, snapshot, by_programs)
+    else:
+        waiting = probe(work, seen, plan, snapshot)
+    if waiting := waiting or ask_for_slot(work, revision):
         return waiting
     if step.is_retry:
         # A second attempt must not share the service with another resource's, or it proves nothing.
         until_the_result.enter_context(work.reloads.in_turn(work.resource))
     if work.state.manifest().phase is not Phase.WRITTEN:  # otherwise the service still has its older files
-        work.service.record_baseline(is_old_value_broken=partial(_is_old_value_broken, work, plan))
+        work.memory.interruptions = work.memory.interrupted_checks = 0
+        work.memory.old_files_fail = False
+        work.service.record_baseline(
+            is_urgent=bool(by_programs),
+            tries_health=not by_programs,
+            is_old_value_broken=partial(_is_old_value_broken, work, plan),
+        )
     hold = work.state.record().hold
     if hold is not None and (hold.is_by_hand or hold.is_of(plan.target)):
         hold = None
@@ -76,12 +93,20 @@ def probe(work: Work, seen: Seen, plan: Plan, snapshot: Snapshot) -> PassOutcome
     return None
 
 
+def _admit_urgent(
+    work: Work, seen: Seen, plan: Plan, snapshot: Snapshot, keys: list[str]
+) -> PassOutcome | None:
+    """As ``probe``, for a change of nothing but these keys of programs."""
+    if work.prober is not None:
+        is_certain = all(is_urgent(key, work.resource.urgent_keys) for key in keys)
+        seen.warnings = work.prober.admit_urgent(work.prober.compare(plan, snapshot), is_certain=is_certain)
+    return urgent.await_turn(work, plan, keys)
+
+
 def _is_old_value_broken(work: Work, plan: Plan) -> bool:
     """Whether a target fails that the plan replaces. The service then cannot become healthy by waiting."""
-    if work.prober is None:
-        return False
     current = work.state.manifest().current
-    return bool(work.prober.failures(current, instead_of=plan.target, counts_unproven=True))
+    return work.prober is not None and not work.prober.does_work(current, instead_of=plan.target)
 
 
 def ask_for_slot(work: Work, revision: int) -> PassOutcome | None:
@@ -104,6 +129,12 @@ def swap(work: Work, plan: Plan, hold: Hold | None, *, then: Phase) -> None:
     work.on_swap()
     before, record = state.manifest(), state.record().holding(hold)
     generation = work.swap.save_generation(before, plan)
+    if (
+        work.urgent
+        and work.urgent.version.expects_urgent_keys
+        and not work.changed_by_programs(before.current, plan.target)
+    ):
+        work.urgent.saved.keep(before.current)
     changed = plan.changed
     if record.owed is Owed.RELOAD_AFTER_START:
         # This reload must also cover the files that the start may have missed.

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from etcd_agent.apply.carry_out.load import load_current_files
 from etcd_agent.apply.carry_out.replace import INTERRUPTED
+from etcd_agent.apply.carry_out.urgent import with_present_urgent_keys
 from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.rules.retries import earlier_attempts
 from etcd_agent.apply.rules.seen import Failure
@@ -42,8 +43,27 @@ def probe_old_files(work: Work) -> list[Probe]:
     )
     if work.prober is None or previous is None:
         return []
+    previous = with_present_urgent_keys(work, previous, manifest.on_disk)
     contents = {dest: state.content for dest, state in previous.states.items() if state is not None}
-    return work.prober.failures(previous.content, lambda: contents, instead_of=manifest.on_disk)
+    failures = work.prober.failures(previous.content, lambda: contents, instead_of=manifest.on_disk)
+    work.memory.old_files_fail = bool(failures)
+    return failures
+
+
+def _renew_way_back(work: Work) -> None:
+    """Give the generation of the unfinished apply the present urgent keys, so that they do not go back."""
+    state, manifest = work.state, work.state.manifest()
+    if work.urgent is None or work.urgent.brought_up_to_date(manifest.current, takes_listed=True) is None:
+        return
+    with contextlib.suppress(FilesError):  # The saved files are better than none.
+        saved = state.generations.read(manifest.generation)
+        renewed = with_present_urgent_keys(work, saved, manifest.on_disk)
+        if renewed is not saved:
+            state.generations.save(renewed)
+            changed = tuple(
+                dict.fromkeys((*manifest.changed, *renewed.content.files.keys() - manifest.owned.keys()))
+            )
+            state.save(replace(manifest, current=renewed.content, changed=changed), state.record())
 
 
 def reopen(work: Work) -> bool:
@@ -68,6 +88,7 @@ def roll_back(work: Work, failure: Failure) -> PassOutcome:
     """Restore the files from before the failure and reload. Hold the new ones if they are to blame."""
     if work.state.manifest().phase is Phase.IDLE and not reopen(work):
         raise failure.error
+    _renew_way_back(work)
     state, error, reloading = work.state, failure.error, work.service.reloading
     failed, record = state.manifest(), state.record()
     earlier = earlier_attempts(
@@ -82,6 +103,7 @@ def roll_back(work: Work, failure: Failure) -> PassOutcome:
     state.save(failed.in_phase(Phase.RESTORING), state.record().owing(Owed.RELOAD))
     old_files_work, message = _restore(work, failed, str(error), attempt)
     _note_attempt(work, failed.on_disk, attempt, message, old_files_fail=old_files_work is False)
+    work.memory.old_files_fail = old_files_work is False
 
     baseline = record.baseline
     is_unhealthy = isinstance(error, HealthError)
@@ -99,7 +121,7 @@ def roll_back(work: Work, failure: Failure) -> PassOutcome:
         and reloading is not None
         and reloading.was_interrupted(states),
         ignored_reload=isinstance(error, NoEffectError),
-        may_have_other_cause=have_others_failed,
+        may_have_other_cause=have_others_failed or bool(work.memory.interrupted_checks),
         is_final=attempt > 1 or (failure.is_late and not is_retry_useful),
     )
     return _record_verdict(work, failed, judge(facts), failure, message)

@@ -14,8 +14,10 @@ from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.prober import Prober
 from etcd_agent.apply.service.reloads import Reloads
 from etcd_agent.apply.service.service_watch import ServiceWatch
+from etcd_agent.apply.urgent.keys import UrgentKeys
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import DestinationLocks
+from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.settings import Resource
@@ -47,3 +49,9 @@ class Work:
     clock: Callable[[], float]
     on_swap: Callable[[], None]
     tidy: Callable[[], None]
+    urgent: UrgentKeys | None
+    """None for a pass without keys."""
+
+    def changed_by_programs(self, before: Content, after: Content) -> list[str]:
+        """Return the keys of programs that have changed, if nothing else makes the two contents differ."""
+        return self.urgent.changed_by_programs(before, after) if self.urgent else []

@@ -179,6 +179,8 @@ def _after_failure(situation: Situation, failure: Failure) -> Step:
         return steps.Fail(error)  # it has not tried the files, so their reload stays pending
     if not situation.policy.resource.rollback.enabled:
         return steps.KeepFailedFiles(error) if isinstance(error, HealthError) else steps.FailReload(error)
+    if failure.is_of_urgent_keys:
+        return steps.KeepFailedFiles(_with_reason(error, "urgent keys never go back"))
     if (
         situation.record.do_old_files_fail(situation.manifest.on_disk)
         and not situation.record.is_held_by_hand

@@ -15,12 +15,12 @@ from etcd_agent.model.service import Owed, ServiceState, are_left_alone
 
 
 def after_new_files(
-    record: ServiceRecord, manifest: Manifest, until: float | None, policy: Policy
+    record: ServiceRecord, manifest: Manifest, until: float | None, policy: Policy, *, is_urgent: bool = False
 ) -> ServiceRecord:
     """Return the record with the new files on probation, unless they are proved or have no way back.
 
     ``record`` says what is still owed after the reload. ``until``: if that has restarted a unit, the end of
-    its time to start.
+    its time to start. ``is_urgent``: the files only share the way back of an earlier change on probation.
     """
     target, earlier = manifest.on_disk, record.probations.get(manifest.current.hash)
     if record.after_acceptance(target).is_held_by_hand or not policy.resource.rollback.enabled:
@@ -30,6 +30,8 @@ def after_new_files(
         if target.hash == manifest.current.hash:
             return record.with_probation_until(target, until)
         way_back = None if record.do_old_files_fail(target) else manifest.generation
+        if is_urgent:
+            way_back = earlier.generation if earlier is not None and earlier.until is not None else None
         return record.on_probation(target, way_back, until)
     if earlier is not None and earlier.until is not None:
         # Nothing was restarted, so the process of the earlier change has yet to prove itself.

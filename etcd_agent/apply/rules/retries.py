@@ -96,7 +96,9 @@ def next_try(record: ServiceRecord, target: Content, seen: Seen, policy: Policy,
         if failed_reload is not None and _age_s(failed_reload, now) < _pause_s(policy):
             return Later(attempts.error)
     reason = _postponed(attempts.error, "the service is healthy", policy)
-    return WhenHealthy(reason, or_if_broken=attempts.old_files_fail)
+    # Files that are applied to a broken service have no way back, which a group that undoes failures needs.
+    may_stay = policy.resource.rollout.on_failure != "undo"
+    return WhenHealthy(reason, or_if_broken=attempts.old_files_fail and may_stay)
 
 
 def next_reload(

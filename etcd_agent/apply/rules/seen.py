@@ -30,6 +30,8 @@ class Failure:
     error: AgentError
     is_late: bool = False
     """It did so while no reload was under way: on probation, or while the apply waited for a slot."""
+    is_of_urgent_keys: bool = False
+    """Only keys of programs have changed the files."""
 
 
 @dataclass(frozen=True, slots=True)

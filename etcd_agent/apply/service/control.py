@@ -44,15 +44,20 @@ class Service(Protocol):
         """Return what the service is owed once its files are replaced."""
 
     def record_baseline(
-        self, *, is_urgent: bool = False, is_old_value_broken: Callable[[], bool] = lambda: False
+        self,
+        *,
+        is_urgent: bool = False,
+        tries_health: bool = True,
+        is_old_value_broken: Callable[[], bool] = lambda: False,
     ) -> None:
         """Store which services run and which checks fail, before the files are replaced.
 
         A service that is starting gets its time first, unless the change ``is_urgent`` or replaces a
-        broken value. That question costs a probe, so it is only asked then.
+        broken value. That question costs a probe, so it is only asked then. Without ``tries_health``,
+        no check is run, because none will count against the change.
         """
 
-    def load_new_files(self, manifest: Manifest) -> str:
+    def load_new_files(self, manifest: Manifest, *, is_urgent: bool = False) -> str:
         """Reload with the manifest's target and check health, also for the bake time.
 
         Returns a line for the log. Raises ReloadError, HealthError or BakeInterruptedError.
@@ -83,11 +88,15 @@ class NoService(Service):
         return Owed.RELOAD if record.is_reload_pending else record.owed
 
     def record_baseline(
-        self, *, is_urgent: bool = False, is_old_value_broken: Callable[[], bool] = lambda: False
+        self,
+        *,
+        is_urgent: bool = False,
+        tries_health: bool = True,
+        is_old_value_broken: Callable[[], bool] = lambda: False,
     ) -> None:
         """Do nothing, because no service is observed."""
 
-    def load_new_files(self, manifest: Manifest) -> str:
+    def load_new_files(self, manifest: Manifest, *, is_urgent: bool = False) -> str:
         return "neither checked nor reloaded (sync_only)"
 
     def load_current_files(self, manifest: Manifest) -> str:
@@ -125,7 +134,7 @@ class ManagedService(Service):
         self._sleep = sleep
         self._checks = inspector.health_checks()
         self._new_load = partial(
-            Load, state=state, inspector=inspector, plugins=plugins, reloads=reloads, step=step
+            Load, state=state, inspector=inspector, plugins=plugins, reloads=reloads, step=step, memory=memory
         )
         self._latest: Load | None = None
 
@@ -147,12 +156,16 @@ class ManagedService(Service):
     # Before a change.
 
     def record_baseline(
-        self, *, is_urgent: bool = False, is_old_value_broken: Callable[[], bool] = lambda: False
+        self,
+        *,
+        is_urgent: bool = False,
+        tries_health: bool = True,
+        is_old_value_broken: Callable[[], bool] = lambda: False,
     ) -> None:
         may_wait = not self._inspector.is_booting and not is_urgent
         self._reloads.note_result(self._resource)
         while True:
-            baseline = self._baseline(is_old_value_broken, may_wait=may_wait)
+            baseline = self._baseline(is_old_value_broken, may_wait=may_wait, tries_health=tries_health)
             is_well = not baseline.stopped and not baseline.failing_checks
             if is_well or not may_wait or not self._await_other_resources():
                 break
@@ -168,7 +181,9 @@ class ManagedService(Service):
             has_waited = True
         return has_waited
 
-    def _baseline(self, is_old_value_broken: Callable[[], bool], *, may_wait: bool) -> Baseline:
+    def _baseline(
+        self, is_old_value_broken: Callable[[], bool], *, may_wait: bool, tries_health: bool
+    ) -> Baseline:
         """Observe the services. One that an earlier change has broken still counts as running."""
         manifest, record = self._state.manifest(), self._state.record()
         states, owed = self._inspector.states(manifest.current), record.services_to_bring_back
@@ -186,6 +201,8 @@ class ManagedService(Service):
         stopped = tuple(state.name for state in states if state.name not in running)
         if not self._resource.rollback.enabled or (states and not any(state.is_running for state in states)):
             return Baseline(running, stopped)
+        if not tries_health:
+            return Baseline(running, stopped, record.baseline.failing_checks)
         if may_wait and self._resource.health.configured and self._checks.rest_of_start(states):
             may_wait = not is_old_value_broken()
         failing = set(self._failing_before_change(manifest.current, states, may_wait=may_wait))
@@ -210,14 +227,16 @@ class ManagedService(Service):
 
     # After a change.
 
-    def load_new_files(self, manifest: Manifest) -> str:
+    def load_new_files(self, manifest: Manifest, *, is_urgent: bool = False) -> str:
         keys = changed_keys(manifest.current, manifest.on_disk)
-        return self._begin_load(manifest, keys=keys, is_rollback=False).run(self._gate)
+        return self._begin_load(manifest, keys=keys, is_rollback=False, is_urgent=is_urgent).run(self._gate)
 
     def load_current_files(self, manifest: Manifest) -> str:
         return self._begin_load(manifest, keys=(), is_rollback=True).run(None)
 
-    def _begin_load(self, manifest: Manifest, *, keys: tuple[str, ...], is_rollback: bool) -> Load:
+    def _begin_load(
+        self, manifest: Manifest, *, keys: tuple[str, ...], is_rollback: bool, is_urgent: bool = False
+    ) -> Load:
         """Return the reload of the files on disk, which becomes the latest one of this pass."""
         content, baseline = manifest.on_disk, self._state.record().baseline
         applied = Applied(
@@ -231,7 +250,9 @@ class ManagedService(Service):
             was_running=baseline.running,
             was_stopped=baseline.stopped,
         )
-        self._latest = self._new_load(Reloading(self._inspector.observer, self._resource, applied), content)
+        self._latest = self._new_load(
+            Reloading(self._inspector.observer, self._resource, applied), content, is_urgent=is_urgent
+        )
         return self._latest
 
 

@@ -7,7 +7,9 @@ import logging
 import re
 import time
 from collections.abc import Callable, Collection, Mapping
+from functools import partial
 
+from etcd_agent.apply.service import impatient
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Reloading, States
 from etcd_agent.errors import HealthError
@@ -28,7 +30,8 @@ _RELOAD_ARGUMENT = re.compile(r"[ =]-{0,2}(reload|graceful|(SIG)?(HUP|USR1|USR2)
 class HealthChecks:
     """The checks of ``[health]`` and of all plugins. ``sleep`` waits between two tries.
 
-    ``forced`` gives the names of the checks whose targets are known to fail.
+    ``forced`` gives the names of the checks whose targets are known to fail. ``is_outdated`` tells
+    whether newer urgent keys wait for the pass; None for a resource without such keys.
     """
 
     def __init__(
@@ -38,21 +41,38 @@ class HealthChecks:
         memory: Memory,
         sleep: Callable[[float], None],
         forced: Callable[[], Collection[str]] = tuple,
+        is_outdated: Callable[[], bool] | None = None,
     ) -> None:
         self._resource = resource
         self._plugins = plugins
         self._memory = memory
         self._sleep = sleep
         self._forced = forced
+        self._is_outdated = is_outdated
 
     def failing(self, applied: Applied, *, before_apply: bool = False) -> Failing:
         """Run each check once; ``before_apply``, only those that allow it."""
-        failing = self._plugins.failing_checks(self._resource, applied, before_apply=before_apply)
+        ask: Callable[[], Failing] = partial(
+            self._plugins.failing_checks, self._resource, applied, before_apply=before_apply
+        )
+        if self._is_outdated is not None and (latest := self._memory.failing_checks):
+            ask = partial(impatient.answer_of, ask, self._is_outdated, otherwise=latest)
+        failing = self._memory.failing_checks = ask()
         forced = self._forced() if failing else ()
         return {name: message for name, message in failing.items() if name not in forced}
 
-    def repeat(self, check: Callable[[], Failing], *, retries: int, start_s: float = 0.0) -> Failing:
-        """Call ``check`` until it passes, or until both the retries and the time ``start_s`` are used up."""
+    def repeat(
+        self,
+        check: Callable[[], Failing],
+        *,
+        retries: int,
+        start_s: float = 0.0,
+        gives_way: Callable[[Failing], bool] = bool,
+    ) -> Failing:
+        """Call ``check`` until it passes, or until both the retries and the time ``start_s`` are used up.
+
+        Newer urgent keys end the wait, if ``gives_way`` allows that for the checks that fail.
+        """
         began_s, slept_s = time.monotonic(), 0.0
         interval_s = self._resource.health.interval_s
         for retry in itertools.count():
@@ -71,9 +91,20 @@ class HealthChecks:
                     self._resource.health.retries,
                 )
             pause_s = interval_s if retry < retries else max(interval_s, _LEAST_PAUSE_S)
-            self._sleep(pause_s)
+            if not self._pause(pause_s, is_impatient=gives_way(failing)):
+                break
             slept_s += pause_s
         return failing
+
+    def _pause(self, seconds: float, *, is_impatient: bool) -> bool:
+        """Sleep, and return False if newer urgent keys have ended the sleep."""
+        if self._is_outdated is None or not is_impatient:
+            self._sleep(seconds)
+            return True
+        while seconds > 0 and not self._is_outdated():
+            self._sleep(min(seconds, impatient.STEP_S))
+            seconds -= impatient.STEP_S
+        return seconds <= 0
 
     def time_to_start_after(self, reloading: Reloading) -> float:
         """How long the services may take to become healthy after this reload, in seconds."""

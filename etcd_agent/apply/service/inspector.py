@@ -26,7 +26,8 @@ class Inspector:
     """Asks the plugins about the services of one resource. Each method takes the files that are on disk.
 
     ``last_failing`` has the health checks that failed after this pass's last reload, so that the end of the
-    pass need not wait for them again.
+    pass need not wait for them again. ``is_outdated`` tells whether newer urgent keys wait for the pass, and
+    with ``is_impatient`` they end its waits for health.
     """
 
     def __init__(
@@ -39,6 +40,8 @@ class Inspector:
         observer: Observer,
         startup: Startup,
         sleep: Callable[[float], None],
+        is_outdated: Callable[[], bool],
+        is_impatient: bool,
     ) -> None:
         self._resource = resource
         self._state = state
@@ -47,6 +50,8 @@ class Inspector:
         self._startup = startup
         self._sleep = sleep
         self._last_look: tuple[Applied, States] | None = None
+        self._is_impatient = is_impatient
+        self.is_outdated = is_outdated
         self.observer = observer
         self.last_failing: Failing = {}
 
@@ -55,6 +60,10 @@ class Inspector:
         """Whether the agent has not yet told systemd that it is ready."""
         return not self._startup.is_over
 
+    def end_pass(self) -> None:
+        """Let later questions, which the watch of the services asks, wait for their answers."""
+        self._is_impatient = False
+
     def pause(self, seconds: float) -> None:
         """Wait for a service, which may itself wait until the agent is ready."""
         self._startup.wait(self._resource.name)
@@ -62,7 +71,10 @@ class Inspector:
 
     def health_checks(self, pause: Callable[[float], None] | None = None) -> HealthChecks:
         """Return the resource's health checks. ``pause`` waits between two tries."""
-        return HealthChecks(self._resource, self._plugins, self._memory, pause or self.pause, self._forced)
+        is_outdated = self.is_outdated if self._is_impatient else None
+        return HealthChecks(
+            self._resource, self._plugins, self._memory, pause or self.pause, self._forced, is_outdated
+        )
 
     def _forced(self) -> list[str]:
         """Return the checks of the targets that have worked, and whose probe fails with the files on disk.

@@ -14,6 +14,7 @@ from etcd_agent.apply.rules.loaded import loaded_by
 from etcd_agent.apply.service.hardening import with_remedy
 from etcd_agent.apply.service.health import Failing, unhealthy
 from etcd_agent.apply.service.inspector import Inspector
+from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Reloading, States
 from etcd_agent.apply.service.reloads import Reloads
 from etcd_agent.disk.manifest import Content
@@ -28,10 +29,13 @@ from etcd_agent.systemd.units import Unit
 _BAKE_STEP_S = 0.125
 # systemd calls most units active before they have read a file. Most that refuse one have exited by then.
 _EARLY_EXIT_S = 2.0
+# Urgent keys that never rest must keep a change neither from its bake time nor from its rollback.
+_LEAST_BAKE_S = 1.0
+_MOST_INTERRUPTED_CHECKS = 3
 
 
 class BakeInterruptedError(Exception):
-    """Urgent keys or an undo cannot wait for the end of the bake time."""
+    """Urgent keys or an undo cannot wait for the end of the bake time, or of a failing health check."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +52,10 @@ class Loaded:
 
 
 class Load:
-    """Makes the service load ``content``, once. ``step`` is as ``FileSystem.step``."""
+    """Makes the service load ``content``, once. ``step`` is as ``FileSystem.step``.
+
+    ``is_urgent``: only keys of programs have changed, so no health check counts against the files.
+    """
 
     def __init__(
         self,
@@ -60,7 +67,11 @@ class Load:
         plugins: PluginSet,
         reloads: Reloads,
         step: Callable[[str, str], None],
+        memory: Memory,
+        is_urgent: bool,
     ) -> None:
+        self._memory = memory
+        self._is_urgent = is_urgent
         self.reloading = reloading
         self._resource = reloading.resource
         self._content = content
@@ -72,6 +83,7 @@ class Load:
         self._checks = inspector.health_checks(self._pause)
         self._was_reloaded = state.record().owed is Owed.RESULT
         self._owed = Owed.NOTHING
+        self._baked_s = 0.0
 
     def run(self, gate: Gate | None) -> str:
         """Reload and check health; with a ``gate``, also for the bake time of its group.
@@ -202,14 +214,29 @@ class Load:
             # Right after the reload, all checks get their time: the change may be the cure.
             return baseline.new_failures(failing) if is_baking else failing
 
-        self._checks.repeat(check, retries=self._resource.health.retries, start_s=start_s)
-        self._checks.note_started(states)
+        def is_on_trial(failing: Failing) -> bool:
+            return bool(baseline.new_failures(failing)) and not (
+                self._is_urgent or reloading.applied.rollback
+            )
+
+        def gives_way(failing: Failing) -> bool:
+            return not is_on_trial(failing) or self._memory.interrupted_checks < _MOST_INTERRUPTED_CHECKS
+
+        self._checks.repeat(
+            check, retries=self._resource.health.retries, start_s=start_s, gives_way=gives_way
+        )
         failing = inspector.last_failing
+        if is_on_trial(failing) and gives_way(failing) and inspector.is_outdated():
+            self._memory.interrupted_checks += 1
+            self._note_reloaded()
+            raise BakeInterruptedError
+        self._checks.note_started(states)
         self._owed = reloading.owed(states)
         if failing and self._owed is Owed.NOTHING:
             self._owed = Owed.HEALTH_CHECK
-        if baseline.new_failures(failing):
+        if baseline.new_failures(failing) and not self._is_urgent:
             raise unhealthy(failing)
+        self._memory.healthy_hash = self._content.hash
         baseline = replace(baseline, failing_checks=tuple(sorted(failing)))
         self._state.save_record(self._state.record().with_baseline(baseline))
 
@@ -253,7 +280,10 @@ class Load:
         rest_s = gate.bake(self._resource, baked_s)
         if rest_s != 0:
             self._inspector.forget()
-        if rest_s is None:
+        self._baked_s += baked_s
+        may_give_way = rest_s and (self._baked_s >= _LEAST_BAKE_S or self._memory.interruptions < 2)
+        if rest_s is None or (may_give_way and self._inspector.is_outdated()):
+            self._note_reloaded()
             raise BakeInterruptedError
         return rest_s
 

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from etcd_agent.apply.service.probe_memory import ProbeMemory
+from etcd_agent.disk.record import FailedAttempts, Hold
+from etcd_agent.model.results import Snapshot
 from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
+from etcd_agent.model.version import HostVersion
 
 
 @dataclass(slots=True)
@@ -26,3 +30,25 @@ class Memory:
     """The longest one that a service of the resource has shown."""
     probes: ProbeMemory = field(default_factory=ProbeMemory)
     """The rejected logins, and how long a change has waited."""
+    failing_checks: Mapping[str, str] = field(default_factory=dict)
+    """The answer of the latest health checks."""
+    healthy_hash: str = ""
+    """The files with which the service has last passed its checks after a reload."""
+    old_files_fail: bool = False
+    """At the latest failure, the service has failed with the old value too."""
+
+    # Urgent keys
+    read_newest: Callable[[], Snapshot | None] | None = None
+    """Gives the keys that have arrived during a pass. The main thread replaces it with each change."""
+    newest: HostVersion | None = None
+    """The keys and templates of the latest pass."""
+    failed: tuple[HostVersion, Hold | None, FailedAttempts | None] | None = None
+    """Staged keys that were rolled back. The record knows them by their files, which urgent keys change."""
+    interruptions: int = 0
+    """How often urgent keys have interrupted the unfinished apply."""
+    interrupted_checks: int = 0
+    """How often they did so while a health check failed."""
+    urgent_hash: str = ""
+    """The files of the latest apply that only keys of programs have caused."""
+    has_lost_value: bool = False
+    """That apply has only taken something out of the files."""

@@ -10,6 +10,7 @@ from etcd_agent.model.probe import Probe
 _FORGOTTEN_S = 600.0
 """A rejected login is forgotten when it has not been sent again this long after its pause."""
 _MOST_REJECTED_LOGINS = 3
+_MOST_FAILURES = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +28,8 @@ class ProbeMemory:
     def __init__(self) -> None:
         self.working: set[str] = set()
         """The old targets that still worked when their successors were last rejected."""
+        self.failures: dict[str, Probe] = {}
+        """The latest answers about the targets that have not wholly worked."""
         self._rejections: dict[str, _Rejection] = {}
         self._waits: dict[str, tuple[float, float]] = {}  # the first and the latest failure
 
@@ -45,6 +48,9 @@ class ProbeMemory:
         self._rejections = {
             name: each for name, each in self._rejections.items() if now < each.until + _FORGOTTEN_S
         }
+        self.failures.pop(digest, None)
+        if probe.cause and not probe.is_rejected:
+            self.failures = dict([*self.failures.items(), (digest, probe)][-_MOST_FAILURES:])
         earlier = self._rejections.pop(digest, None)
         if probe.is_rejected:
             count = earlier.count + 1 if earlier else 1

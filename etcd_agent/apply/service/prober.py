@@ -8,7 +8,7 @@ from functools import partial
 
 from etcd_agent.apply.files.plan import Plan, sha256
 from etcd_agent.apply.modes import Override
-from etcd_agent.apply.service import probe_command, probes
+from etcd_agent.apply.service import impatient, probe_command, probes
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.manifest import Content
@@ -57,6 +57,8 @@ class Prober:
     clock: Callable[[], float]
     is_asked_through_store: bool = False
     """Whoever asks may know no password, and must not be able to have one sent somewhere."""
+    is_outdated: Callable[[], bool] | None = None
+    """Tells whether newer urgent keys wait for the pass. They do not wait for a failure to repeat itself."""
 
     def compare(self, plan: Plan, snapshot: Snapshot) -> Comparison:
         """Find the targets of the plan and of the files on disk, without trying any."""
@@ -110,6 +112,29 @@ class Prober:
         new = {name: replace(each, probe=found.get(name)) for name, each in comparison.new.items()}
         self.saved.save(comparison.plan.target.hash, new, keep=comparison.standing.hash)
         return decision.warnings
+
+    def admit_urgent(self, comparison: Comparison, *, is_certain: bool) -> tuple[str, ...]:
+        """As ``admit``, for a change by programs. It waits only if it fails while the old value works.
+
+        ``is_certain``: a plugin knows its keys to state facts, such as the leader, so nothing is tried now.
+        """
+        plan = comparison.plan
+        changed = [] if is_certain else [comparison.new[name] for name in comparison.changed]
+        found = self._try(changed, partial(_contents_of, plan), plan.target.revision)
+        failing = [probe for probe in found.values() if probe.result is ProbeResult.FAILS]
+        self.note_targets(comparison)
+        if failing and self.does_work(comparison.standing, instead_of=plan.target):
+            return self.admit(comparison, Override.GUARDS)
+        known = [probe for name, each in comparison.new.items() if (probe := found.get(name, each.probe))]
+        return probes.decide(known, changed=(), worked=(), is_forced=False).warnings
+
+    def note_targets(self, comparison: Comparison) -> None:
+        """Save the targets of the plan without trying them. The next pass tries those that are new."""
+        self.saved.save(comparison.plan.target.hash, comparison.new, keep=comparison.standing.hash)
+
+    def does_work(self, content: Content, *, instead_of: Content) -> bool:
+        """Whether no target fails that the files on disk have, and the other files lack."""
+        return not self.failures(content, instead_of=instead_of, counts_unproven=True)
 
     def preview(self, comparison: Comparison) -> probes.Decision:
         """Return what ``admit`` would decide about the changed targets, and save nothing."""
@@ -232,7 +257,16 @@ class Prober:
                 found[each.target.name] = rejection
             else:
                 due.append(each)
-        answers = self._ask([each.target for each in due], contents, revision)
+        ask = partial(self._ask, [each.target for each in due], contents, revision)
+        failed = {
+            each.target.name: self.memory.failures[each.digest]
+            for each in due
+            if each.digest in self.memory.failures
+        }
+        if self.is_outdated is not None and due and len(failed) == len(due):
+            answers = impatient.answer_of(ask, self.is_outdated, otherwise=failed)
+        else:
+            answers = ask()
         for each in due:
             name = each.target.name
             found[name] = answers.get(name) or Probe(

@@ -83,7 +83,7 @@ class Coordinator:
         """Become the coordinator if the group has none, or an old one. Returns None otherwise."""
         key = Paths(config.rollout.prefix, config.rollout.group).coordinator
         incumbent = client.get(key)
-        if incumbent is not None and not legacy.ignores_policy(load(Member, incumbent.value)):
+        if incumbent is not None and not legacy.stages_leased_keys(load(Member, incumbent.value)):
             return None
         lease = client.lease(max(1, round(min(_TTL_S, config.rollout.lease_ttl_s, config.report.ttl_s))))
         try:
@@ -179,7 +179,7 @@ class Coordinator:
         self._active.clear()
         self._canaries_to_look_up = set()
         for decision in decisions:
-            if decision.progress.is_open or decision.grants:
+            if decision.progress.is_open or decision.grants or decision.guidance:
                 self._active.add(decision.resource)
             self._canaries_to_look_up.update(decision.canaries_to_look_up)
 

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
-from etcd_agent.rollout.host.version import HostVersion
 from etcd_fleet import legacy
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Exposure

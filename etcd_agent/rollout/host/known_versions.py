@@ -4,32 +4,35 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import partial
 
 from etcd_agent.errors import StoreError
+from etcd_agent.model.definitions import subtrees_of, trigger_key
 from etcd_agent.model.gate import HostFiles
 from etcd_agent.model.results import Snapshot
-from etcd_agent.model.settings import Resource, minimal_ranges
-from etcd_agent.rollout.host.definitions import subtrees_of, template_name, trigger_key, urgent_patterns
-from etcd_agent.rollout.host.version import HostVersion
+from etcd_agent.model.settings import Resource
+from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.version_file import VersionFile
 from etcd_agent.store.apis import is_of_v2, is_same_cluster
 from etcd_fleet.protocol.codes import ApplyKind
 from etcd_fleet.protocol.entries import Entries, Entry, in_subtree, revisions_of
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.subtrees import KeySubtree, overlap, root_of, split_urgent, subtree_of, within
+from etcd_fleet.protocol.subtrees import KeySubtree, overlap, root_of, subtree_of
 from etcd_fleet.protocol.template_names import templates_root
 from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
-from etcd_fleet.state.urgent import KeysAt, with_urgent_changes
+from etcd_fleet.state.urgent import KeysAt
 
 
 class KnownVersions:
     """Finds those versions, and keeps their urgent keys up to date. Methods that read raise EtcdError."""
 
     # ``begin_pass`` sets these.
-    present: HostVersion
+    newest: HostVersion
     """The newest keys with the deployed templates."""
+    named: HostVersion
+    """The version that the host's status names. It is older than ``newest`` while a rollout is pinned."""
+    present: HostVersion
+    """The named version with the newest urgent keys."""
     saved: VersionFile
     _snapshot: Snapshot
 
@@ -58,9 +61,30 @@ class KnownVersions:
         if resource.trigger and trigger_key(resource) not in entries and self.saved.current:
             entries = self.saved.current.entries  # Without its trigger the resource stays as it is.
         self._snapshot = snapshot
-        self.present = HostVersion(
-            resource, template_name(resource), entries, snapshot.revision, seen=snapshot.revisions()
+        self.newest = replace(HostVersion.of(resource, snapshot), entries=entries)
+        saved = self.saved
+        saved.current, saved.target, self.good = (
+            version and version.with_urgency_of(resource)
+            for version in (saved.current, saved.target, self.good)
         )
+
+    def take_newest(self) -> None:
+        """Make the newest keys the present version."""
+        self.named = self.present = self.newest
+
+    def take_up_to(self, revision: int) -> None:
+        """Take no staged key that was written after this revision, unless the host has named it already."""
+        newest, named, present = self.newest, self.named, self.present
+        if revision > named.revision:
+            entries = (
+                None if is_of_v2(self._snapshot) else self.store.history(newest.resource.ranges, revision)
+            )
+            if entries is None:
+                self.take_newest()
+                return
+            named = present = replace(newest, entries=entries, revision=revision, seen=revisions_of(entries))
+        self.present = self.with_present_urgent_keys(replace(present, resource=newest.resource))
+        self.named = named
 
     def see_files(self, files: HostFiles) -> None:
         """Note what is on the disk, and which version that is if the files have changed."""
@@ -71,6 +95,9 @@ class KnownVersions:
         saved.files_hash = files.hash
         if files.hash and saved.target and revisions_of(saved.target.entries) == files.keys:
             saved.current = saved.target
+        elif files.version and saved.current and files.version.equals_except_urgent(saved.current):
+            # A rollback has taken urgent keys along. The history since the former version shows the rest.
+            saved.current = replace(saved.current, entries=files.version.entries)
         else:
             saved.current = None  # For example, after a rollback by hand.
 
@@ -95,6 +122,8 @@ class KnownVersions:
         Their templates are not known, and are assumed to be the given ones.
         """
         files = self.files
+        if files.version is not None:
+            return files.version
         entries: Entries = {
             key: entry
             for key, entry in self.present.entries.items()
@@ -186,7 +215,7 @@ class KnownVersions:
         ):
             good = running  # It has followed the urgent keys, and needs no history for that.
         rollout = state.progress
-        if rollout.is_open and rollout.is_cut and urgent_patterns(resource):
+        if rollout.is_open and rollout.is_cut and (good.has_urgent_keys or self.newest.has_urgent_keys):
             rollout = self.store.read_whole_rollout()
         return self.with_present_urgent_keys(good, rollout if rollout.is_open else None)
 
@@ -245,17 +274,9 @@ class KnownVersions:
 
     def with_present_urgent_keys(self, version: HostVersion, rollout: Progress | None = None) -> HostVersion:
         """Return the version after the urgent changes since its revision; see ``with_urgent_changes``."""
-        present, patterns = self.present, urgent_patterns(version.resource)
-        if not patterns or version.seen == present.seen:
-            return version
-        roots = _common_roots(version.resource, present.resource)  # The agent follows no other keys.
-        seen, now = within(version.seen, roots), within(present.entries, roots)
-        if is_of_v2(self._snapshot):
-            # It has neither transactions nor a history, so all urgent changes count: hide the staged ones.
-            seen = {**split_urgent(seen, patterns).urgent, **revisions_of(split_urgent(now, patterns).staged)}
-        old, new = KeysAt(version.revision, version.entries), KeysAt(present.revision, now)
-        entries = with_urgent_changes(old, seen, new, patterns, partial(self.store.history, roots), rollout)
-        return replace(version, entries=entries, revision=present.revision, seen=present.seen)
+        return version.with_urgent_keys_of(
+            self.newest, self.store.history, rollout, is_v2=is_of_v2(self._snapshot)
+        )
 
     def lacks_urgent_keys(self) -> bool:
         """Whether urgent keys have changed since the files on the disk were rendered."""
@@ -274,7 +295,8 @@ class KnownVersions:
         if not (version.equals_except_urgent(current) and version.equals_except_urgent(on_disk)):
             return ApplyKind.RESTORE
         has_work = files.is_unfinished or not current.equals(version)
-        return ApplyKind.URGENT if has_work and version.resource.rollout.urgent else ApplyKind.REPAIR
+        has_urgent_keys = any(each.has_urgent_keys for each in (version, current, on_disk))
+        return ApplyKind.URGENT if has_work and has_urgent_keys else ApplyKind.REPAIR
 
     def applied_names(self, member: str) -> dict[str, str]:
         """Return the names of the versions that the host runs, by root, for ``HostStatus.applied``."""
@@ -294,21 +316,9 @@ class KnownVersions:
         version, so only those of its urgent keys apply.
         """
         resource, snapshot = self.present.resource, self._snapshot
-        if version is self.present:
+        if version is self.newest:
             return resource, snapshot
         if version.template != self.present.template:
             resource = self.saved.resource_with(version.template, resource) or version.resource
-        urgent_keys = version.entries.keys() - version.staged.keys()
-        schemas = {
-            root: schema
-            for root, schema in snapshot.schemas.items()
-            if any(in_subtree(key, root) for key in urgent_keys)
-        }
-        return resource, replace(snapshot, entries=version.entries, schemas=schemas)
-
-
-def _common_roots(one: Resource, other: Resource) -> tuple[str, ...]:
-    """Return the roots of the keys that both resources follow."""
-    inside_other = within(dict.fromkeys(one.ranges), other.ranges)
-    inside_one = within(dict.fromkeys(other.ranges), one.ranges)
-    return minimal_ranges((*inside_other, *inside_one))
+        checked = version.entries.keys() - (() if version is self.present else version.staged.keys())
+        return resource, snapshot.with_entries(version.entries, checked=checked)

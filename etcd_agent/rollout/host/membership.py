@@ -14,6 +14,7 @@ import zlib
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from etcd_agent.model.definitions import urgent_patterns
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.leases import RenewedLease, revoke_or_let_expire
@@ -28,7 +29,7 @@ from etcd_fleet import legacy
 from etcd_fleet.protocol.codec import dump, load
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
 from etcd_fleet.protocol.paths import Paths
-from etcd_fleet.protocol.records import PROTOCOL, Assignment, Exposure, Force, Grant, Member, Slot
+from etcd_fleet.protocol.records import PROTOCOL, Assignment, Exposure, Force, Grant, Guidance, Member, Slot
 from etcd_fleet.state.batches import batches
 from etcd_fleet.state.last_good import LastGoodStore
 
@@ -119,12 +120,14 @@ class Membership:
     def take_assignment(self, kv: KeyValue | None) -> None:
         """Pass the grants of a new assignment to the resources. None means that it was deleted."""
         assignment = load(Assignment, kv.value) if kv else None
-        if assignment is not None and legacy.ignores_policy(assignment):
+        if assignment is not None and legacy.stages_leased_keys(assignment):
             assignment = None  # This host then stands for election, and replaces that coordinator.
         self.assignment = assignment
         self._assignment_revision = kv.mod_revision if kv else 0
         for name, tracked in self.tracked.items():
             tracked.take_grant(assignment.grants.get(name) if assignment else None)
+            if assignment is not None:  # A pinned rollout stays pinned during an election.
+                tracked.take_guidance(assignment.guidance.get(name, Guidance()))
 
     def distrust_store(self) -> None:
         """Write and read all records again at the next occasion, because the store may have lost them."""
@@ -266,7 +269,7 @@ class Membership:
     def _wake_urgent_dependants(self, name: str) -> None:
         """Start passes of the resources that require this one, so that their urgent keys need not wait."""
         for dependant in self.tracked.values():
-            if name in dependant.resource.requires and dependant.resource.rollout.urgent:
+            if name in dependant.resource.requires and urgent_patterns(dependant.resource):
                 dependant.wake()
 
     # --- writing ---
@@ -278,7 +281,6 @@ class Membership:
 
     def flush(self) -> None:
         """Bring the store up to date, and only then release a slot that is not used. Raises EtcdError."""
-        self._copy_applied_keys()
         try:
             self._write_records()
         except NotFound:  # The lease has expired.
@@ -312,6 +314,9 @@ class Membership:
         """Write what has changed, and join first if needed. After ``leave``, only results are written."""
         if self._lease is None and not self.is_closed:
             self._join()
+        for tracked in self.tracked.values():
+            tracked.plan_status(repeats=self._must_write_all)
+        self._copy_applied_keys()
         lease_id = self._lease.id if self._lease else 0
         writes: list[ops.Operation] = []
         for tracked in self.tracked.values():
@@ -322,9 +327,9 @@ class Membership:
         for batch in batches(writes):
             self.written_revision = self._client.txn(success=batch).revision
         for tracked in self.tracked.values():
-            if self._must_write_all or tracked.publisher.has_new_status:
+            if tracked.publisher.has_new_status:
                 tracked.restart_repeat_timer()
-            tracked.publisher.mark_written()
+            tracked.publisher.mark_written(tracked.versions.files.hash, self._clock())
         self._must_write_all = False
 
     def _join(self) -> None:
@@ -363,13 +368,12 @@ class Membership:
         if self._lease is not None and not self._lease.renew_if_due():
             self._lease = None
         now = self._clock()
-        due_times = []
         for tracked in self.tracked.values():
             is_unanswered = tracked.run_timers(now)
             if is_unanswered:  # Someone may have deleted or overwritten the request.
                 self._must_write_all = True
-            due_times.append(tracked.next_timer(now))
         self.flush()
+        due_times = [tracked.next_timer(now) for tracked in self.tracked.values()]
         due_times += [lease.renew_at for lease in (self.slot.lease, self._lease) if lease]
         return min(due_times, default=math.inf)
 

@@ -10,10 +10,11 @@ from dataclasses import dataclass, replace
 from itertools import combinations
 
 from etcd_agent.errors import ProbeError, StoreError
+from etcd_agent.model.definitions import subtrees_of
 from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, PassOutcome
 from etcd_agent.model.settings import Resource
-from etcd_agent.rollout.host.definitions import subtrees_of
+from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.outcomes import (
     failure_text,
     has_kind,
@@ -21,7 +22,6 @@ from etcd_agent.rollout.host.outcomes import (
     is_change_blamed,
     is_healthy,
 )
-from etcd_agent.rollout.host.version import HostVersion
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState
 from etcd_fleet.protocol.entries import (
@@ -39,7 +39,7 @@ from etcd_fleet.protocol.records import (
     HostStatus,
     Version,
 )
-from etcd_fleet.protocol.subtrees import KeySubtree, subtree_of, version_name
+from etcd_fleet.protocol.subtrees import KeySubtree, root_of, subtree_of, version_name
 
 
 @dataclass(slots=True)
@@ -73,6 +73,8 @@ class OwnRecords:
         self.attempt: GrantInUse | None = None
         self.is_retry_due = False
         """An operator wants another attempt with the present version, although it was rolled back."""
+        self.on_failure = ""
+        """That setting of the group, as of the latest attempt."""
         self._rollout_of_files = 0
         self._has_tried = False
         """Since its start, the agent has made an attempt, rolled back late, or been told to retry."""
@@ -141,6 +143,7 @@ class OwnRecords:
     def begin_attempt(self, grant: Grant, kind: ApplyKind, revision: int) -> None:
         """Note that a step has taken the slot with this grant."""
         self.attempt = GrantInUse(grant, kind, self.status, revision, bake_left_s=grant.bake_s)
+        self.on_failure = grant.on_failure or self.on_failure
         self._has_tried = True
 
     def drop_attempt(self) -> None:
@@ -153,7 +156,7 @@ class OwnRecords:
         """End the attempt, if there is one, and record its failure or the result of its bake."""
         attempt = self.attempt
         self.drop_attempt()
-        if attempt is None:
+        if attempt is None or attempt.kind is ApplyKind.URGENT:
             return
         if attempt.kind is not ApplyKind.REPAIR:
             self._rollout_of_files = attempt.grant.rollout if attempt.kind is ApplyKind.CHANGE else 0
@@ -175,6 +178,11 @@ class OwnRecords:
         )
         self.unwritten_failure = replace(self._failure_of(attempt, result, resource), is_late=True)
         self._has_tried = True
+
+    def note_old_files_fail(self) -> None:
+        """Add to a new failure that the service fails with the old value too, unless no retry is left."""
+        if self.unwritten_failure is not None and self.unwritten_failure.retries:
+            self.unwritten_failure = replace(self.unwritten_failure, old_files_fail=True)
 
     def _failure_of(self, attempt: GrantInUse, result: PassResult, resource: Resource) -> HostFailure:
         """Return the record of a failed attempt."""
@@ -209,7 +217,7 @@ class OwnRecords:
 
     # --- the present version ---
 
-    def begin_pass(self, present: HostVersion, *, is_v2: bool) -> None:
+    def begin_pass(self, present: HostVersion, *, is_v2: bool, has_deferred: bool = False) -> None:
         """Become PENDING for the present version if its staged keys, templates or subtrees are new.
 
         A change of urgent keys alone is named only when the pass ends, so the host keeps state and ticket.
@@ -219,21 +227,30 @@ class OwnRecords:
         is_same = (
             change == status.change
             and present.template == status.template
-            and present.subtrees.keys() == status.subtrees.keys()
+            and set(map(root_of, present.subtrees)) == set(map(root_of, status.subtrees))
         )
         is_store_restored = any(version.revision > present.revision for version in status.subtrees.values())
         if is_same and not is_store_restored:
             return
         self.is_retry_due = False
         self._name_subtrees(present)
-        self.status = replace(self.status, change=change, template=present.template, error="", is_change=True)
+        self.status = replace(
+            self.status,
+            change=change,
+            template=present.template,
+            error="",
+            is_change=True,
+            has_deferred=has_deferred,
+        )
         self.withdraw_request(new_ticket=self.attempt is None)
 
     def _name_subtrees(self, present: HostVersion) -> None:
         """Put the present versions into the status. An unchanged one keeps its revision, to spare a write."""
         subtrees = {}
+        # A subtree's id changes with its first and its last leased key.
+        earlier = {root_of(subtree_id): version for subtree_id, version in self.status.subtrees.items()}
         for subtree_id, new in present.subtrees.items():
-            old = self.status.subtrees.get(subtree_id, Version())
+            old = earlier.get(root_of(subtree_id), Version())
             if old.has_same_keys(new) and old.revision <= new.revision:
                 subtrees[subtree_id] = old
             else:
@@ -306,8 +323,17 @@ class OwnRecords:
         self.status = replace(self.status, restore_error=error)
 
     def note_stale(self, is_stale: bool) -> None:
-        """Say whether a key has changed that no pass has looked at."""
-        self.status = replace(self.status, is_stale=is_stale)
+        """Say whether a key has changed that no pass has looked at.
+
+        A quiet host would say so all the time. Readers compare its versions with the keys, except in v2.
+        """
+        is_needed = not self.status.is_quiet or self.status.is_v2
+        self.status = replace(self.status, is_stale=is_stale and is_needed)
+
+    def note_quiet(self) -> None:
+        """Say that later statuses may come late."""
+        self.status = replace(self.status, is_quiet=True)
+        self.note_stale(self.status.is_stale)
 
 
 def _puts_of(present: HostVersion, changed_keys: Sequence[str]) -> tuple[Change, ...]:

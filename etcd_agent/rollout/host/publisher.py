@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
+from etcd_agent.rollout.host.quiet import News, StatusPace, news_in
 from etcd_client import compare, ops
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.codes import HostState
@@ -25,11 +27,34 @@ class RecordPublisher:
         self._exposure: Exposure | None = None
         self._may_have_failure = True  # An earlier agent on this host may have left one.
         self._copied: Mapping[str, Version] = {}
+        self.has_new_status = False
+        """``plan_status`` has found that the status is to be written now."""
+        self.status_due_at = math.inf
+        """Otherwise, when the status is to be written."""
+        self.refresh = 0
+        """The coordinator's present request for a status; 0 if there is none."""
+        self._answered_refresh = 0
+        self._pace = StatusPace()
+        self._news = News.IMPORTANT
+        self._files_hash = ""
 
-    @property
-    def has_new_status(self) -> bool:
-        """Whether the status differs from the one that was last written."""
-        return self._records.status != self._status
+    def plan_status(self, files_hash: str, now: float, *, is_in_pass: bool, repeats: bool) -> None:
+        """Decide whether the status is written now. Before any delay, the host says that it is quiet."""
+        records, written = self._records, self._status
+        self._news, self.status_due_at = News.IMPORTANT, math.inf
+        is_asked = repeats or self.refresh not in (0, self._answered_refresh)
+        self.has_new_status = is_asked or records.status != written
+        is_awaited = self.refresh or (records.grant is not None and records.grant.last_good)
+        if written is None or is_asked or is_awaited or not self.has_new_status:
+            return
+        self._news = news_in(
+            records.status, written, has_other_files=files_hash != self._files_hash, is_in_pass=is_in_pass
+        )
+        due_at = self._pace.due_at(self._news)
+        if now < due_at and written.is_quiet:
+            self.has_new_status, self.status_due_at = False, due_at
+        elif now < due_at or (records.status.is_stale and not records.status.is_v2 and _has_leases(written)):
+            records.note_quiet()
 
     @property
     def _has_new_keys(self) -> bool:
@@ -54,7 +79,7 @@ class RecordPublisher:
             # An update must not bring back an exposure that the coordinator has cleared meanwhile.
             conditions = [] if records.unwritten_exposure else [compare.mod_revision(key) > 0]
             yield ops.txn(conditions, [ops.put(key, dump(records.exposure))])
-        if lease_id and (repeats_status or self.has_new_status):
+        if lease_id and self.has_new_status:
             status, key_list = shortened(records.status)
             if key_list and (repeats_status or self._has_new_keys):
                 # As a rule another host has written it, and the store need not keep it twice.
@@ -62,7 +87,7 @@ class RecordPublisher:
                 yield ops.txn([compare.missing(key)], [ops.put(key, key_list)])
             yield ops.put(paths.status(self._resource, records.member), dump(status), lease=lease_id)
 
-    def mark_written(self) -> None:
+    def mark_written(self, files_hash: str, now: float) -> None:
         """Note that all pending writes are in the store."""
         records = self._records
         if records.unwritten_failure is not None:
@@ -70,7 +95,9 @@ class RecordPublisher:
         elif self._has_recovered:
             self._may_have_failure = False
         records.unwritten_failure = records.unwritten_exposure = None
-        self._status = records.status
+        if self.has_new_status:
+            self._status, self._files_hash, self._answered_refresh = records.status, files_hash, self.refresh
+            self._pace.note_written(self._news, now)
         self.mark_exposure_written()
 
     def mark_exposure_written(self) -> None:
@@ -84,11 +111,11 @@ class RecordPublisher:
         """
         if self._records.status.state != HostState.DONE or not self.has_new_status:
             return
-        present = versions.present
+        present = versions.named
         uncopied = {
             subtree_id: version
             for subtree_id, version in sorted(present.subtrees.items())
-            if not version.has_same_keys(self._copied.get(subtree_id, Version()))
+            if not version.has_same_lasting_keys(self._copied.get(subtree_id, Version()))
         }
         versions.store.save_copies(uncopied, present.entries)
         self._copied = present.subtrees
@@ -96,3 +123,8 @@ class RecordPublisher:
     def forget_copies(self) -> None:
         """Stop assuming that the store has the copies."""
         self._copied = {}
+
+
+def _has_leases(status: HostStatus) -> bool:
+    """Whether the status names urgent keys with a lease."""
+    return any(version.urgent != version.unleased for version in status.subtrees.values())

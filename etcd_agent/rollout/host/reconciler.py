@@ -13,7 +13,9 @@ from etcd_agent.errors import AgentError, StoreError
 from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, WRITTEN, PassOutcome, Snapshot
 from etcd_agent.model.settings import Resource
+from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.base import BaseFinder, BaseVersion
+from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.outcomes import (
     failure_text,
@@ -25,7 +27,6 @@ from etcd_agent.rollout.host.outcomes import (
 )
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.steps import StepRunner, Steps
-from etcd_agent.rollout.host.version import HostVersion
 from etcd_agent.store.apis import is_of_v2
 from etcd_client import EtcdError
 from etcd_fleet.protocol.codes import ApplyKind, HostState
@@ -44,6 +45,8 @@ class Reconciler:
         self._versions = versions
         self.runner = StepRunner(records, versions, clock)
         self.base_finder = BaseFinder(records, versions)
+        self.intake = Intake()
+        self._clock = clock
         self.unmet_requirements: dict[str, bool] = {}
         """The required resources that lack their present version, each with its ``is_at_base``."""
         self.is_at_base = False
@@ -51,7 +54,7 @@ class Reconciler:
         self.awaits_group = False
         """The resource has files, and is at its base, waits for a slot, or bakes. Its dependants may run."""
         self.is_bake_interrupted = False
-        """Urgent keys or an undo need a new pass, so the running one must stop baking."""
+        """An undo needs a new pass, so the running one must stop baking."""
         self._forced: tuple[HostVersion, bool] | None = None
         """The version of an ``apply --force`` that still waits, and whether that was held by hand then."""
         self._refused: tuple[HostVersion, PassResult] | None = None
@@ -67,7 +70,7 @@ class Reconciler:
             return (yield from self.runner.finish_pending_work(resource))
         try:
             self._versions.begin_pass(resource, snapshot, observe())
-            self._records.begin_pass(self._versions.present, is_v2=is_of_v2(snapshot))
+            self._choose_present(is_v2=is_of_v2(snapshot))
             result = yield from self._reconcile(force)
         except EtcdError as error:
             result = store_error(error, resource)
@@ -79,6 +82,19 @@ class Reconciler:
             return result
         yield from self.runner.finish_pending_work(resource)
         return result
+
+    def _choose_present(self, *, is_v2: bool) -> None:
+        """Make the newest keys the present version, or those of a pinned rollout, and name that version."""
+        records, versions, intake = self._records, self._versions, self.intake
+        is_open = intake.guidance.up_to or records.status.state != HostState.DONE
+        intake.count_writes(versions.newest, records.status.keys if is_open else (), self._clock())
+        has_named = records.status.state != HostState.STARTING
+        had_deferred = has_named and versions.named is not versions.present
+        if has_named and intake.defers(versions.named, versions.newest, records.status.keys, self._clock()):
+            versions.take_up_to(intake.guidance.up_to)
+        else:
+            versions.take_newest()
+        records.begin_pass(versions.named, is_v2=is_v2, has_deferred=had_deferred)
 
     def _reconcile(self, force: bool) -> Steps:
         """Finish an interrupted attempt, go to the base, and try the present version.
@@ -111,6 +127,7 @@ class Reconciler:
             if _ends_postponed(earlier):
                 return self._unless_present_has_failed(earlier[-1])
 
+        had_grant = had_grant or records.may_take_slot
         result = yield from self._try_present(needs_stage=needs_stage, had_grant=had_grant, force=is_forced)
         self._remember(result)
         return result_of_pass(earlier, result)
@@ -130,14 +147,14 @@ class Reconciler:
     def _update_force(self, *, is_ordered: bool) -> bool:
         """Return whether the present version is forced, by this pass's order or by one that still waits.
 
-        A force skips the guards, so it ends with any other value. So it does with a later rollback by hand.
+        A force skips the guards, so it ends with any other staged value, or a later rollback by hand.
         """
         present, is_held = self._versions.present, self._versions.files.is_held_by_hand
         if is_ordered:
             self._forced = (present, is_held)
         elif self._forced is not None:
             version, was_held = self._forced
-            if not version.equals(present) or (is_held and not was_held):
+            if not version.equals_except_urgent(present) or (is_held and not was_held):
                 logger.warning(
                     "%s: apply --force has ended, because of a newer change", present.resource.name
                 )
@@ -180,12 +197,15 @@ class Reconciler:
     def _plan_base(self, base: BaseVersion, needs_stage: bool) -> _Plan:
         """Plan what must not wait for the host's stage: urgent keys, and the way to its base."""
         kind = self._versions.kind_of_step_to(base.version) if base.version else ApplyKind.RESTORE
-        if kind is ApplyKind.RESTORE and not self._records.may_take_slot:
+        has_slot = self._records.may_take_slot and self._records.status.request != ApplyKind.URGENT
+        if kind is ApplyKind.RESTORE and not has_slot:
             yield from self._plan_urgent_keys()  # They must not wait for the slot of the restore either.
         if base.version is None or not needs_stage:
             return  # There is no base, or it is the present version, which comes next anyway.
         if kind is not ApplyKind.RESTORE or self._may_restore(base):
             yield kind, base.version
+        if kind is ApplyKind.RESTORE and has_slot:
+            yield from self._plan_urgent_keys()  # In case the restore has failed.
 
     def _may_restore(self, base: BaseVersion) -> bool:
         """Whether the base is the last good state, and neither a requirement nor a failed try delays it."""
@@ -229,7 +249,7 @@ class Reconciler:
         if has_kind(result, ROLLED_BACK) or (had_grant and failure_text(result, present.resource)):
             yield from self._apply_plan(self._plan_urgent_keys())
         if not has_kind(result, WRITTEN) and records.attempt is None:
-            records.conclude(present, kind, result)
+            records.conclude(self._versions.named, kind, result)
             self.is_at_base = kind is ApplyKind.CHANGE and records.status.state != HostState.DONE
         return result
 
@@ -291,13 +311,15 @@ class Reconciler:
     def _keep_manual_hold(self, needs_stage: bool) -> Steps:
         """Apply only urgent keys, and report the present version as rolled back by hand."""
         earlier = yield from self._apply_plan(self._plan_urgent_keys())
-        if earlier and has_kind(earlier[-1], WRITTEN):
+        if _ends_postponed(earlier):
             return earlier[-1]
         present = self._versions.present
         held = PassOutcome(
             HELD, present.revision, error="rolled back by hand", hash=self._versions.files.hash
         )
-        self._records.conclude(present, ApplyKind.CHANGE if needs_stage else ApplyKind.RESTORE, held)
+        self._records.conclude(
+            self._versions.named, ApplyKind.CHANGE if needs_stage else ApplyKind.RESTORE, held
+        )
         return result_of_pass(earlier, held)
 
 

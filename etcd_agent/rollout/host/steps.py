@@ -10,18 +10,18 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
 
 from etcd_agent.errors import AgentError, StoreError
+from etcd_agent.model.definitions import urgent_patterns
 from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
 from etcd_agent.model.results import PassOutcome
 from etcd_agent.model.settings import Resource
-from etcd_agent.rollout.host.definitions import urgent_patterns
+from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.outcomes import failure_text, is_change_blamed, is_postponed
 from etcd_agent.rollout.host.own_records import OwnRecords
-from etcd_agent.rollout.host.version import HostVersion
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import revisions_of
 from etcd_fleet.protocol.records import Force
-from etcd_fleet.protocol.subtrees import split_urgent, version_name
+from etcd_fleet.protocol.subtrees import is_urgent, version_name
 
 _RESTORE_RETRY_S = 30.0
 """The time from a failed return to the last good state until a pass includes that step again.
@@ -64,6 +64,8 @@ class StepRunner:
         if self.kind in (ApplyKind.FIRST_FILES, ApplyKind.URGENT) or self._records.attempt:
             self.save_target()  # Any other step does so when it takes its slot.
         resource, snapshot = self._versions.inputs_for(version)
+        if on_failure := self._records.on_failure:
+            resource = replace(resource, rollout=replace(resource.rollout, on_failure=on_failure))
         result = yield ApplyStep(
             resource,
             snapshot,
@@ -72,6 +74,7 @@ class StepRunner:
             skips_guards=self._skips_guards(kind, version),
             force=force,
             only_bakes=only_bakes,
+            version=version,
         )
         self._versions.see_files(self.observe())
         if not is_postponed(result):
@@ -97,7 +100,7 @@ class StepRunner:
     def note_rendered(self, files_hash: str) -> None:
         """Tell the records which files the step would write, if it is one of the present version."""
         if self._version is not None and self._version is self._versions.present:
-            self._records.note_rendered(self._version, files_hash)
+            self._records.note_rendered(self._versions.named, files_hash)
 
     def is_covered_by(self, force: Force, revision: int, targets: Sequence[str]) -> bool:
         """Whether a force, written at ``revision``, was meant for the step's version and these targets.
@@ -108,7 +111,7 @@ class StepRunner:
         if self._version is None or not set(targets) <= set(force.targets):
             return False
         versions = filter(None, (self._version, self._versions.saved.current))
-        entries = (entry for version in versions for entry in version.entries.values())
+        entries = (entry for version in versions for entry in version.staged.values())
         is_written_since = any(entry.mod_revision > revision and not entry.leased for entry in entries)
         return not is_written_since and version_name(revisions_of(self._version.staged)) in force.changes
 
@@ -143,6 +146,8 @@ class StepRunner:
         if version is versions.present and kind in (ApplyKind.REPAIR, ApplyKind.URGENT):
             self._record_late_rollback(result)
         records.end_attempt(result, version.resource)
+        if versions.files.old_files_fail:
+            records.note_old_files_fail()
         if not error and versions.is_good(saved.current):
             records.note_back_at_last_good()
         self._record_restore_error(kind, "" if isinstance(result, StoreError) else error)
@@ -156,7 +161,10 @@ class StepRunner:
         if not (isinstance(result, PassOutcome) and result.is_late and is_change_blamed(result)):
             return
         present, restored = self._versions.present, self.observe().keys
-        staged = split_urgent(restored, urgent_patterns(present.resource)).staged
+        patterns, urgent = urgent_patterns(present.resource), present.entries.keys() - present.staged.keys()
+        staged = {
+            key: at for key, at in restored.items() if key not in urgent and not is_urgent(key, patterns)
+        }
         if staged != revisions_of(present.staged) or restored == revisions_of(present.entries):
             self._records.note_late_rollback(result, present.resource)
 

@@ -12,7 +12,7 @@ from etcd_agent.rollout.host.publisher import RecordPublisher
 from etcd_agent.rollout.host.reconciler import Reconciler
 from etcd_fleet.protocol.codes import ApplyKind
 from etcd_fleet.protocol.paths import Paths
-from etcd_fleet.protocol.records import Grant
+from etcd_fleet.protocol.records import Grant, Guidance
 
 CLAIM_S = 15.0
 """A grant that no pass claims in this time is given back, so that it cannot keep a slot from other hosts."""
@@ -44,6 +44,7 @@ class TrackedResource:
         self.wake = wake
         self.is_pass_waiting = False
         """A running pass waits for its grant, and will see it without being woken."""
+        self._is_in_pass = False
         self._clock = clock
         self._claim_by = _NEVER
         self._repeat_at = _NEVER
@@ -66,20 +67,32 @@ class TrackedResource:
         if _announces_other_base(grant, previous) or grant.is_retry or self._has_unseen_answer:
             self.wake()
 
+    def take_guidance(self, guidance: Guidance) -> None:
+        """Take the guidance from a new assignment, and start a pass if that may take other keys."""
+        previous = self.reconciler.intake.guidance
+        self.reconciler.intake.guide(guidance)
+        self.publisher.refresh = guidance.refresh
+        if previous.up_to and (guidance.up_to, guidance.phase) != (previous.up_to, previous.phase):
+            self.wake()
+
+    def plan_status(self, *, repeats: bool) -> None:
+        """Have the publisher decide whether the status is written now."""
+        self.publisher.plan_status(
+            self.versions.files.hash, self._clock(), is_in_pass=self._is_in_pass, repeats=repeats
+        )
+
     @property
     def _has_unseen_answer(self) -> bool:
         """Whether the request is answered, and no pass is there to see that."""
         return self.records.is_waiting and self.records.current_grant is not None and not self.is_pass_waiting
 
     def notice_changed_key(self) -> None:
-        """Start the timer for ``is_stale``, and interrupt a bake if the key can be urgent. Thread-safe."""
+        """Start the timer for ``is_stale``. Thread-safe."""
         self._stale_at = min(self._stale_at, self._clock() + _STALE_S)
-        if self.resource.rollout.urgent:
-            self.reconciler.is_bake_interrupted = True
 
     def begin_pass(self, resource: Resource, *, has_keys: bool) -> None:
         """Take the newest settings, and give the pass time for its checks before it must claim a grant."""
-        self.resource = resource
+        self.resource, self._is_in_pass = resource, True
         if self._claim_by < _NEVER:
             self._claim_by = self._clock() + CLAIM_S + resource.check.timeout_s + resource.probe_limit_s
         if has_keys:
@@ -87,6 +100,7 @@ class TrackedResource:
 
     def end_pass(self, *, has_keys: bool) -> None:
         """Clear ``is_stale`` unless a key has changed during the pass, and stop the timer of a void grant."""
+        self._is_in_pass = False
         if has_keys and self._stale_at == _NEVER:
             self.records.note_stale(False)
         if self.records.current_grant is None:
@@ -115,6 +129,9 @@ class TrackedResource:
         if 0 < runner.retry_restore_at <= now:
             runner.retry_restore_at = 0.0
             self.wake()
+        if now >= self.reconciler.intake.looks_again_at:
+            self.reconciler.intake.looks_again_at = _NEVER
+            self.wake()
         if now < self._repeat_at:
             return False
         self.restart_repeat_timer()
@@ -122,7 +139,13 @@ class TrackedResource:
 
     def next_timer(self, now: float) -> float:
         """Return when the next timer runs out; infinity if none runs."""
-        times = [self._claim_by, self._stale_at, self.reconciler.runner.retry_restore_at]
+        times = [
+            self._claim_by,
+            self._stale_at,
+            self.reconciler.runner.retry_restore_at,
+            self.publisher.status_due_at,
+            self.reconciler.intake.looks_again_at,
+        ]
         if self.records.is_waiting:
             times.append(self._repeat_at)
         return min((time for time in times if time > now), default=_NEVER)

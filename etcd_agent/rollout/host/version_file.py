@@ -8,10 +8,9 @@ import os
 from typing import Any, Protocol
 
 from etcd_agent.disk.files import FileSystem
+from etcd_agent.model.definitions import Definition, definition_of, with_definition
 from etcd_agent.model.settings import Resource
-from etcd_agent.rollout.host.definitions import Definition, definition_of, with_definition
-from etcd_agent.rollout.host.version import HostVersion
-from etcd_fleet.protocol.entries import from_rows, rows_of
+from etcd_agent.model.version import HostVersion
 
 logger = logging.getLogger(__name__)
 
@@ -90,12 +89,8 @@ class VersionFile:
         """Return a saved version, with the other settings of the present resource."""
         if not saved:
             return None
-        return HostVersion(
-            resource=with_definition(present, self._definitions[saved["template"]]),
-            template=saved["template"],
-            entries=from_rows(saved["keys"]),
-            revision=saved["revision"],
-            seen=saved["seen"],
+        return HostVersion.from_document(
+            saved, with_definition(present, self._definitions[saved["template"]])
         )
 
     def resource_with(self, template: str, present: Resource) -> Resource | None:
@@ -114,12 +109,7 @@ class VersionFile:
             known = self._definitions.pop(version.template, {})  # It moves to the end.
             self._definitions[version.template] = known or definition_of(version.resource)
             if self._keeps_values:
-                document[name] = {
-                    "template": version.template,
-                    "keys": rows_of(version.entries),
-                    "revision": version.revision,
-                    "seen": version.seen,
-                }
+                document[name] = version.document()
         self._definitions = dict(list(self._definitions.items())[-_KEPT_DEFINITIONS:])
         document["definitions"] = self._definitions
         content = json.dumps(document, default=str).encode()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcd_agent.model.settings import Resource, Rollout
-from etcd_agent.rollout.host.version import HostVersion
+from etcd_agent.model.version import HostVersion
 from etcd_agent.store.keyspace import View
 from etcd_fleet.protocol.entries import in_subtree
 from etcd_fleet.protocol.subtrees import _begin_alike, by_root, subtree_at

@@ -11,8 +11,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from etcd_agent.fleet import records
+from etcd_agent.model.definitions import subtrees_of
 from etcd_agent.model.settings import Report, Resource, Rollout, Wave
-from etcd_agent.rollout.host.definitions import subtrees_of
 from etcd_client import ops
 from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
 from etcd_fleet.operator.queries import read_group, read_history
@@ -22,6 +22,7 @@ from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.codec import dump, load
 from etcd_fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitReason
+from etcd_fleet.protocol.entries import Entry
 from etcd_fleet.protocol.paths import host_key, resource_key
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import (
@@ -933,7 +934,9 @@ def test_a_subtree_has_the_patterns_that_concern_it():
     up, other = subtrees_of(Resource("a", "", "/p[1]", ("/up", "/x,y"), (), rollout=rollout))
     assert (up.root, other) == ("/p[1]/up", KeySubtree("/p[1]/x,y"))
     assert all(subtree_of(each.id) == each for each in (up, other, KeySubtree("/a", trigger="/a/v")))
-    keys = dict.fromkeys(("/p[1]/up/a/servers/1", "/p[1]/up/a/servers2", "/p[1]/up/a", "/p[1]/up2"), 1)
+    keys = dict.fromkeys(
+        ("/p[1]/up/a/servers/1", "/p[1]/up/a/servers2", "/p[1]/up/a", "/p[1]/up2"), Entry(b"", 1)
+    )
     assert up.version(keys).name == version_name({"/p[1]/up/a/servers2": 1, "/p[1]/up/a": 1})
     assert not is_urgent("/up/a/b/servers", rollout.urgent)
 
@@ -1120,7 +1123,7 @@ def test_the_code_of_a_grant_counts_and_not_its_words(fields, is_rollout_stopped
     world = World(1, Rollout("web"), 1, ("app",))
     member = world.hosts[0].member
     grant = {"ticket": member.tracked["app"].records.status.ticket, **fields}
-    world.client.put(PATHS.assignment(member.id), json.dumps({"protocol": 4, "turns": {"app": grant}}))
+    world.client.put(PATHS.assignment(member.id), json.dumps({"protocol": 5, "turns": {"app": grant}}))
     member.take_assignment(world.client.get(PATHS.assignment(member.id)))
     notice = member.claim("app", 0)
     assert (notice.text, notice.reason.is_rollout_stopped) == (fields["reason"], is_rollout_stopped)

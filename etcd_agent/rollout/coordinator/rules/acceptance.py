@@ -8,8 +8,9 @@ from typing import NamedTuple
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
+from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import Reason, RolloutResult
-from etcd_fleet.protocol.records import MOST_NAMES, Version
+from etcd_fleet.protocol.records import MOST_NAMES, Member, Version
 from etcd_fleet.protocol.subtrees import KeySubtree, root_of
 from etcd_fleet.protocol.template_names import is_templates_root, templates_root
 
@@ -28,22 +29,25 @@ class RunningVersions(NamedTuple):
 def versions_run_by(decision: Decision, members: Iterable[str]) -> RunningVersions:
     """Return what these members run. They must be done with their present versions."""
     newest: dict[str, Version] = {}
+    ranks: dict[str, tuple[bool, bool, int]] = {}
     proven = set()
     for member in sorted(members):
         status = decision.observed.statuses[member]
         for subtree_id, version in status.subtrees.items():
             root = root_of(subtree_id)
-            if root not in newest or _rank(version) > _rank(newest[root]):
-                newest[root] = replace(version, subtree=subtree_id)
+            rank = _rank(version, decision.group.members[member])
+            if root not in newest or rank > ranks[root]:
+                newest[root], ranks[root] = replace(version, subtree=subtree_id), rank
             if root not in status.shadowed and not status.error:
                 proven.add(root)
     changed = {root for root, version in newest.items() if version.name != decision.stored.good_name(root)}
     return RunningVersions(newest, unproven=changed - proven)
 
 
-def _rank(version: Version) -> tuple[bool, int]:
-    """Order the versions of one root: one that names its urgent keys wins, and then the one read last."""
-    return bool(version.urgent), version.revision
+def _rank(version: Version, member: Member) -> tuple[bool, bool, int]:
+    """Order the versions of one root: first what older agents can read, then named urgent keys, then time."""
+    is_of_older_agent = legacy.stages_leased_keys(member) and not legacy.is_old(member)
+    return is_of_older_agent, bool(version.urgent), version.revision
 
 
 def can_finish(decision: Decision, tally: Tally) -> bool:
@@ -135,7 +139,8 @@ def accept(decision: Decision, version: Version, rollout: int = 0) -> None:
     """
     root = root_of(version.subtree)
     good, recorded = decision.stored.good_version(root), decision.stored.last_good.get(root, ())
-    if version.subtree == good.subtree and version.name == good.name and version.urgent in ("", good.urgent):
+    is_same = version.has_same_lasting_keys(good) if version.urgent else version.name == good.name
+    if version.subtree == good.subtree and is_same:
         return
     is_of_new_rollout = rollout not in (0, good.rollout)
     earlier = recorded if is_of_new_rollout else recorded[1:]

@@ -62,6 +62,8 @@ def advance(decision: Decision) -> None:
     if decision.halt is not None:
         failures.obey_halt(decision, decision.halt)
         return
+    if failures.await_service(decision):
+        return
     if request := _valid_promotion(decision):
         _promote(decision, tally, request)
     if decision.progress.is_open:

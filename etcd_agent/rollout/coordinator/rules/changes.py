@@ -14,9 +14,10 @@ from itertools import chain
 
 from etcd_agent.rollout.coordinator.rules.change_list import list_changes
 from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_agent.rollout.coordinator.rules.guidance import note_predecessor
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_fleet.protocol.codes import RolloutPhase, RolloutResult
-from etcd_fleet.protocol.records import MOST_NAMES, Version
+from etcd_fleet.protocol.records import MOST_NAMES
 from etcd_fleet.protocol.subtrees import root_of, within
 from etcd_fleet.protocol.template_names import may_render_differently
 from etcd_fleet.state.group import Group
@@ -76,9 +77,9 @@ def _is_replaced(decision: Decision, asking: Sequence[str]) -> bool:
     # No exposed host can say whether the newer version differs, so the names decide.
     if progress.stage > 0 and not set(progress.templates).issuperset(_listed_templates(observed)):
         return True
+    carried = {(root_of(subtree_id), target.name) for subtree_id, target in progress.targets.items()}
     return any(
-        target.name != progress.targets.get(subtree_id, Version()).name
-        for subtree_id, target in observed.targets.items()
+        (root_of(subtree_id), target.name) not in carried for subtree_id, target in observed.targets.items()
     )
 
 
@@ -158,6 +159,7 @@ def _begin(decision: Decision, asking: Sequence[str]) -> None:
         copies=decision.policy.last_good_prefix,
         now=decision.context.now,
     )
+    note_predecessor(decision, previous, asking)
     # The asking members name the changed keys of their roots anew. Those of other roots must not get lost.
     other_roots = set(map(root_of, previous.targets)) - decision.observed.roots(asking)
     if previous.is_open and other_roots:

@@ -8,7 +8,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from etcd_agent.rollout.coordinator.rules import changes, cleanup, failures, grants, silent_changes, undo
+from etcd_agent.rollout.coordinator.rules import (
+    changes,
+    cleanup,
+    failures,
+    grants,
+    guidance,
+    silent_changes,
+    undo,
+)
 from etcd_agent.rollout.coordinator.rules.advance import advance
 from etcd_agent.rollout.coordinator.rules.decision import Decision, DecisionContext
 from etcd_agent.rollout.coordinator.rules.waves import size_of, stages_of
@@ -34,6 +42,7 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
             silent_changes.accept_without_rollout(decision)
         grants.answer_members(decision)
         cleanup.list_lagging_hosts(decision)
+    guidance.guide_members(decision)
     decision.put_progress()
     cleanup.delete_outdated_records(decision)
     return decision

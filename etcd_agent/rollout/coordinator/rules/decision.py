@@ -13,7 +13,16 @@ from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice
 from etcd_fleet.protocol.key_lists import shortened
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Change, Exposure, Grant, HostFailure, KeyAt, LastGood, Version
+from etcd_fleet.protocol.records import (
+    Change,
+    Exposure,
+    Grant,
+    Guidance,
+    HostFailure,
+    KeyAt,
+    LastGood,
+    Version,
+)
 from etcd_fleet.protocol.subtrees import root_of
 from etcd_fleet.state.group import Group
 
@@ -83,6 +92,8 @@ class Decision:
         """The names of the lists that those writes refer to."""
         self.grants: dict[str, Grant] = {}
         """The grant for each member. ``slots.py`` gives them slots in this order, and defers the rest."""
+        self.guidance: dict[str, Guidance] = {}
+        """The guidance for each member that needs any."""
         self.max_slots = slots_of(self.policy, self.observed.living_count)
         self.canaries_to_look_up: tuple[str, ...] = ()
         """The named canaries that are no members, and whose reports the next decision needs."""
@@ -101,6 +112,15 @@ class Decision:
     def stalled_s(self) -> float:
         """For how long the rollout has made no progress; 0 if this decision has begun it."""
         return 0.0 if self.has_begun_rollout else self.context.stalled_s
+
+    @property
+    def blaming_failures(self) -> list[HostFailure]:
+        """The failures that speak against the change, because the service does not fail without it too.
+
+        A dead host cannot try again, so its failure counts in any case.
+        """
+        living = self.group.living_hosts() if self.failures else set()
+        return [each for each in self.failures.values() if not (each.old_files_fail and each.host in living)]
 
     @property
     def is_halted_by_operator(self) -> bool:

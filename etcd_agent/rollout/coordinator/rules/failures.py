@@ -34,7 +34,7 @@ def update_failures_and_halt(decision: Decision) -> None:
         _sort_out_failures(decision)
     if decision.has_begun_rollout:
         _take_failures_before_renaming(decision)
-    are_too_many = len(decision.failures) > decision.policy.max_failures
+    are_too_many = len(decision.blaming_failures) > decision.policy.max_failures
     if are_too_many and decision.halt is None:
         _halt_group(decision)
     elif not are_too_many and decision.is_halted_by_own_failures:
@@ -115,7 +115,7 @@ def has_rollout_failed(decision: Decision, tally: Tally) -> bool:
         return False  # That halt goes first, so that nothing is undone behind the operator's back.
     if decision.is_halted_by_own_failures:
         return True
-    if not decision.failures:
+    if not decision.blaming_failures:
         return False
     if progress.stage < progress.last_stage:
         return progress.stage == 0 or not tally.tested
@@ -137,6 +137,27 @@ def stop_failed_rollout(decision: Decision, tally: Tally) -> None:
     decision.set_phase(
         RolloutPhase.HALTED, Reason.ROLLED_BACK, f"{text}: {cause.error}", advice=decision.command("undo")
     )
+
+
+def await_service(decision: Decision) -> bool:
+    """Block the rollout, and admit nobody, while a living host fails with the old value too.
+
+    Returns whether it is blocked. The host tries again by itself, and that ends or confirms its failure.
+    """
+    blaming = decision.blaming_failures
+    failing = [each for each in decision.failures.values() if each not in blaming]
+    if not failing:
+        return False
+    text = (
+        f"the service on {failing[0].host} fails with the old value too; "
+        f"the change is tried again when it works: {failing[0].error}"
+    )
+    decision.wait_notice = WaitNotice(WaitReason.BLOCKED, f"blocked: {text}")
+    hosts = sorted(each.host for each in failing)
+    decision.set_phase(
+        RolloutPhase.BLOCKED, Reason.SERVICE_FAILS, text, advice=decision.command("undo"), waiting=hosts
+    )
+    return True
 
 
 def undo_after_late_failures(decision: Decision) -> None:

@@ -56,6 +56,8 @@ def _go_or_wait(decision: Decision, member: str, grant: Grant, *, is_admitted: b
     observed = decision.observed
     request = observed.statuses[member].request
     failure = decision.failures.get(observed.host_of(member))
+    if request == ApplyKind.URGENT:  # It only takes its turn with a restart.
+        return _go(decision, grant, request, in_spite_of_halt=True)
     if member not in observed.up_to_date:
         return grant.deferred(WaitNotice(WaitReason.KEYS, "newer keys have not arrived yet"))
     if failure is not None and not decision.is_halted_by_operator:
@@ -97,5 +99,11 @@ def _go(decision: Decision, grant: Grant, request: str, *, in_spite_of_halt: boo
             bake_s, reload_bake_s = wave.bake_s, None
     halt = decision.group.revision_of(decision.paths.halt) if in_spite_of_halt else 0
     return replace(
-        grant, verdict=GrantVerdict.GO, rollout=rollout, bake_s=bake_s, reload_bake_s=reload_bake_s, halt=halt
+        grant,
+        verdict=GrantVerdict.GO,
+        rollout=rollout,
+        bake_s=bake_s,
+        reload_bake_s=reload_bake_s,
+        halt=halt,
+        on_failure=decision.policy.on_failure,
     )

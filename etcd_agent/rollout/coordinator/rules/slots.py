@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_fleet.protocol.codes import GrantVerdict, WaitNotice, WaitReason
-from etcd_fleet.protocol.records import PROTOCOL, Assignment, Grant
+from etcd_fleet.protocol.records import PROTOCOL, Assignment, Grant, Guidance
 from etcd_fleet.state.group import Group
 
 
@@ -52,10 +52,18 @@ def assignments_of(
         if grant.has_slot and (notice := pool.reserve(member, decisions[resource].max_slots)):
             grant = grant.deferred(notice)
         grants[member][resource] = grant
+    guidance: defaultdict[str, dict[str, Guidance]] = defaultdict(dict)
+    for resource, decision in decisions.items():
+        for member, each in decision.guidance.items():
+            guidance[member][resource] = each
     size = len(group.members).bit_length()
     return {
         member: Assignment(
-            slot=pool.given.get(member, 0), size=size, grants=grants[member], protocol=PROTOCOL
+            slot=pool.given.get(member, 0),
+            size=size,
+            grants=grants[member],
+            protocol=PROTOCOL,
+            guidance=guidance[member],
         )
         for member in group.members
     }

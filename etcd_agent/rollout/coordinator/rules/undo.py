@@ -15,6 +15,7 @@ from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Version
+from etcd_fleet.protocol.subtrees import root_of
 from etcd_fleet.protocol.template_names import is_templates_root, may_render_differently, text_hash
 from etcd_fleet.state.undo_scope import is_undoable, undo_request, undo_targets
 
@@ -247,8 +248,9 @@ def _has_revised_keys(decision: Decision, member: str) -> bool:
         untested_keys &= set(progress.keys)
     if not untested_keys:
         return False
+    by_root = {root_of(subtree_id): target for subtree_id, target in progress.targets.items()}
     for subtree_id, version in status.subtrees.items():
-        undone = progress.targets.get(subtree_id)
+        undone = progress.targets.get(subtree_id) or by_root.get(root_of(subtree_id))  # Ids can change.
         if undone is None or undone.name == version.name or version.since <= progress.undo_revision:
             continue
         # An agent that started after the write only assumes that it changed a file. Others may know better.

@@ -15,7 +15,7 @@ from itertools import product
 from typing import Any
 
 from etcd_agent.model.settings import Resource, Template
-from etcd_fleet.protocol.subtrees import KeySubtree, subtree_at
+from etcd_fleet.protocol.subtrees import LEASED, KeySubtree, subtree_at
 
 Definition = dict[str, Any]
 _SETTINGS = ("prefix", "keys", "trigger", "is_confd", "outside_keys", "layers", "layer_patterns")
@@ -60,6 +60,16 @@ def trigger_key(resource: Resource) -> str:
 
 
 def urgent_patterns(resource: Resource) -> tuple[str, ...]:
+    """Return the absolute patterns of all urgent keys."""
+    return tuple(sorted({*listed_patterns(resource), *automatic_patterns(resource)}))
+
+
+def automatic_patterns(resource: Resource) -> tuple[str, ...]:
+    """Return the patterns of the keys that programs keep up to date. With a trigger, all keys wait for it."""
+    return (*resource.urgent_keys, LEASED) if resource.rollout.auto_urgent and not resource.trigger else ()
+
+
+def listed_patterns(resource: Resource) -> tuple[str, ...]:
     """Return the patterns of ``rollout.urgent`` as absolute ones, for each layer and absolute key."""
     urgent = resource.rollout.urgent
     patterns = [escape(prefix) + pattern for prefix in resource.prefixes for pattern in urgent]
@@ -71,9 +81,9 @@ def urgent_patterns(resource: Resource) -> tuple[str, ...]:
 
 
 def subtrees_of(resource: Resource) -> list[KeySubtree]:
-    """Return the subtrees of keys that the resource follows."""
-    patterns, trigger = urgent_patterns(resource), trigger_key(resource)
-    return [subtree_at(root, patterns, trigger) for root in resource.ranges]
+    """Return the subtrees of keys that the resource follows, without regard to leases."""
+    patterns = tuple(pattern for pattern in urgent_patterns(resource) if pattern != LEASED)
+    return [subtree_at(root, patterns, trigger_key(resource)) for root in resource.ranges]
 
 
 def _digest(value: object) -> str:

@@ -1,0 +1,166 @@
+"""A version that a host can run, with its templates and the values of its keys. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Any
+
+from etcd_agent.model.definitions import automatic_patterns, subtrees_of, template_name, urgent_patterns
+from etcd_agent.model.results import Snapshot
+from etcd_agent.model.settings import Resource, minimal_ranges
+from etcd_fleet.protocol.entries import Entries, Revisions, from_rows, revisions_of, rows_of, values_of
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import Version
+from etcd_fleet.protocol.subtrees import LEASED, KeySubtree, by_root, is_urgent, split_urgent, within
+from etcd_fleet.state.urgent import KeysAt, with_urgent_changes
+
+ReadSubtrees = Callable[[tuple[str, ...], int], Entries | None]
+"""Returns the keys below some roots at a revision; None if that revision cannot be read."""
+
+
+@dataclass(frozen=True)
+class HostVersion:
+    """Everything that a host's files come from. The group's records have only the names of its parts."""
+
+    resource: Resource
+    """The resource with the templates and settings of this version."""
+    template: str
+    """The name of that definition."""
+    entries: Entries
+    revision: int
+    """Its urgent keys are up to date as of this revision."""
+    seen: Revisions
+    """The keys that the store had at that revision. Its staged entries may be older."""
+
+    @classmethod
+    def of(cls, resource: Resource, snapshot: Snapshot) -> HostVersion:
+        """Return the version with exactly the keys of a snapshot."""
+        return cls(
+            resource, template_name(resource), snapshot.entries, snapshot.revision, snapshot.revisions()
+        )
+
+    @classmethod
+    def from_document(cls, saved: Any, resource: Resource) -> HostVersion:
+        """Read what ``document`` has returned. Raises KeyError, TypeError or ValueError."""
+        return cls(resource, saved["template"], from_rows(saved["keys"]), saved["revision"], saved["seen"])
+
+    def document(self) -> dict[str, Any]:
+        """Return all but the resource, in a form that can be saved as JSON."""
+        keys = rows_of(self.entries)
+        return {"template": self.template, "keys": keys, "revision": self.revision, "seen": self.seen}
+
+    @cached_property
+    def subtrees(self) -> dict[str, Version]:
+        """The version of each of its subtrees, by subtree id."""
+        return {
+            subtree.id: subtree.version(self.entries_for(subtree), self.revision)
+            for subtree in map(self._with_leases, subtrees_of(self.resource))
+        }
+
+    def _with_leases(self, subtree: KeySubtree) -> KeySubtree:
+        """Add LEASED to a subtree's patterns only if that matters: earlier releases do not know it."""
+        keys = self.entries_for(subtree) if self.has_urgent_keys else ()
+        if any(key not in self.staged and not is_urgent(key, subtree.urgent) for key in keys):
+            return replace(subtree, urgent=(*subtree.urgent, LEASED))
+        return subtree
+
+    def entries_for(self, subtree: KeySubtree) -> Entries:
+        """Return the entries of a subtree and of its trigger, without a search of all entries."""
+        own = self._by_root[subtree.root] if subtree.root in self._by_root else subtree.select(self.entries)
+        trigger = self.entries.get(subtree.trigger)
+        return own if trigger is None else {**own, subtree.trigger: trigger}
+
+    def staged_in(self, subtree: KeySubtree) -> Entries:
+        """Return the staged entries of a subtree."""
+        own = subtree.select(self.entries_for(subtree))
+        return {key: entry for key, entry in own.items() if key in self.staged}
+
+    @cached_property
+    def _by_root(self) -> Mapping[str, Entries]:
+        return by_root(self.entries, self.resource.ranges)
+
+    @cached_property
+    def staged(self) -> Entries:
+        """Its entries without the urgent ones."""
+        return split_urgent(self.entries, urgent_patterns(self.resource)).staged
+
+    @property
+    def has_urgent_keys(self) -> bool:
+        """Whether any of its entries is urgent."""
+        return len(self.staged) < len(self.entries)
+
+    @property
+    def expects_urgent_keys(self) -> bool:
+        """Whether it has urgent keys, or a pattern that names some."""
+        return bool(self.resource.urgent_keys or self.resource.rollout.urgent) or self.has_urgent_keys
+
+    def with_urgency_of(self, resource: Resource) -> HostVersion:
+        """Return the version with the resource's automatic patterns, which are no part of a definition."""
+        if automatic_patterns(resource) == automatic_patterns(self.resource):
+            return self
+        rollout = replace(self.resource.rollout, auto_urgent=resource.rollout.auto_urgent)
+        return replace(
+            self, resource=replace(self.resource, rollout=rollout, urgent_keys=resource.urgent_keys)
+        )
+
+    def with_urgent_keys_of(
+        self,
+        newest: HostVersion,
+        read: ReadSubtrees = lambda roots, revision: None,
+        rollout: Progress | None = None,
+        *,
+        is_v2: bool = False,
+        patterns: tuple[str, ...] | None = None,
+    ) -> HostVersion:
+        """Return the version after the urgent changes up to ``newest``; see ``with_urgent_changes``.
+
+        ``newest`` has the keys of one revision. ``patterns``: take only these of the urgent keys.
+        """
+        patterns = urgent_patterns(self.resource) if patterns is None else patterns
+        may_have_none = patterns == (LEASED,) and not (self.has_urgent_keys or newest.has_urgent_keys)
+        if not patterns or may_have_none or self.seen == newest.seen:
+            return self
+        seen, now, roots = self.seen, newest.entries, self.resource.ranges
+        if roots != newest.resource.ranges:  # The agent follows no other keys.
+            roots = _common_roots(self.resource, newest.resource)
+            seen, now = within(seen, roots), within(now, roots)
+        if is_v2:
+            # It has neither transactions nor a history, so all urgent changes count: hide the staged ones.
+            urgent = split_urgent({**self.entries, **now}, patterns).urgent
+            seen = {key: revision for key, revision in seen.items() if key in urgent}
+            seen |= revisions_of(split_urgent(now, patterns).staged)
+        old, new = KeysAt(self.revision, self.entries), KeysAt(newest.revision, now)
+        entries = with_urgent_changes(old, seen, new, patterns, lambda at: read(roots, at), rollout)
+        return replace(self, entries=entries, revision=newest.revision, seen=newest.seen)
+
+    @cached_property
+    def _staged_content(self) -> object:
+        """What makes a staged change: the values of the staged keys, or else the revision of the trigger."""
+        if self.resource.trigger and self.subtrees:
+            return [version.name for version in self.subtrees.values()]
+        return values_of(self.staged)
+
+    def equals_except_urgent(self, other: HostVersion) -> bool:
+        """Whether the two differ at most in urgent keys, and in writes of the same values."""
+        return self.template == other.template and self._staged_content == other._staged_content
+
+    def equals(self, other: HostVersion) -> bool:
+        """Whether the two differ at most in writes of the same values."""
+        if not self.equals_except_urgent(other):
+            return False
+        if not (self.has_urgent_keys or other.has_urgent_keys):
+            return True
+        return self.entries == other.entries or values_of(self.entries) == values_of(other.entries)
+
+    def has_same_staged_writes(self, other: HostVersion) -> bool:
+        """Whether no staged key was written between the two versions, and their templates are the same."""
+        return self.template == other.template and self.staged == other.staged
+
+
+def _common_roots(one: Resource, other: Resource) -> tuple[str, ...]:
+    """Return the roots of the keys that both resources follow."""
+    inside_other = within(dict.fromkeys(one.ranges), other.ranges)
+    inside_one = within(dict.fromkeys(other.ranges), one.ranges)
+    return minimal_ranges((*inside_other, *inside_one))

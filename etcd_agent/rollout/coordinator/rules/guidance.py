@@ -1,0 +1,89 @@
+"""Keeps programs that write all the time from starving a rollout, and asks quiet members for their statuses.
+
+A newer write replaces a rollout, because it may be a correction. When hosts have had to begin again, the
+rollout is *pinned*: members leave newer writes for the next rollout. That is only advice. A member that has
+read further, such as a new member, moves the pin for all, so no other rule needs to know of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_fleet.protocol.codes import HostState, RolloutPhase, RolloutResult
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import Guidance
+
+_MOST_REPLACEMENTS = 3
+"""After so many replacements without an exposed host, writes come faster than a canary can get its grant."""
+
+
+def note_predecessor(decision: Decision, previous: Progress, asking: Sequence[str]) -> None:
+    """Record in a new rollout whether its changes have been delayed already."""
+    observed = decision.observed
+    if previous.is_running:
+        decision.progress = replace(
+            decision.progress,
+            replacements=previous.replacements + 1,
+            is_repeated=previous.is_repeated
+            or any(each.rollout == previous.number for each in observed.exposures.values()),
+            is_pinned=previous.is_pinned,
+        )
+    elif previous.result == RolloutResult.COMPLETED and previous.is_pinned:
+        has_waited = any(observed.statuses[member].has_deferred for member in asking)
+        decision.progress = replace(decision.progress, is_pinned=has_waited)
+
+
+def guide_members(decision: Decision) -> None:
+    """Pin the rollout if that is due, and fill ``decision.guidance``."""
+    observed, group = decision.observed, decision.group
+    newest = max((version.revision for version in observed.latest.values()), default=0)
+    for_all = Guidance()
+    if _pin_if_due(decision):
+        phase = RolloutPhase.HALTED if decision.progress.is_undone else decision.progress.state
+        for_all = Guidance(up_to=_pinned_revision(decision), phase=phase)
+    requested = group.revision_of(group.paths.refresh)
+    needs_names = (
+        decision.progress.is_open
+        or bool(observed.new_templates)
+        or any(status.state == HostState.READY for status in observed.statuses.values())
+    )
+    for member, status in observed.statuses.items():
+        refresh = 0
+        if status.is_quiet:
+            if group.revision_of(group.paths.status(decision.resource, member)) < requested:
+                refresh = requested
+            elif needs_names and status.state == HostState.DONE and member not in observed.up_to_date:
+                refresh = newest
+        if refresh or for_all.up_to:
+            decision.guidance[member] = replace(for_all, refresh=refresh)
+
+
+def _pin_if_due(decision: Decision) -> bool:
+    """Pin a repeated rollout, and return whether the members are to leave newer writes alone now.
+
+    While a host still bakes a replaced version, waiting costs nothing, and a burst of writes can end.
+    """
+    progress, observed = decision.progress, decision.observed
+    if not progress.is_open or progress.is_pinned:
+        return progress.is_open
+    if (
+        not progress.is_running
+        or progress.is_undone
+        or any(map(observed.is_changing, observed.exposed_living))
+    ):
+        return False
+    decision.progress = replace(progress, is_pinned=progress.is_repeated)
+    return progress.is_repeated or progress.replacements >= _MOST_REPLACEMENTS
+
+
+def _pinned_revision(decision: Decision) -> int:
+    """Return the earliest revision at which all the newest staged keys were read."""
+    observed = decision.observed
+    first_read = {subtree_id: version.revision for subtree_id, version in observed.targets.items()}
+    for status in observed.statuses.values():
+        for subtree_id, version in status.subtrees.items():
+            if subtree_id in first_read and version.name == observed.latest[subtree_id].name:
+                first_read[subtree_id] = min(version.revision, first_read[subtree_id])
+    return max(first_read.values(), default=0)

@@ -1,0 +1,88 @@
+"""Decides whether a host takes newer staged keys now, or leaves them for the next rollout. Pure.
+
+The coordinator pins a rollout that newer writes keep replacing (``rules/guidance.py``). A person's correction
+must still stop a wrong value, so the host tells corrections from the writes of a steady writer.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+from typing import NamedTuple
+
+from etcd_agent.model.version import HostVersion
+from etcd_fleet.protocol.codes import RolloutPhase
+from etcd_fleet.protocol.entries import Entries, differing_keys, revisions_of
+from etcd_fleet.protocol.records import Guidance
+
+_STEADY_WRITES = 3
+"""A key is *steady* after so many writes, each before the former value has reached all hosts."""
+_FORGOTTEN_S = 300.0
+_REST_S = 30.0
+"""A stopped rollout defers writes only while they keep coming, in case a person has made them after all."""
+
+
+class _Writes(NamedTuple):
+    """How often a key was written in a row, and when last."""
+
+    times: int
+    last_at: float
+
+
+class Intake:
+    """What a host has seen of the writes to one resource."""
+
+    def __init__(self) -> None:
+        self.guidance = Guidance()
+        self.looks_again_at = math.inf
+        """When deferred writes are to be taken, unless further writes follow."""
+        self._writes: dict[str, _Writes] = {}
+        self._deferred: Collection[str] = ()
+        self._last: Entries | None = None
+        self._has_taken_correction = False
+
+    def guide(self, guidance: Guidance) -> None:
+        """Take the coordinator's latest guidance."""
+        self.guidance = guidance
+        if not guidance.up_to:
+            self._has_taken_correction = False
+
+    def count_writes(self, newest: HostVersion, on_their_way: Collection[str], now: float) -> None:
+        """Count the writes since the pass before. ``on_their_way``: the keys of an unfinished rollout."""
+        last, staged = self._last, newest.staged
+        self._last = staged
+        if last is None or last == staged:
+            return
+        self._writes = {key: each for key, each in self._writes.items() if now - each.last_at < _FORGOTTEN_S}
+        unfinished = {*on_their_way, *self._deferred}
+        for key in differing_keys(revisions_of(last), revisions_of(staged)):
+            times = self._writes[key].times if key in self._writes else 0
+            self._writes[key] = _Writes(times + 1 if key in unfinished or times >= _STEADY_WRITES else 1, now)
+
+    def defers(self, named: HostVersion, newest: HostVersion, carried: Collection[str], now: float) -> bool:
+        """Whether the writes between two versions wait. ``carried``: the keys that the rollout changes.
+
+        A running rollout gives way to one correction only, so that no writer can keep it from ending.
+        """
+        self.looks_again_at, self._deferred = math.inf, ()
+        up_to, phase = self.guidance.up_to, self.guidance.phase
+        if not up_to or newest.revision <= max(up_to, named.revision) or newest.template != named.template:
+            return False
+        written = self._deferred = differing_keys(named.staged, newest.staged)
+        if not written or newest.resource.trigger:
+            return False
+        occasional = self._without_steady(written)
+        if phase == RolloutPhase.IN_PROGRESS:
+            if self._has_taken_correction or occasional.isdisjoint(carried):
+                return True
+            self._has_taken_correction = True
+            return False
+        # A steady writer may correct its own failure, but must not send out another writer's again.
+        if occasional or (phase != RolloutPhase.PAUSED and not self._without_steady(carried)):
+            return False
+        rests_at = min(self._writes[key].last_at for key in written) + _REST_S
+        self.looks_again_at = rests_at if now < rests_at else math.inf
+        return now < rests_at
+
+    def _without_steady(self, keys: Collection[str]) -> set[str]:
+        return {key for key in keys if key not in self._writes or self._writes[key].times < _STEADY_WRITES}

@@ -1,0 +1,258 @@
+"""Real agents follow a leader that has a lease, with no setting for it, while people change a password."""
+
+from __future__ import annotations
+
+import re
+import threading
+from contextlib import ExitStack, contextmanager
+
+import pytest
+
+from etcd_client import Client
+from tests.ctl import run_ctl
+from tests.integration.fleet_support import AgentFleet
+from tests.servers import start_server
+from tests.waiting import wait_until
+
+RESOURCE = """
+[resource]
+name = "app"
+keys = ["/app"]
+[[template]]
+contents = "{{{{ getv('/app/leader') }}}} {{{{ getv('/app/password') }}}}{{{{ getv('/app/more', '') }}}}\\n"
+dest = "{host}/app.conf"
+[reload]
+cmd = "cat {host}/app.conf >>{host}/loaded; {folder}/reload {name} {verb}"
+[health]
+cmd = "echo >>{host}/checks; ! grep -f {folder}/down {host}/app.conf"
+interval = "100ms"
+retries = {retries}
+"""
+PROBE = '[probe]\ncmd = "! grep -f {folder}/refused {{{{src}}}}"\n'
+
+
+class Deployment:
+    def __init__(self, stack, folder, *, size=2, in_group=True, verb="", retries=2, more=""):
+        (folder / "hosts").mkdir()
+        self.server = stack.enter_context(start_server("etcd-py", folder))
+        self.fleet = fleet = stack.enter_context(AgentFleet(folder / "hosts", size, [self.server.url]))
+        self.client = stack.enter_context(Client(self.server.url))
+        self.lease = self.client.lease(3600).lease_id
+        for name in fleet.names:
+            host = fleet.folder / name
+            values = {"host": host, "folder": fleet.folder, "name": name, "verb": verb, "retries": retries}
+            (host / "conf.d/app.toml").write_text((RESOURCE + more).format(**values))
+            if not in_group:
+                settings = fleet.config(name).read_text()
+                fleet.config(name).write_text(re.sub(r"(?s)\[rollout\].*?\n\n", "", settings))
+        self.fail("down")
+        self.fail("refused")
+        self.lead("pg1")
+        self.client.put("/app/password", "one")
+        fleet.start(*fleet.names)
+        self.reach(*["pg1 one"] * size)
+        if in_group:
+            self.settle()
+            self.bake("0s")
+
+    def ctl(self, *arguments):
+        return run_ctl(self.server.url, *arguments)
+
+    def bake(self, time):
+        options = ("--bake", time, "--max-concurrent", "1", "--on-failure", "undo")
+        assert self.ctl("group", "set", "web", *options).returncode == 0
+
+    def lead(self, name):
+        self.client.put("/app/leader", name, lease=self.lease)
+
+    def fail(self, file, *words):
+        (self.fleet.folder / "next").write_text("".join(f"{word}\n" for word in words))
+        (self.fleet.folder / "next").rename(self.fleet.folder / file)
+
+    def lines(self, file="loaded", host="h00"):
+        return (self.fleet.folder / host / file).read_text().splitlines()
+
+    def until(self, condition):
+        wait_until(condition, lambda: self.ctl("rollout", "status").stdout + self.fleet.log("h00"))
+
+    def reach(self, *contents):
+        paths = [self.fleet.folder / name / "loaded" for name in self.fleet.names]
+        self.until(
+            lambda: all(
+                path.exists() and path.read_text().endswith(f"{content}\n")
+                for path, content in zip(paths, contents, strict=True)
+            )
+        )
+
+    def show(self, text):
+        self.until(lambda: text in self.ctl("rollout", "status").stdout + self.ctl("fleet").stdout)
+
+    def settle(self):
+        self.until(lambda: self.ctl("rollout", "status", "web", "--wait", "--timeout", "20s").returncode == 0)
+
+    @contextmanager
+    def writing(self, key, lease=0):
+        stop = threading.Event()
+
+        def write():
+            count = 0
+            while not stop.wait(0.3):
+                self.client.put(key, f" {(count := count + 1)}", lease=lease)
+
+        thread = threading.Thread(target=write)
+        thread.start()
+        try:
+            yield
+        finally:
+            stop.set()
+            thread.join(60)
+
+
+@pytest.fixture
+def deploy(tmp_path):
+    with ExitStack() as stack:
+        yield lambda **settings: Deployment(stack, tmp_path, **settings)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_rollback_keeps_the_leader_that_came_during_the_bake(deploy, restarts):
+    world = deploy(more=PROBE)
+    world.bake("1h")
+    world.client.put("/app/password", "two")
+    world.reach("pg1 two", "pg1 one")
+    if restarts:
+        world.fleet.restart("h00")
+    world.fail("refused", "pg1")
+    world.lead("pg2")
+    world.reach("pg2 two", "pg2 one")
+    world.fail("down", "two")
+    world.reach("pg2 one", "pg2 one")
+    world.show("all hosts are in the last good state")
+    world.lead("pg3")
+    world.reach("pg3 one", "pg3 one")
+    leaders = [line.split()[0] for line in world.lines()]
+    assert leaders == sorted(leaders)
+
+
+def test_a_failover_ends_the_wait_for_health(deploy):
+    world = deploy(retries=1000)
+    world.bake("3s")
+    world.client.put("/app/password", "two")
+    world.reach("pg1 two", "pg1 one")
+    world.fail("down", "pg1")
+    world.show("the service fails at present")
+    world.lead("pg2")
+    world.reach("pg2 two", "pg2 two")
+    assert world.lines() == ["pg1 one", "pg1 two", "pg2 two"]
+
+
+@pytest.mark.parametrize("more", ["", PROBE], ids=["health", "probe"])
+def test_an_outage_is_not_blamed_on_the_change(deploy, more):
+    world = deploy(more=more)
+    world.bake("1h")
+    with world.writing("/app/heartbeat", world.lease):
+        world.client.put("/app/password", "two")
+        world.reach("pg1 two", "pg1 one")
+        world.fail("refused", "pg1")
+        world.fail("down", "pg1")
+        world.show("fails with the old value too")
+        world.bake("0s")
+        assert world.lines(host="h01") == ["pg1 one"]
+        world.lead("pg2")
+        world.reach("pg2 two", "pg2 two")
+        world.settle()
+    assert world.lines().count("pg1 two") == 1
+
+
+@pytest.mark.parametrize("in_group", [True, False])
+def test_a_leader_that_fails_stays_and_is_reported(deploy, in_group):
+    world = deploy(size=1, in_group=in_group)
+    world.fail("down", "pg2")
+    world.lead("pg2")
+    world.show("fails its health check with the present urgent keys")
+    world.fail("down")
+    world.show("APPLIED")
+    world.lead("BAD")
+    world.show("urgent keys never go back")
+    world.lead("pg3")
+    world.reach("pg3 one")
+    assert [line for line in world.lines() if "BAD" not in line] == ["pg1 one", "pg2 one", "pg3 one"]
+
+
+@pytest.mark.parametrize("in_group", [True, False])
+@pytest.mark.parametrize(("check", "state"), [("down", "ROLLED_BACK"), ("refused", "WAITING_PROBE")])
+def test_a_stopped_value_neither_stops_a_failover_nor_returns_with_it(deploy, in_group, check, state):
+    world = deploy(size=1, in_group=in_group, more=PROBE)
+    world.fail(check, "typo")
+    world.client.put("/app/password", "typo")
+    world.show(state)
+    before = world.lines()
+    for leader in ("pg2", "pg3"):
+        world.lead(leader)
+        world.reach(f"{leader} one")
+        world.show(state)
+    world.client.put("/app/password", "two")
+    world.reach("pg3 two")
+    assert world.lines() == [*before, "pg2 one", "pg3 one", "pg3 two"]
+
+
+@pytest.mark.parametrize("in_group", [True, False])
+def test_a_rollback_by_hand_takes_back_the_setting_and_not_the_failover(deploy, in_group):
+    world = deploy(size=1, in_group=in_group)
+    assert world.ctl("put", "/app/password", "two", "--wait").returncode == 0
+    world.lead("pg2")
+    world.reach("pg2 two")
+    assert world.fleet.run("h00", "apply", "app").returncode == 0
+    world.fleet.restart("h00")
+    world.until(
+        lambda: world.fleet.log("h00").count("ready") > 1 and world.fleet.run("h00", "status").returncode == 0
+    )
+    world.fleet.run("h00", "rollback", "app")
+    for leader in ("pg3", "pg4"):
+        world.lead(leader)
+        world.reach(f"{leader} one")
+    assert world.lines() == ["pg1 one", "pg1 two", "pg2 two", "pg2 one", "pg3 one", "pg4 one"]
+
+
+def test_hosts_restart_in_turn_for_a_replica_and_at_once_for_a_leader(deploy):
+    world = deploy(verb="restart", more=PROBE)
+    holds = [world.fleet.hold / name for name in world.fleet.names]
+    world.ctl("rollout", "halt", "web")
+    for hold in holds:
+        hold.touch()
+    world.client.put("/app/more", " replica", lease=world.lease)
+    world.show("WAITING_SLOT")
+    for hold in holds:
+        hold.unlink()
+    world.reach("pg1 one replica", "pg1 one replica")
+    world.until(lambda: world.ctl("fleet").stdout.count("APPLIED  ") == 2)
+    assert world.fleet.most_at_once() == 1
+    for hold in holds:
+        hold.touch()
+    world.lead("pg2")
+    world.until(lambda: world.fleet.most_at_once() == 2)
+
+
+def test_one_setting_gives_the_stages_back(deploy):
+    world = deploy(more="[rollout]\nauto_urgent = false\n")
+    world.fail("down", "pg2")
+    world.lead("pg2")
+    world.show("all hosts are in the last good state")
+    assert (world.lines(), world.lines(host="h01")) == (["pg1 one", "pg2 one", "pg1 one"], ["pg1 one"])
+
+
+@pytest.mark.parametrize("has_lease", [False, True])
+def test_changes_have_their_results_while_a_program_keeps_changing_the_file(deploy, has_lease):
+    world = deploy()
+    world.bake("2s")
+    world.fail("down", "typo")
+    with world.writing("/app/more", world.lease if has_lease else 0):
+        waited = world.ctl("put", "/app/password", "two", "--wait", "--timeout", "100s")
+        assert waited.returncode == 0, waited.stdout
+        assert all(" two" in world.fleet.content(name) for name in world.fleet.names)
+        world.client.put("/app/password", "typo")
+        world.show("all hosts are in the last good state")
+        assert world.ctl("rollout", "undo", "web", "--keys").returncode == 0
+        assert world.client.get("/app/password").value == b"two"
+        assert world.ctl("put", "/app/password", "three", "--wait", "--timeout", "100s").returncode == 0
+    assert "typo" not in "".join(world.lines(host="h01"))
