@@ -119,7 +119,9 @@ class Installer:
             case steps.ProbeOldFiles():
                 seen.old_failures = roll_back.probe_old_files(work)
             case steps.AskForSlot():
-                seen.waiting = replacing.ask_for_slot(work, work.state.manifest().on_disk.revision)
+                seen.waiting = replacing.ask_for_slot(
+                    work, work.state.manifest().on_disk.revision, is_repair=seen.is_follow_up
+                )
                 seen.has_slot = seen.waiting is None
             case steps.Save(record):
                 work.state.save_record(record)

@@ -39,11 +39,14 @@ def replace_files(
         if seen.override.is_forced
         else work.changed_by_programs(work.state.manifest().on_disk, plan.target)
     )
+    is_repair = (
+        plan.target.hash == work.state.manifest().current.hash and work.state.manifest().target is None
+    )
     if by_programs:
         waiting = _admit_urgent(work, seen, plan, snapshot, by_programs)
     else:
         waiting = probe(work, seen, plan, snapshot)
-    if waiting := waiting or ask_for_slot(work, revision):
+    if waiting := waiting or ask_for_slot(work, revision, is_repair=is_repair):
         return waiting
     if step.is_retry:
         # A second attempt must not share the service with another resource's, or it proves nothing.
@@ -109,10 +112,13 @@ def _is_old_value_broken(work: Work, plan: Plan) -> bool:
     return work.prober is not None and not work.prober.does_work(current, instead_of=plan.target)
 
 
-def ask_for_slot(work: Work, revision: int) -> PassOutcome | None:
-    """Ask the rollout group. Returns None if this host may change now, otherwise the outcome of the pass."""
+def ask_for_slot(work: Work, revision: int, *, is_repair: bool) -> PassOutcome | None:
+    """Ask the rollout group. Returns None if this host may change now, otherwise the outcome of the pass.
+
+    ``is_repair``: no key calls for the reload, so it needs a slot even in a pass for urgent keys.
+    """
     if work.gate is None:
-        return None
+        return urgent.take_turn(work, revision) if is_repair else None
     with workers.idle():
         notice = work.gate.acquire(work.resource, revision)
     if notice is None:

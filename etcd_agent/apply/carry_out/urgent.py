@@ -27,12 +27,17 @@ def await_turn(work: Work, plan: Plan, changed_keys: Sequence[str]) -> PassOutco
         return None
     if not _needs_restart(work) or not _does_old_value_work(work, plan):
         return None
-    with workers.idle():
-        notice = urgent.take_turn()
-    urgent.has_taken_turn = notice is None
-    if notice is None:
+    return take_turn(work, plan.target.revision)
+
+
+def take_turn(work: Work, revision: int) -> PassOutcome | None:
+    """Take a slot in a pass for urgent keys, which has none. Returns the pass's outcome if none is free."""
+    if work.urgent is None or work.urgent.take_turn is None:
         return None
-    return PassOutcome(WAITING, plan.target.revision, detail=notice.text, wait_reason=notice.reason)
+    with workers.idle():
+        notice = work.urgent.take_turn()
+    work.urgent.has_taken_turn = notice is None
+    return notice and PassOutcome(WAITING, revision, detail=notice.text, wait_reason=notice.reason)
 
 
 def _needs_restart(work: Work) -> bool:

@@ -69,7 +69,7 @@ class Intake:
         if not up_to or newest.revision <= max(up_to, named.revision) or newest.template != named.template:
             return False
         written = self._deferred = differing_keys(named.staged, newest.staged)
-        if not written or newest.resource.trigger:
+        if not written:
             return False
         occasional = self._without_steady(written)
         if phase == RolloutPhase.IN_PROGRESS:

@@ -233,6 +233,20 @@ def test_hosts_restart_in_turn_for_a_replica_and_at_once_for_a_leader(deploy):
     world.until(lambda: world.fleet.most_at_once() == 2)
 
 
+def test_a_heartbeat_lets_no_repair_skip_its_slot(deploy):
+    world = deploy()
+    for name in world.fleet.names:
+        (world.fleet.hold / name).touch()
+        (world.fleet.folder / name / "app.conf").write_text("edited")
+    world.client.put("/app/heartbeat", "1", lease=world.lease)
+    world.show("WAITING_SLOT")
+    for name in world.fleet.names:
+        (world.fleet.hold / name).unlink()
+    world.until(lambda: set(map(world.fleet.content, world.fleet.names)) == {"pg1 one\n"})
+    world.settle()
+    assert world.fleet.most_at_once() == 1
+
+
 def test_one_setting_gives_the_stages_back(deploy):
     world = deploy(more="[rollout]\nauto_urgent = false\n")
     world.fail("down", "pg2")
