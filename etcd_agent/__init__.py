@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from etcd_agent.model.settings import Resource, UpstreamCheck
     from etcd_agent.process import commands, procfs
     from etcd_agent.process.workers import idle
+    from etcd_agent.render import last_known
     from etcd_agent.selinux.domain import labelling_new_files
     from etcd_agent.store.keyspace import View
     from etcd_agent.systemd import units
@@ -60,6 +61,7 @@ __all__ = [
     "hookimpl",
     "idle",
     "labelling_new_files",
+    "last_known",
     "procfs",
     "syntax",
     "tables",
@@ -108,6 +110,7 @@ _PLACES = {
     "procfs": "process.procfs",
     "idle": "process.workers:idle",
     "labelling_new_files": "selinux.domain:labelling_new_files",
+    "last_known": "render.last_known",
     "View": "store.keyspace:View",
     "units": "systemd.units",
     "errors": "errors",

@@ -14,6 +14,7 @@ import hashlib
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import Any
 
 from etcd_agent import RenderError, Resource, Table, View, tables, warn
@@ -26,6 +27,9 @@ from .key_reader import NAME, Reader, host_port
 SETTING = "services"
 _MOST_REASON = 200  # characters: it may quote the value
 _PLAIN_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:-]{0,99}")
+# Each pass reads all registrations several times, and few of them have changed.
+_parse = lru_cache(maxsize=1 << 13)(registry.parse)
+_host_port = lru_cache(maxsize=1 << 13)(host_port)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,9 +71,9 @@ def registrations(view: View, plugin: str) -> Registrations:
                 continue
             address = instances.address_in(key)
             if drain.is_drained(key, address, marks):
-                drained.add(host_port(address))
+                drained.add(_host_port(str(address)))
             elif is_registered:
-                keys[host_port(address)] = view.absolute(key)
+                keys[_host_port(str(address))] = view.absolute(key)
     return Registrations(keys, frozenset(drained))
 
 
@@ -175,22 +179,23 @@ class Instances(Reader):
 
     def is_of_program(self, key: str) -> bool:
         """Whether a key has a lease, lies in the folder of services, or has the form of a registration."""
-        is_shared = bool(self.folder) and key.startswith(f"{self.folder}/")
+        if self.folder and key.startswith(f"{self.folder}/"):
+            return True
         may_be_one = b'"Addr"' in self._view.get_bytes(key)  # That spares parsing all other values.
-        return is_shared or self._view.has_lease(key) or (may_be_one and self.is_registration(key))
+        return self._view.has_lease(key) or (may_be_one and self.is_registration(key))
 
     def address_in(self, key: str) -> Any:
         """The address of a registration or of a server's key. Raises ValueError or RenderError."""
         try:
-            return registry.parse(key, self._view.getv(key), has_lease=self._view.has_lease(key)).address
+            return _parse(key, self._view.getv(key), has_lease=self._view.has_lease(key)).address
         except ValueError:
             return self.fields(key, "address").get("address")
 
     def registered(self, key: str) -> Iterator[Instance]:
         """The instance that the key registers; none if it has no usable address."""
         try:
-            endpoint = registry.parse(key, self._view.getv(key), has_lease=self._view.has_lease(key))
-            if "%" in host_port(endpoint.address):
+            endpoint = _parse(key, self._view.getv(key), has_lease=self._view.has_lease(key))
+            if "%" in _host_port(endpoint.address):
                 raise ValueError("expected an address without %: an interface has no meaning on other hosts")
         except (ValueError, RenderError) as error:
             self._leave_out(key, str(error))

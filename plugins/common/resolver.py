@@ -8,6 +8,7 @@ keeps them in both cases, as the running service would.
 
 from __future__ import annotations
 
+import random
 import socket
 import threading
 import time
@@ -20,6 +21,11 @@ HEADER = b"# Written by etcd-py-agent;"
 # A host name, and not an IPv4 address.
 NAME = r"(?![0-9.]+(?![\w.-]))[A-Za-z0-9_][A-Za-z0-9_.-]*"
 _MOST_THREADS = 32
+_SECOND_CHANCE_S = 0.2
+_MOST_UNANSWERED = 10_000
+
+_unanswered: set[str] = set()
+"""The names for which DNS has failed last. Such a lookup takes seconds, and must not delay each pass."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +61,10 @@ def resolve(
     for name, address in known:
         last.setdefault(name, {})[address] = None
     wanted = sorted(set(names))
-    found = _all_at_once(wanted, timeout_s)
+    doubtful = _unanswered.intersection(wanted)
+    found = _all_at_once([name for name in wanted if name not in doubtful], timeout_s)
+    # In random order, because the time may suffice only for the first names.
+    found |= _all_at_once(random.sample(sorted(doubtful), len(doubtful)), min(timeout_s, _SECOND_CHANCE_S))
     return {name: _answer(found.get(name), tuple(last.get(name, ())), keeps_missing) for name in wanted}
 
 
@@ -87,7 +96,9 @@ def _all_at_once(names: Sequence[str], timeout_s: float) -> dict[str, tuple[str,
 
     def work() -> None:
         while time.monotonic() < deadline_s and (name := next(remaining, None)):
-            found[name] = _addresses(name)
+            answer = found[name] = _addresses(name)
+            if not _is_failure_of_dns(answer):
+                _unanswered.discard(name)  # Also after the deadline, so that the next pass waits for it.
 
     threads = [threading.Thread(target=work, name="resolver", daemon=True) for _ in names[:_MOST_THREADS]]
     for thread in threads:
@@ -95,7 +106,14 @@ def _all_at_once(names: Sequence[str], timeout_s: float) -> dict[str, tuple[str,
     for thread in threads:
         with idle():
             thread.join(max(0.0, deadline_s - time.monotonic()))
+    if len(_unanswered) > _MOST_UNANSWERED:
+        _unanswered.clear()
+    _unanswered.update([name for name in names if _is_failure_of_dns(found.get(name))])
     return dict(found)
+
+
+def _is_failure_of_dns(found: tuple[str, ...] | OSError | None) -> bool:
+    return found is None or (isinstance(found, OSError) and found.errno == socket.EAI_AGAIN)
 
 
 def _addresses(name: str) -> tuple[str, ...] | OSError:

@@ -14,8 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
 
-from etcd_agent import RenderError, View, syntax, warn
-from etcd_agent.render import last_known
+from etcd_agent import RenderError, View, last_known, syntax, warn
 
 from ..common import patroni
 from ..common.extra_lines import Extra, Lines

@@ -2,6 +2,6 @@
 
 import sys
 
-from etcd_agent_plugins.common import patroni
+from ..common import patroni
 
 sys.modules[__name__] = patroni

@@ -1,7 +1,7 @@
 """nginx: sites and proxies for TCP and UDP from keys, checked as a whole, reloaded, and verified.
 
 Attach it with a table ``[plugins.nginx]`` in a resource file and use its template ``src =
-"nginx:http.conf.j2"``. README.md is the manual. The plugin keeps no state: after a crash, the files and /proc
+"nginx:http.conf.j2"``. README.md is the manual. The plugin saves no state: after a crash, the files and /proc
 have all that it needs.
 """
 
@@ -47,6 +47,7 @@ from . import (
     check,
     fields,
     inclusion,
+    instance_health,
     model,
     names,
     process,
@@ -150,17 +151,19 @@ def agent_adapt(
     previous: Mapping[str, bytes],
     snapshot: Snapshot = undefined.NO_KEYS,
 ) -> Adapted | None:
-    """Define the upstreams that only sites name, and resolve host names, so that neither stops nginx."""
+    """Define the upstreams that only sites name, resolve host names, and leave broken instances out."""
     settings = settings_of(resource)
     if settings is None:
         return None
-    adapted = references.adapt(View(resource, snapshot), settings.conf, files, previous)
-    warnings = list(adapted.warnings)
+    view = View(resource, snapshot)
+    resolved = references.adapt(view, settings.conf, files, previous)
+    checked = instance_health.adapt(view, snapshot, settings.conf, {**files, **resolved.files}, previous)
+    adapted, warnings = {**resolved.files, **checked.files}, [*resolved.warnings, *checked.warnings]
     if settings.check:
         warnings += (each.message for each in inclusion.unread(settings.conf, files))
-        if all(previous.get(dest) == each for dest, each in {**files, **adapted.files}.items()):
+        if all(previous.get(dest) == each for dest, each in {**files, **adapted}.items()):
             warnings += _unloaded_edits(settings, files)  # otherwise a reload follows
-    return Adapted(adapted.files, tuple(warnings))
+    return Adapted(adapted, tuple(warnings))
 
 
 def _unloaded_edits(settings: Settings, files: Mapping[str, bytes]) -> list[str]:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from etcd_agent import CheckError
+from etcd_agent import CheckError, Resource, UpstreamCheck
 
 from ..common import resolver
 from . import fields
@@ -36,6 +36,16 @@ def servers_key(content: bytes) -> str | None:
     """For a file of the template ``servers.inc``, the key of its upstream."""
     found = _SERVERS.match(content) if content.startswith(resolver.HEADER) else None
     return os.fsdecode(found[1]) if found else None
+
+
+def files_of_checks(resource: Resource, files: Mapping[str, bytes]) -> dict[UpstreamCheck, str]:
+    """For each check of ``[health.upstreams]``, the destination among ``files`` that has its servers."""
+    dests = {servers_key(content): dest for dest, content in files.items()}
+    return {
+        check: dest
+        for check in resource.health.upstreams
+        if (dest := dests.get(f"{fields.FOLDERS['http']}/{check.upstream}"))
+    }
 
 
 def require_loadable(conf: str, files: Mapping[str, bytes]) -> None:

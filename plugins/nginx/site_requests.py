@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from urllib.parse import quote
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from urllib.parse import quote, unquote, urlsplit
 
 from etcd_agent import UpstreamCheck
 
@@ -22,6 +23,7 @@ _LISTEN = re.compile(
     r"(?P<host>\[[0-9A-Fa-f.]*(?::[0-9A-Fa-f.]*){2,7}\]|\*|[\w.-]+)(?::(?P<port>[0-9]{1,5}))?"
 )
 _LOCATION = re.compile(r"(=|\^~|~\*|~|) ?(.*)", re.DOTALL)
+_PROXIED = re.compile(r"(?P<scheme>https?)://(?P<upstream>[^/$]+)(?P<path>/.*)?")
 _HOST_NAME = re.compile(r"[A-Za-z0-9][\w.-]*", re.ASCII)
 _FIXED_START = re.compile(r"\^(/[\w/-]*)")
 _ANY_IPV4, _ANY_IPV6 = "0.0.0.0", "[::]"
@@ -58,6 +60,14 @@ def by_upstream(configuration: Configuration) -> dict[str, list[UpstreamCheck]]:
         name: list(dict.fromkeys(check for _, check in sorted(pairs, key=lambda pair: len(pair[0]))))
         for name, pairs in found.items()
     }
+
+
+def passed_on(
+    configuration: Configuration, checks: Iterable[UpstreamCheck]
+) -> dict[UpstreamCheck, UpstreamCheck]:
+    """Return each check with the scheme, path and Host that the servers get, if they speak HTTP."""
+    sites = _Sites(configuration)
+    return {check: request for check in checks if (request := sites.passed_on(check))}
 
 
 class _Sites:
@@ -184,6 +194,33 @@ class _Sites:
         if is_allowed and self._words(around, "satisfy") == ["any"]:
             return False
         return has_login or ("all" in self._words(around, "deny") and not is_allowed)
+
+    def passed_on(self, check: UpstreamCheck) -> UpstreamCheck | None:
+        """Return the request that ``proxy_pass`` makes of a check; None if no such line gets the check."""
+        url = urlsplit(check.http)
+        path, host = unquote(url.path or "/"), check.host or url.hostname or ""
+        for server in (*self._by_name.get(host, ()), *(listener.server for listener in self.listeners)):
+            line = self.pass_for(server, path)
+            target = _PROXIED.match(line.arguments[0]) if line and line.name == "proxy_pass" else None
+            if line is None or target is None or target["upstream"].lower() != check.upstream.lower():
+                continue
+            if target["path"] and "$" not in line.arguments[0]:
+                path = target["path"] + path.removeprefix(_pattern_of(line.blocks[-1])[1])
+            words = self._words(line.blocks, "proxy_set_header")
+            headers = dict(zip(map(str.lower, words[::2]), words[1::2], strict=False))
+            sent = headers.get("host", "$proxy_host").replace("$proxy_host", target["upstream"])
+            passed = url._replace(scheme=target["scheme"], netloc=check.upstream, path=quote(path))
+            return replace(check, http=passed.geturl(), host=host if "$" in sent else sent)
+        return None
+
+    @cached_property
+    def _by_name(self) -> dict[str, list[Directive]]:
+        """The ``server`` blocks that have each name."""
+        found: dict[str, list[Directive]] = defaultdict(list)
+        for listener in self.listeners:
+            for name in self._words([listener.server], "server_name"):
+                found[name].append(listener.server)
+        return found
 
     def statuses_of_limits(self, passing: Directive) -> tuple[int, ...]:
         """Return the statuses from 500 with which nginx refuses too many requests here."""

@@ -13,6 +13,7 @@ from ..common import registered, upstreams
 from . import fields
 from .blocks import NO_SERVER
 from .configuration import Configuration, Directive
+from .instance_health import LEFT_OUT
 
 # ``names.py`` writes it after a server whose name it has replaced.
 _NAME_COMMENT = re.compile(r" # (\S+:\d+)(?: does not resolve)?$", re.MULTILINE)
@@ -61,7 +62,7 @@ def _servers(body: Sequence[Directive]) -> dict[str, list[str]]:
         if comment and address == NO_SERVER:
             if options.count("down") == 1:  # A second one is the key's.
                 servers.setdefault(comment[1], [])
-        elif "down" not in options:
+        elif "down" not in options or line.file.text.endswith(LEFT_OUT, 0, line.statement.start):
             has_port = address.startswith("unix:") or re.search(r":\d+\Z", address)
             servers.setdefault(comment[1] if comment else address, []).append(
                 address if has_port else f"{address}:80"

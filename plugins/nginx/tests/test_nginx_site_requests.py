@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from etcd_agent import UpstreamCheck
 from etcd_agent.config import converters
 from tests.plugin_support import plugin_module
 
@@ -106,3 +107,21 @@ def test_any_site_gives_only_urls_that_the_agent_accepts(lines: list[tuple[str, 
     text = " ".join(f"{name} {' '.join(words)} {ends.get(name, ';')}" for name, words in lines)
     for check in checks_of(f"server {{ {text} {ROOT} }}"):
         assert converters.url(check.http)
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        (PASS, ["http://app/a/b?c (Host: app)"]),
+        ("proxy_pass https://app/v1/; proxy_set_header host $host;", ["https://app/v1/b?c (Host: shop)"]),
+        ("proxy_pass http://app$request_uri; proxy_set_header Host own;", ["http://app/a/b?c (Host: own)"]),
+        ("fastcgi_pass app;", []),
+        ("proxy_pass http://other;", []),
+    ],
+)
+def test_the_request_that_a_server_gets(tmp_path: Path, lines: str, expected: list[str]) -> None:
+    (tmp_path / "conf").write_text(f"http {{ server {{ location /a/ {{ {lines} }} }} }}")
+    configuration = plugin_module("nginx").Configuration(f"{tmp_path}/conf")
+    check = UpstreamCheck("app", "http://127.0.0.1:81/a/b?c", "shop")
+    found = plugin_module("nginx.site_requests").passed_on(configuration, [check])
+    assert list(map(str, found.values())) == expected

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import subprocess
+import threading
 import tomllib
 from collections.abc import Iterator
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -216,3 +219,70 @@ def test_upgrade_adds_the_checks_of_adopted_upstreams_and_adopts_no_other(web: W
     assert (status, web.health()) == (0, checks) and "no health check for upstream down" in said
     assert (web.folder / "sites/later").read_text() == later
     assert web.adopt("--undo", "--yes")[0] == 0 and not web.resource.exists()
+
+
+@contextmanager
+def instance(web: Web, key: str, status: int) -> Iterator[Any]:
+    """Register a server that answers with its attribute ``status``."""
+
+    class Page(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(server.status)
+            self.end_headers()
+
+        def log_message(self, *_: Any) -> None:
+            return
+
+    server: Any = ThreadingHTTPServer(("127.0.0.1", free_ports(1)[0]), Page)
+    server.status = status
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    web.client.put(f"/services/{key}", f"127.0.0.1:{server.server_port}")
+    try:
+        yield server
+    finally:
+        server.shutdown()
+        server.server_close()
+
+
+@pytest.mark.parametrize("has_fixed_server", [False, True])
+def test_a_broken_instance_affects_only_itself(web: Web, has_fixed_server: bool) -> None:
+    def await_answers(*statuses: int) -> None:
+        expected = {*statuses, *[200] * has_fixed_server}
+        wait_until(lambda: {web.status_of("shop") for _ in range(9)} == expected, web.agent.tail)
+
+    def change_another_upstream(status: int) -> None:
+        web.client.put("/demo/nginx/upstreams/tls/servers/1", web.backends[status])
+        code, said = web.command("apply", "nginx")
+        assert code == 0, said
+
+    def await_warning(text: str) -> None:
+        wait_until(lambda: text in str(web.agent.status("nginx")["warnings"]), web.agent.tail)
+
+    with instance(web, "shop/a", 202) as first:
+        assert web.adopt("--yes", "--services", "/services")[0] == 0
+        if not has_fixed_server:
+            web.client.delete_prefix("/demo/nginx/upstreams/shop/")
+        web.agent.start()
+        await_answers(202)
+        web.agent.wait_status("nginx", state="APPLIED")
+        with instance(web, "shop/b", 500) as second:
+            await_warning("/services/shop/b is left out")
+            await_answers(202)
+            second.status = 203
+            await_answers(202, 203)
+
+            first.status = 500
+            change_another_upstream(201)
+            wait_until(
+                lambda: web.command("apply", "nginx")[0] or "shop/a is" in web.agent.log, web.agent.tail
+            )
+            await_warning("/services/shop/a is left out")
+            await_answers(203)
+
+            web.client.delete("/services/shop/b")
+            await_answers(200 if has_fixed_server else 500)  # The last server stays.
+            change_another_upstream(302)
+    web.client.delete("/services/shop/a")
+    await_answers(200 if has_fixed_server else 502)
+    change_another_upstream(404)
+    assert "rolled back" not in web.agent.log

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from etcd_client.registry import dump
+from tests.limits import expiring
 from tests.plugin_support import plugin_module, rendered, resource_of
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, wait_until
 
 # The plugin, its template, the folder of instances, and the line of an instance at an address.
 FILES = [
@@ -94,3 +95,15 @@ def test_a_lookup_that_does_not_end_counts_as_an_outage(dns: dict[str, Any]) -> 
         ("10.0.0.1",),
         "no answer in time",
     )
+
+
+def test_a_name_whose_lookup_hangs_delays_only_one_pass(dns: dict[str, Any]) -> None:
+    resolve = plugin_module("common.resolver").resolve
+    dns["hangs.invalid"] = hanging = threading.Event()
+    dns["b.invalid"] = ["10.0.0.9"]
+    resolve(["hangs.invalid"], (), expiring(0.1))
+    answers = resolve(dns, (), 2 * WAIT_S)
+    assert answers["hangs.invalid"].problem == "no answer in time" and answers["b.invalid"].addresses
+    dns["hangs.invalid"] = ["10.0.0.1"]
+    hanging.set()
+    wait_until(lambda: resolve(dns, (), WAIT_S)["hangs.invalid"].addresses)
