@@ -123,7 +123,7 @@ tests:
           - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
             exp_annotations:
               summary: "Agent bad reloads a service more than 6 times a minute."
-              description: "Find the key that changes so often, or set `[wait] min`."
+              description: "Find the key that changes so often. `[wait] min` spares reloads, but also delays a failover."
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_ready{job="etcd-py-agent", cluster="bad", instance="0"}', values: 1x30}

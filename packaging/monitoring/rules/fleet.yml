@@ -99,7 +99,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Agent {{ $labels.instance }} reloads a service more than 6 times a minute."
-          description: "Find the key that changes so often, or set `[wait] min`."
+          description: "Find the key that changes so often. `[wait] min` spares reloads, but also delays a failover."
       - alert: EtcdPyFleetFails
         expr: |-
           count by (cluster) (sum by (cluster, instance) (etcd_agent_resources{job="etcd-py-agent", state=~"failed|rolled_back"}) > 0)
