@@ -35,7 +35,8 @@ def plan(sample: Sample, passfile: str, unit: str) -> Wiring:
     path = os.path.join(os.path.dirname(target), "pgbouncer.ini")
     if (main := disk.read(path)) is None:
         raise ConfigError(f"{path} does not exist: install pgbouncer, or give a --target beside its file")
-    if (psql := shutil.which("psql", path=os.defpath) or shutil.which("psql")) is None:
+    # Only with the usual path does the plugin use libpq, which is much faster than starting psql.
+    if (psql := shutil.which("psql", path="/usr/bin") or shutil.which("psql")) is None:
         raise ConfigError("the agent reloads pgbouncer with psql: install PostgreSQL's client programs")
     entries = list(_entries(path, target))
     settings = {name: value for section, name, value in entries if section == "pgbouncer"}
@@ -124,9 +125,6 @@ def _missing_settings(settings: Mapping[str, str], auth_file: str) -> list[str]:
         lines.append(f"admin_users = {', '.join([*admins, _USER])}")
     if not settings.get("auth_file"):
         lines.append(f"auth_file = {auth_file}")
-    if "server_login_retry" not in settings:
-        # After a failed login pgbouncer rejects clients for 15 s, even if the database has moved since.
-        lines.append("server_login_retry = 1")
     return ["[pgbouncer]", *lines] if lines else []
 
 
