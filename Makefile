@@ -6,6 +6,7 @@ BOOTED := tests/packages/booted
 NO_HARM_TESTS := $(BOOTED)/test_no_harm.py $(BOOTED)/test_several_units.py $(BOOTED)/test_rotate_password.py \
 	$(BOOTED)/test_wrong_values.py
 GROUP_TESTS := $(BOOTED)/test_group_mistakes.py
+DEPLOYMENT_TESTS := $(BOOTED)/deployments
 PLUGIN_TESTS := $(BOOTED)/test_plugin_contract.py
 SETUP_TESTS := $(BOOTED)/test_lifetime.py $(BOOTED)/test_recover.py $(BOOTED)/test_ansible_setup.py $(BOOTED)/test_one_member.py
 UPGRADING_TESTS := $(BOOTED)/test_upgrading_page.py
@@ -14,7 +15,8 @@ PLATFORM_TESTS := $(BOOTED)/test_kind_of_machine.py $(BOOTED)/test_first_hour.py
 	$(BOOTED)/test_wrong_values.py
 ON_MACHINES := TEST_PACKAGES=1 $(PYTHON) -m pytest
 PACKAGE_TESTS := $(ON_MACHINES) -n 3 --dist loadfile --durations 10 $(BOOTED) \
-	$(addprefix --ignore=,$(NO_HARM_TESTS) $(GROUP_TESTS) $(PLUGIN_TESTS) $(SETUP_TESTS) $(LATER_TESTS) $(UPGRADING_TESTS))
+	$(addprefix --ignore=,$(NO_HARM_TESTS) $(GROUP_TESTS) $(PLUGIN_TESTS) $(SETUP_TESTS) $(LATER_TESTS) $(UPGRADING_TESTS) \
+		$(DEPLOYMENT_TESTS))
 REBUILT := $(CURDIR)/build/rebuilt
 .DEFAULT_GOAL := help
 
@@ -129,6 +131,9 @@ machines: setup-packages ## build the root file system of the machines that test
 	@tests/packages/booted/make_base.sh "$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}/base"
 	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; tests/packages/booted/make_services.sh "$$disks/base" "$$disks/services"
 
+machines-deployments: machines ## build the machines' layer with Patroni and pgbouncer (root)
+	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; $(DEPLOYMENT_TESTS)/make_layer.sh "$$disks/base" "$$disks/deployments" $(PYTHON)
+
 test-packages: machines deb ## install, run, upgrade and remove the packages on machines that are booted for it (root)
 	@$(PACKAGE_TESTS)
 
@@ -137,6 +142,9 @@ test-no-harm: machines rpm ## each kind of service under each event, and the rot
 
 test-groups: machines rpm ## everyday mistakes on the three hosts of the first hour, under traffic (root)
 	@$(ON_MACHINES) $(GROUP_TESTS)
+
+test-deployments: machines-deployments $(if $(UNOPTIMISED),rpm-unoptimised,rpm) ## real programs such as Patroni write the keys, under traffic: EVENTS="killed and halt" selects (root)
+	@$(ON_MACHINES) $(DEPLOYMENT_TESTS) -k "$(EVENTS)"
 
 test-plugins: machines rpm ## each plugin with its real service, set up as init and its README say, on booted machines (root)
 	@$(ON_MACHINES) $(PLUGIN_TESTS)
