@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -33,8 +34,7 @@ from etcd_agent import (
     units,
 )
 
-from ..common import envfile, extra_lines, processes
-from ..common.patroni import urgent_keys as keys_of_patroni
+from ..common import envfile, extra_lines, patroni, processes
 from . import (
     conflicts,
     drivers,
@@ -49,6 +49,8 @@ from . import (
     spring,
     variables,
 )
+
+sys.modules[f"{__name__}.patroni"] = patroni  # its import path in earlier releases
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -253,7 +255,7 @@ def agent_urgent_keys(resource: Resource, keys: View) -> list[str] | None:
     """Name Patroni's keys of each cluster that a database follows."""
     if resource.settings(NAME) is None:
         return None
-    return [pattern for top in model.clusters(keys) for pattern in keys_of_patroni(resource, top)]
+    return [pattern for top in model.clusters(keys) for pattern in patroni.urgent_keys(resource, top)]
 
 
 @hookimpl

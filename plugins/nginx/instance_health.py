@@ -231,5 +231,5 @@ def is_fault_of_instances(resource: Resource, check: UpstreamCheck, text: str) -
 
 def _with_urgent_instances(resource: Resource, check: UpstreamCheck) -> _Upstream | None:
     """Return what is known about an upstream, unless the resource stages registrations as other changes."""
-    is_urgent = getattr(resource.rollout, "auto_urgent", True)
+    is_urgent = resource.rollout.auto_urgent and resource.trigger is None
     return _upstreams.get((resource.name, check)) if is_urgent else None
