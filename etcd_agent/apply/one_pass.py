@@ -165,6 +165,7 @@ class Pass:
     def _plan(self, snapshot: Snapshot) -> Plan:
         """Render the keys, and tell the rollout group which files they give."""
         plan = self.planner.plan(self.resource, snapshot, self.override)
+        self.planner.remember(self.resource, plan)
         self.on_rendered(plan.target.hash)
         self._planned = plan.target
         if urgent := self.installer.work.urgent:

@@ -6,7 +6,6 @@ It changes no destination. The caller masks secrets in its errors.
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
@@ -61,7 +60,6 @@ class Planner:
         self._cache = RenderCache()
         self._holds = Holds(config, context.files)
         self._versions: dict[str, tuple[int, int]] = {}  # of each resource's keys in its last plan
-        self._last_plans: dict[tuple[int, str], Plan] = {}  # by thread, because previews plan too
 
     def isolate(self, limits: RenderLimits) -> None:
         """From now on, check values and render in separate processes, which are copies of this one."""
@@ -78,9 +76,6 @@ class Planner:
 
     def use_acceptance(self, resource: Resource, snapshot: Snapshot, before: Content) -> None:
         """End the acceptance of a store if its keys are in force now. A pass that waits or fails keeps it."""
-        plan = self._last_plans.pop((threading.get_ident(), resource.name), None)
-        if plan is not None and plan.target.revision == snapshot.revision:
-            self.remember(resource, plan)
         if _goes_back(snapshot, before) and not _goes_back(
             snapshot, self._context.manifest(resource).current
         ):
@@ -156,10 +151,7 @@ class Planner:
         of_backend = apis.warnings(self._config.backend, snapshot)
         warnings = (*of_backend, *plan.warnings, *warnings)
         is_pending = state.record().is_reload_pending
-        plan = replace(plan, warnings=warnings, reload_pending=is_pending, last_known=values)
-        if values:
-            self._last_plans[threading.get_ident(), resource.name] = plan
-        return plan
+        return replace(plan, warnings=warnings, reload_pending=is_pending, last_known=values)
 
     def _patterns_of_programs(
         self, resource: Resource, snapshot: Snapshot, known: Content

@@ -19,7 +19,6 @@ from etcd_agent.errors import FilesError
 from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, PassOutcome, Snapshot
 from etcd_agent.model.service import Owed
 from etcd_agent.process import workers
-from etcd_fleet.protocol.subtrees import is_urgent
 
 logger = logging.getLogger(__name__)
 
@@ -101,8 +100,7 @@ def _admit_urgent(
 ) -> PassOutcome | None:
     """As ``probe``, for a change of nothing but these keys of programs."""
     if work.prober is not None:
-        is_certain = all(is_urgent(key, work.resource.urgent_keys) for key in keys)
-        seen.warnings = work.prober.admit_urgent(work.prober.compare(plan, snapshot), is_certain=is_certain)
+        seen.warnings = work.prober.admit_urgent(work.prober.compare(plan, snapshot), keys, snapshot)
     return urgent.await_turn(work, plan, keys)
 
 

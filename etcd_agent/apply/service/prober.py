@@ -113,13 +113,14 @@ class Prober:
         self.saved.save(comparison.plan.target.hash, new, keep=comparison.standing.hash)
         return decision.warnings
 
-    def admit_urgent(self, comparison: Comparison, *, is_certain: bool) -> tuple[str, ...]:
-        """As ``admit``, for a change by programs. It waits only if it fails while the old value works.
-
-        ``is_certain``: a plugin knows its keys to state facts, such as the leader, so nothing is tried now.
-        """
-        plan = comparison.plan
-        changed = [] if is_certain else [comparison.new[name] for name in comparison.changed]
+    def admit_urgent(
+        self, comparison: Comparison, keys: Sequence[str], snapshot: Snapshot
+    ) -> tuple[str, ...]:
+        """As ``admit``, for a change of these keys of programs. It waits only while the old value works."""
+        plan, targets = comparison.plan, (comparison.new[name] for name in comparison.changed)
+        changed = [
+            each for each in targets if probes.may_be_mistaken(each.target, keys, self.resource, snapshot)
+        ]
         found = self._try(changed, partial(_contents_of, plan), plan.target.revision)
         failing = [probe for probe in found.values() if probe.result is ProbeResult.FAILS]
         self.note_targets(comparison)

@@ -14,6 +14,7 @@ from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource
 from etcd_client._discovery import drain
 from etcd_fleet.protocol.entries import in_subtree
+from etcd_fleet.protocol.subtrees import is_urgent
 
 LONGEST_PAUSE_S = 30.0
 _SHORTEST_PAUSE_S = 2.0
@@ -75,6 +76,16 @@ def is_change_of_registrations(old: Target, new: Target, resource: Resource, sna
     lost, added = set(old.addresses) - set(new.addresses), set(new.addresses) - set(old.addresses)
     ended = {address for address, key in old.registrations.items() if _is_deleted(key, resource, snapshot)}
     return bool(lost or added) and lost <= ended.union(new.drained) and added <= new.registrations.keys()
+
+
+def may_be_mistaken(target: Target, keys: Sequence[str], resource: Resource, snapshot: Snapshot) -> bool:
+    """Whether a target that these urgent keys have changed is worth the delay of a probe.
+
+    The folders that plugins name state facts. Only a registration without a lease may be a person's work.
+    """
+    unleased = {key for key in keys if key in snapshot.entries and not snapshot.entries[key].leased}
+    are_facts = all(is_urgent(key, resource.urgent_keys) for key in keys)
+    return not are_facts or not unleased.isdisjoint(target.registrations.values())
 
 
 def have_only_leases_changed(

@@ -47,6 +47,8 @@ class UrgentKeys:
         old, new = self.saved.of(before), self.saved.of(after)
         if old is None or new is None or not (old.expects_urgent_keys or new.expects_urgent_keys):
             return []
+        if old.resource.ranges != new.resource.ranges:
+            return []  # After a typo in the prefix, the keys are only out of sight.
         patterns = automatic_patterns(self.resource)
         old_keys, new_keys = split_urgent(old.entries, patterns), split_urgent(new.entries, patterns)
         changed = keys_with_other_values(old_keys.urgent, new_keys.urgent)

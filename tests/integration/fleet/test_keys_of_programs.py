@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import threading
+import time
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -12,7 +13,7 @@ from etcd_client import Client
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.servers import start_server
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 RESOURCE = """
 [resource]
@@ -58,8 +59,8 @@ class Deployment:
     def ctl(self, *arguments):
         return run_ctl(self.server.url, *arguments)
 
-    def bake(self, time):
-        options = ("--bake", time, "--max-concurrent", "1", "--on-failure", "undo")
+    def bake(self, duration):
+        options = ("--bake", duration, "--max-concurrent", "1", "--on-failure", "undo")
         assert self.ctl("group", "set", "web", *options).returncode == 0
 
     def lead(self, name):
@@ -88,7 +89,7 @@ class Deployment:
         self.until(lambda: text in self.ctl("rollout", "status").stdout + self.ctl("fleet").stdout)
 
     def settle(self):
-        self.until(lambda: self.ctl("rollout", "status", "web", "--wait", "--timeout", "20s").returncode == 0)
+        self.until(lambda: self.ctl("rollout", "status", "web", "--wait").returncode == 0)
 
     @contextmanager
     def writing(self, key, lease=0):
@@ -96,7 +97,8 @@ class Deployment:
 
         def write():
             count = 0
-            while not stop.wait(0.3):
+            while not stop.is_set():
+                time.sleep(0.3)
                 self.client.put(key, f" {(count := count + 1)}", lease=lease)
 
         thread = threading.Thread(target=write)
@@ -105,7 +107,7 @@ class Deployment:
             yield
         finally:
             stop.set()
-            thread.join(60)
+            thread.join(WAIT_S)
 
 
 @pytest.fixture
@@ -261,12 +263,12 @@ def test_changes_have_their_results_while_a_program_keeps_changing_the_file(depl
     world.bake("2s")
     world.fail("down", "typo")
     with world.writing("/app/more", world.lease if has_lease else 0):
-        waited = world.ctl("put", "/app/password", "two", "--wait", "--timeout", "100s")
+        waited = world.ctl("put", "/app/password", "two", "--wait")
         assert waited.returncode == 0, waited.stdout
         assert all(" two" in world.fleet.content(name) for name in world.fleet.names)
         world.client.put("/app/password", "typo")
         world.show("all hosts are in the last good state")
         assert world.ctl("rollout", "undo", "web", "--keys").returncode == 0
         assert world.client.get("/app/password").value == b"two"
-        assert world.ctl("put", "/app/password", "three", "--wait", "--timeout", "100s").returncode == 0
+        assert world.ctl("put", "/app/password", "three", "--wait").returncode == 0
     assert "typo" not in "".join(world.lines(host="h01"))

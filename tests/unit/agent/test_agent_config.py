@@ -187,7 +187,7 @@ def test_a_wrong_agent_toml_is_one_line(tmp_path: Path, head: str, message: str)
         ('mode = "overlay"', 'mode = "overlai"', "did you mean 'overlay'?"),
         ('action = "signal:HUP"', 'action = "kill"', "expected reload, restart"),
         ('unit = "nginx.service"', 'unit = "nginx.service"\ncmd = "x"', "either cmd or unit, not both"),
-        ("[rollback]", "[rollout]", "unknown key 'rollout.reload'; known here: bake, deadline"),
+        ("[rollback]", "[rollout]", "unknown key 'rollout.reload'; known here: auto_urgent, bake"),
         (
             "wait = {",
             'requires = ["x"]\nwait = {',

@@ -355,6 +355,13 @@ def test_agent_targets_are_those_of_all_plugins(tmp_path: Path) -> None:
     assert sorted(found) == ["/c", "a"]
 
 
+def test_agent_urgent_keys_are_those_of_all_plugins(tmp_path: Path) -> None:
+    source = GOOD.replace("agent_event(event)", "agent_urgent_keys(resource)")
+    for name, body in (("a", "return ['/a']"), ("b", "pass"), ("c", "return list(resource.keys)")):
+        (tmp_path / f"{name}.py").write_text(source.replace("pass", body))
+    assert sorted(load(tmp_path).gather("agent_urgent_keys", resource=RESOURCE, keys=None)) == ["/a", "/web"]
+
+
 def test_agent_restore_takes_the_first_answer(tmp_path: Path) -> None:
     source = GOOD.replace("agent_event(event)", "agent_restore(saved, present)")
     for name, body in (("a", "pass"), ("b", "return saved + present")):

@@ -1059,6 +1059,7 @@ def test_urgent_keys_come_with_the_last_good_ones_if_those_in_force_are_gone():
     world.put("/app/a", "new")
     world.compact()
     first.disks["app"].version = b"{damaged"
+    first.disks["app"].current.version = None
     first.start()
     world.change_urgent()
     assert first.name in having(world, "good") and first.disks["app"].files["services"]
