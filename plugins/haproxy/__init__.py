@@ -151,6 +151,8 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     settings = settings_of(resource)
     if settings is None or not settings.check:
         return None
+    if settings.runtime and settings.socket and not resource.reload.configured and check.is_failover(staged):
+        return None  # HAProxy will read no file, and a mistake in another file must not stop a failover.
     try:
         with tempfile.TemporaryDirectory(
             prefix="haproxy-check-", dir=os.path.dirname(staged.directory)

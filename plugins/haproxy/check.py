@@ -11,10 +11,12 @@ import contextlib
 import os
 import re
 from collections.abc import Collection, Mapping, Sequence
+from pathlib import Path
 
 from etcd_agent import CheckError, Staged
 
 from ..common import certificates
+from .clusters import without_leaders
 
 USUAL_SOCKET = "/run/haproxy/admin.sock"
 _SOCKET = re.compile(
@@ -42,6 +44,20 @@ def files(conf: Sequence[str], staged: Staged) -> dict[str, str]:
     if dests and not read & paths.keys():
         raise CheckError(f"haproxy would not read {dests[0]}: it is not among its files {', '.join(conf)}")
     return found
+
+
+def is_failover(staged: Staged) -> bool:
+    """Whether the staged files differ from the present files, and only in the addresses of leaders."""
+    has_moved = False
+    for file in staged.files:
+        try:
+            new, old = Path(file.path).read_bytes(), Path(file.dest).read_bytes()
+        except OSError:
+            return False
+        if without_leaders(new) != without_leaders(old):
+            return False
+        has_moved |= new != old
+    return has_moved and not staged.removed
 
 
 def stats_socket(conf: Sequence[str]) -> str:

@@ -27,6 +27,7 @@ _NO_LEADER = f"{LEADER} {_NOWHERE} weight 1 disabled".encode()
 _LEADER_LINE = re.compile(
     rf"(?m)^(backend (\S+)\n(?: .*\n)*?    server )({LEADER}\S* \S+ weight 1(?: disabled)?)".encode()
 )
+_LEADER_ADDRESS = re.compile(rf"(?m)^(    server {LEADER} )(?:[0-9.]+|\[[0-9a-f:]+\]):[0-9]+ ".encode())
 # Patroni checks its members itself. The usual timeouts would end each idle connection within a minute.
 _DEFAULTS = {"mode": "tcp", "check": "off", "tunnel_timeout": "24h"}
 _BACKEND: Table = {
@@ -98,6 +99,11 @@ def _with_last_leaders(content: bytes, before: bytes) -> bytes:
         return head + (last.get(name, server) if server == _NO_LEADER else server)
 
     return _LEADER_LINE.sub(kept, content)
+
+
+def without_leaders(content: bytes) -> bytes:
+    """Return a file without the numeric addresses of its leaders."""
+    return _LEADER_ADDRESS.sub(rb"\1", content)
 
 
 def urgent_keys(view: View) -> list[str]:

@@ -256,6 +256,8 @@ def test_a_backend_follows_patroni_and_leaves_the_old_leader(world: World, host:
         assert answer(early) == answer(late) == "one"
 
         worker = world.worker()
+        if host == "127.0.0.1":
+            world.main.write_text(f"{world.main.read_text()}    an unfinished edit\n")
         world.put("/main/leader", "two")
         for connection in (early, late):
             with suppress(ConnectionResetError):
