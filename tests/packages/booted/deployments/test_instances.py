@@ -53,6 +53,7 @@ def instances(deployment):
     deployment.start("m1", "registration", "records.py registration /services/app/m3")
     for name in PORTS:
         deployment.site["m1"].shell(GRANT.replace("/app/", f"/{name}/"))
+    deployment.ctl("grant web --read /services/")  # `adopt` reads a service for each upstream.
     at_once(add_services, deployment.site.values())
     adoption = markdown.section(PAGE, "4. Let the agents adopt nginx")
     follow_blocks(deployment.site, adoption.replace("nginx --yes", "nginx --services /services --yes"))
