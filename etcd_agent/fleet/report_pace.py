@@ -106,7 +106,9 @@ class ReportPacer:
         if written is None:
             return self._latest or None
         is_churning = now < self._churn_ends_at and not self._owes_files
-        document = self._shown(now, is_churning=is_churning)
+        document = (
+            self._shown(now, is_churning=is_churning) if is_news(written, self._latest) else self._latest
+        )
         # The revision falls when an older copy of the store is accepted.
         has_revision = self._owed_revision <= written["revision"] <= document["revision"]
         if is_refresh and not has_revision and document != written:

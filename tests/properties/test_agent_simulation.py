@@ -28,7 +28,7 @@ from etcd_agent.daemon.metrics import Metrics
 from etcd_agent.daemon.scheduler import Pacer, Scheduler
 from etcd_agent.fleet.report import document_of
 from etcd_agent.model.blame import Verdict
-from etcd_agent.model.results import PassOutcome, ResourceStatus, State
+from etcd_agent.model.results import State
 from etcd_agent.model.service import Owed
 from etcd_agent.model.settings import Resource
 from etcd_agent.render import render_cache
@@ -319,10 +319,8 @@ def forget_what_is_held(monkeypatch: pytest.MonkeyPatch) -> None:
     """A reload of the old files counts as a success, although the keys are held."""
     right = Scheduler._after
 
-    def wrong(
-        self: Scheduler, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer, *, complete: bool
-    ) -> ResourceStatus:
-        return right(self, status, outcome.with_findings(held=""), pacer, complete=complete)
+    def wrong(self, status, outcome, *others, complete):
+        return right(self, status, outcome.with_findings(held=""), *others, complete=complete)
 
     monkeypatch.setattr(Scheduler, "_after", wrong)
 
