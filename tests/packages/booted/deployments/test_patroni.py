@@ -133,10 +133,9 @@ def test_a_killed_primary(deployment, members, state):
 
 def test_the_undo_of_a_change_from_before_the_failover(deployment, members):
     _, new = members
-    with failover(deployment, new):
-        with deployment.bake_time("1s"):
-            deployment.write(CHANGE)
-            deployment.settle()
+    with deployment.bake_time("1s"), failover(deployment, new):
+        deployment.write(CHANGE)
+        deployment.settle()
         follow_section(deployment, "A failover")
         judge_arrival(deployment, new)
         for resource in ("haproxy-patroni", "pgbouncer"):
