@@ -21,29 +21,26 @@ from etcd_agent.apply.files.early_edits import is_taken_back
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.one_pass import Pass, unchanged
+from etcd_agent.apply.pass_versions import PassVersions, is_written_by_programs
 from etcd_agent.apply.planner import Planner
 from etcd_agent.apply.service.hardening import with_remedy
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.apply.service.probes import Decision
-from etcd_agent.apply.urgent.keys import UrgentKeys
+from etcd_agent.apply.service.urgent_keys import UrgentKeys
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.disk.record import Hold, ServiceRecord
 from etcd_agent.disk.stage import Stage
-from etcd_agent.errors import AgentError, CheckError, FilesError, RenderError, unexpected
+from etcd_agent.errors import AgentError, CheckError, FilesError, unexpected
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.declared_secrets import DeclaredSecrets
 from etcd_agent.masking.redact import Result, cleaned, concealed, masked
 from etcd_agent.masking.sensitive import SensitiveKeys
 from etcd_agent.model.access import ServiceAccess
-from etcd_agent.model.definitions import automatic_patterns
 from etcd_agent.model.gate import ApplyKind, ApplyStep, Gate, HostFiles, PassResult
 from etcd_agent.model.results import HELD, RESUMED, ROLLED_BACK, Entry, PassOutcome, RenderedFile, Snapshot
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource
-from etcd_agent.model.version import HostVersion
 from etcd_agent.selinux.denials import Denial, denials
-from etcd_agent.store.keyspace import View
-from etcd_fleet.protocol.subtrees import split_urgent
 
 logger = logging.getLogger(__name__)
 
@@ -76,6 +73,7 @@ class ResourceApplier:
         self._sensitive = SensitiveKeys(config.resources, context.files, context.manifest)
         self._announcer = Announcer(config.host_id, plugins, audit, context.manifest)
         self._planner = Planner(config, plugins, context)
+        self._versions = PassVersions(plugins, context, self._planner, has_gate=self._gate is not None)
         for resource in config.resources:
             plugins.check_settings(resource)
         plugins.require_vetoes()
@@ -242,13 +240,13 @@ class ResourceApplier:
         timing = Timing.LATER if defer and self._context.has_services else Timing.NOW
         if not noop:
             self._context.renames.take_over(resource.name)
-        version = self._newest_version(resource, snapshot)
+        version = self._versions.newest(resource, snapshot)
         one_pass = self._pass(
             resource,
             snapshot,
             timing,
             Override.ALL if force else Override.NONE,
-            self._urgent_keys(resource, version, snapshot),
+            self._versions.urgent_keys(resource, version, snapshot),
         )
         if noop:
             result = self._announced(one_pass, Pass.dry_run)
@@ -260,7 +258,7 @@ class ResourceApplier:
         earlier, memory.newest = memory.newest, version
         if isinstance(result, AgentError):
             raise result
-        return replace(result, is_urgent=True) if _is_written_by_programs(earlier, version) else result
+        return replace(result, is_urgent=True) if is_written_by_programs(earlier, version) else result
 
     def roll_back(
         self, resource: Resource, number: int | None, snapshot: Snapshot | None = None
@@ -273,7 +271,7 @@ class ResourceApplier:
         """
         started_s = time.monotonic()
         self._context.renames.take_over(resource.name)
-        urgent = self._urgent_keys(resource, self._newest_version(resource, snapshot), snapshot)
+        urgent = self._versions.urgent_keys(resource, self._versions.newest(resource, snapshot), snapshot)
         one_pass = self._pass(resource, snapshot, Timing.NOW, Override.NONE, urgent)
         with self._concealed(resource, snapshot):
             try:
@@ -301,49 +299,6 @@ class ResourceApplier:
             resource, snapshot, self._planner, self._context.begin(resource, urgent), timing, override
         )
 
-    def _newest_version(self, resource: Resource, snapshot: Snapshot | None) -> HostVersion | None:
-        """Return the version of the store's keys, with the urgent keys that the plugins name."""
-        if snapshot is None:
-            return None
-        if automatic_patterns(resource):
-            try:
-                named = self._plugins.gather(
-                    "agent_urgent_keys", resource=resource, keys=View(resource, snapshot)
-                )
-                resource = replace(resource, urgent_keys=tuple(sorted(set(named)))) if named else resource
-            except Exception as error:  # any error of a plugin: keys with a lease are urgent all the same
-                logger.warning(
-                    "%s: a plugin has failed in agent_urgent_keys: %s", resource.name, type(error).__name__
-                )
-        version = HostVersion.of(resource, snapshot)
-        if version.expects_urgent_keys and not (self._gate and resource.rollout.group):
-            return HostVersion.of(self._with_sources(resource), snapshot)
-        return version
-
-    def _with_sources(self, resource: Resource) -> Resource:
-        """Return the resource with the texts of its templates, so that a deployment cannot change them."""
-        with contextlib.suppress(RenderError):  # rendering reports it
-            return replace(resource, sources=tuple(sorted(self._planner.renderer.sources(resource).items())))
-        return resource
-
-    def _urgent_keys(
-        self, resource: Resource, version: HostVersion | None, newest: Snapshot | None
-    ) -> UrgentKeys | None:
-        """Make the urgent keys of a pass that applies the version; None without keys."""
-        if version is None or newest is None:
-            return None
-        if version.resource.urgent_keys != resource.urgent_keys:
-            resource = replace(resource, urgent_keys=version.resource.urgent_keys)
-        return UrgentKeys(
-            resource=resource,
-            version=version,
-            snapshot=newest,
-            saved=self._context.versions(resource),
-            memory=self._context.memory(resource),
-            render=self._planner.render,
-            plan=partial(self._planner.plan, override=Override.GUARDS),
-        )
-
     def _run_alone(self, wanted: Pass) -> PassResult:
         """Run a pass outside of a group. If its keys are stopped, apply the urgent keys alone."""
         result, urgent = self._announced(wanted, Pass.apply), wanted.installer.work.urgent
@@ -353,7 +308,7 @@ class ResourceApplier:
         if version is None or version.equals_except_urgent(urgent.version):
             return result
         resource, snapshot = urgent.inputs_for(version)
-        only_urgent = self._urgent_keys(resource, version, urgent.snapshot)
+        only_urgent = self._versions.urgent_keys(resource, version, urgent.snapshot)
         second = self._announced(
             self._pass(resource, snapshot, Timing.NOW, Override.NONE, only_urgent), Pass.apply
         )
@@ -397,7 +352,7 @@ class ResourceApplier:
 
     def _run_in_group(self, gate: Gate, wanted: Pass) -> PassResult:
         """Let the gate run the pass in steps. It gets the templates' texts, to keep those in force."""
-        resource, snapshot = self._with_sources(wanted.resource), wanted.snapshot
+        resource, snapshot = self._versions.with_sources(wanted.resource), wanted.snapshot
         # This may run a command, so it is asked here: the gate calls `observe` under its lock.
         is_stopped = wanted.installer.work.inspector.awaits_boot(self.manifest(resource).current)
         observe = partial(self._host_files, resource, snapshot, is_stopped)
@@ -420,7 +375,7 @@ class ResourceApplier:
             timing = Timing.NOW
         if kind in (ApplyKind.FIRST_FILES, ApplyKind.URGENT) and step.snapshot is not None:
             resource = replace(resource, rollout=replace(resource.rollout, group=""))  # it asks for no slot
-        urgent = self._urgent_keys(resource, step.version, wanted.snapshot)
+        urgent = self._versions.urgent_keys(resource, step.version, wanted.snapshot)
         if urgent is not None and kind is ApplyKind.URGENT:
             urgent.take_turn = partial(gate.acquire, step.resource, urgent.snapshot.revision)
         one_pass = self._pass(resource, step.snapshot, timing, _override_of(step), urgent)
@@ -468,15 +423,6 @@ class ResourceApplier:
             version=version if version and version.expects_urgent_keys else None,
             old_files_fail=self._context.memory(resource).old_files_fail,
         )
-
-
-def _is_written_by_programs(earlier: HostVersion | None, later: HostVersion | None) -> bool:
-    """Whether keys of programs were written between two passes, and no other keys."""
-    if earlier is None or later is None or not (earlier.has_urgent_keys or later.has_urgent_keys):
-        return False
-    patterns = automatic_patterns(later.resource)
-    old, new = split_urgent(earlier.entries, patterns), split_urgent(later.entries, patterns)
-    return old.staged == new.staged and old.urgent != new.urgent
 
 
 def _override_of(step: ApplyStep) -> Override:

@@ -23,7 +23,7 @@ from etcd_agent.apply.service.prober import Prober
 from etcd_agent.apply.service.reloads import Reloads
 from etcd_agent.apply.service.service_watch import ServiceWatch
 from etcd_agent.apply.service.startup import Startup
-from etcd_agent.apply.urgent.keys import UrgentKeys
+from etcd_agent.apply.service.urgent_keys import UrgentKeys
 from etcd_agent.disk import stage
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import DestinationLocks

@@ -14,7 +14,7 @@ from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.prober import Prober
 from etcd_agent.apply.service.reloads import Reloads
 from etcd_agent.apply.service.service_watch import ServiceWatch
-from etcd_agent.apply.urgent.keys import UrgentKeys
+from etcd_agent.apply.service.urgent_keys import UrgentKeys
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.manifest import Content
