@@ -85,6 +85,12 @@ class ServiceState:
         return self.is_running and self.is_young and self.restarts > 1
 
     @property
+    def fails_to_start(self) -> bool:
+        """Whether systemd has restarted it in vain. A unit that fails at its stop has run for longer."""
+        is_down = self.activity in (Activity.FAILED, Activity.STARTING)
+        return is_down and (self.awaits_restart or (self.restarts > 0 and self.ran_s < self.start_timeout_s))
+
+    @property
     def stays_broken(self) -> bool:
         """Whether it has crashed twice, or once and nothing restarts it. A single kill is no evidence."""
         if self.activity is Activity.FAILED:

@@ -55,7 +55,7 @@ def replace_files(
         work.memory.old_files_fail = False
         work.service.record_baseline(
             is_urgent=bool(by_programs),
-            tries_health=not by_programs,
+            is_by_programs=bool(by_programs),
             is_old_value_broken=partial(_is_old_value_broken, work, plan),
         )
     hold = work.state.record().hold

@@ -47,14 +47,14 @@ class Service(Protocol):
         self,
         *,
         is_urgent: bool = False,
-        tries_health: bool = True,
+        is_by_programs: bool = False,
         is_old_value_broken: Callable[[], bool] = lambda: False,
     ) -> None:
         """Store which services run and which checks fail, before the files are replaced.
 
         A service that is starting gets its time first, unless the change ``is_urgent`` or replaces a
-        broken value. That question costs a probe, so it is only asked then. Without ``tries_health``,
-        no check is run, because none will count against the change.
+        broken value. That question costs a probe, so it is only asked then. If it ``is_by_programs``,
+        no check is run, and a unit in a loop of crashes counts as running: the change may be its cure.
         """
 
     def load_new_files(self, manifest: Manifest, *, is_urgent: bool = False) -> str:
@@ -91,7 +91,7 @@ class NoService(Service):
         self,
         *,
         is_urgent: bool = False,
-        tries_health: bool = True,
+        is_by_programs: bool = False,
         is_old_value_broken: Callable[[], bool] = lambda: False,
     ) -> None:
         """Do nothing, because no service is observed."""
@@ -159,13 +159,13 @@ class ManagedService(Service):
         self,
         *,
         is_urgent: bool = False,
-        tries_health: bool = True,
+        is_by_programs: bool = False,
         is_old_value_broken: Callable[[], bool] = lambda: False,
     ) -> None:
         may_wait = not self._inspector.is_booting and not is_urgent
         self._reloads.note_result(self._resource)
         while True:
-            baseline = self._baseline(is_old_value_broken, may_wait=may_wait, tries_health=tries_health)
+            baseline = self._baseline(is_old_value_broken, may_wait=may_wait, is_by_programs=is_by_programs)
             is_well = not baseline.stopped and not baseline.failing_checks
             if is_well or not may_wait or not self._await_other_resources():
                 break
@@ -182,11 +182,13 @@ class ManagedService(Service):
         return has_waited
 
     def _baseline(
-        self, is_old_value_broken: Callable[[], bool], *, may_wait: bool, tries_health: bool
+        self, is_old_value_broken: Callable[[], bool], *, may_wait: bool, is_by_programs: bool
     ) -> Baseline:
         """Observe the services. One that an earlier change has broken still counts as running."""
         manifest, record = self._state.manifest(), self._state.record()
         states, owed = self._inspector.states(manifest.current), record.services_to_bring_back
+        if is_by_programs:
+            owed += tuple(state.name for state in states if state.fails_to_start)
         running = tuple(
             state.name for state in states if not is_left_alone(replace(state, is_required=False), owed)
         )
@@ -201,7 +203,7 @@ class ManagedService(Service):
         stopped = tuple(state.name for state in states if state.name not in running)
         if not self._resource.rollback.enabled or (states and not any(state.is_running for state in states)):
             return Baseline(running, stopped)
-        if not tries_health:
+        if is_by_programs:
             return Baseline(running, stopped, record.baseline.failing_checks)
         if may_wait and self._resource.health.configured and self._checks.rest_of_start(states):
             may_wait = not is_old_value_broken()
