@@ -30,6 +30,8 @@ def replace_files(
 ) -> PassOutcome | None:
     """Check and probe the files, get a slot, and swap them in. After an AgentError, none is on disk."""
     plan, revision = step.plan, step.plan.target.revision
+    if waiting := _still_waits(work, revision):
+        return waiting
     check_and_lock(work, plan, snapshot)
     if work.gate is not None and seen.timing is Timing.LATER:
         return PassOutcome(WAITING, revision, detail="min_interval")
@@ -46,6 +48,7 @@ def replace_files(
     else:
         waiting = probe(work, seen, plan, snapshot)
     if waiting := waiting or ask_for_slot(work, revision, is_repair=is_repair):
+        work.memory.waiting = work.urgent.version if work.urgent and work.gate else work.memory.waiting
         return waiting
     if step.is_retry:
         # A second attempt must not share the service with another resource's, or it proves nothing.
@@ -71,6 +74,28 @@ def replace_files(
     return None
 
 
+def _still_waits(work: Work, revision: int) -> PassOutcome | None:
+    """Spare a waiting change its checks if only urgent keys are new. A failover would wait for them."""
+    if work.gate is None or work.urgent is None:
+        return None
+    checked, version = work.memory.waiting, work.urgent.version
+    is_known = (
+        checked is not None and checked.has_same_staged_writes(version) and checked.entries != version.entries
+    )
+    waiting = _await_grant(work, revision) if is_known else None
+    work.memory.waiting = version if waiting else None
+    return waiting
+
+
+def _await_grant(work: Work, revision: int) -> PassOutcome | None:
+    """Ask for the host's turn without taking the slot. Returns the outcome of the pass if it must wait."""
+    if work.gate is None:
+        return None
+    with workers.idle():
+        notice = work.gate.await_turn(work.resource)
+    return notice and PassOutcome(WAITING, revision, detail=notice.text, wait_reason=notice.reason)
+
+
 def check_and_lock(work: Work, plan: Plan, snapshot: Snapshot) -> None:
     """Run all checks on the staged files, and lock the destinations. Raises CheckError or LockedError."""
     work.checker.check_plan(work.resource, plan, snapshot, work.state.stage)
@@ -86,11 +111,8 @@ def probe(work: Work, seen: Seen, plan: Plan, snapshot: Snapshot) -> PassOutcome
     if work.prober is None:
         return None
     comparison = work.prober.compare(plan, snapshot)
-    if work.gate is not None and work.prober.needs_turn(comparison):
-        with workers.idle():
-            notice = work.gate.await_turn(work.resource)
-        if notice is not None:
-            return PassOutcome(WAITING, plan.target.revision, detail=notice.text, wait_reason=notice.reason)
+    if work.prober.needs_turn(comparison) and (waiting := _await_grant(work, plan.target.revision)):
+        return waiting
     seen.warnings = work.prober.admit(comparison, seen.override)
     return None
 

@@ -44,6 +44,8 @@ class Memory:
     """The keys and templates of the latest pass."""
     failed: tuple[HostVersion, Hold | None, FailedAttempts | None] | None = None
     """Staged keys that were rolled back. The record knows them by their files, which urgent keys change."""
+    waiting: HostVersion | None = None
+    """The version that has passed its checks, and waits for the rollout group."""
     interruptions: int = 0
     """How often urgent keys have interrupted the unfinished apply."""
     interrupted_checks: int = 0

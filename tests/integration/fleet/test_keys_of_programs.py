@@ -25,7 +25,7 @@ dest = "{host}/app.conf"
 [reload]
 cmd = "cat {host}/app.conf >>{host}/loaded; {folder}/reload {name} {verb}"
 [health]
-cmd = "echo >>{host}/checks; ! grep -f {folder}/down {host}/app.conf"
+cmd = "! grep -f {folder}/down {host}/app.conf"
 interval = "100ms"
 retries = {retries}
 """
@@ -247,6 +247,19 @@ def test_a_heartbeat_lets_no_repair_skip_its_slot(deploy):
     world.until(lambda: set(map(world.fleet.content, world.fleet.names)) == {"pg1 one\n"})
     world.settle()
     assert world.fleet.most_at_once() == 1
+
+
+def test_a_waiting_change_is_not_checked_again_for_each_leader(deploy):
+    world = deploy(size=1, more='[check]\ncmd = "cat {{{{src}}}} >>{host}/checked"\n')
+    world.ctl("rollout", "halt", "web")
+    world.client.put("/app/password", "two")
+    world.until(lambda: "halted by" in world.fleet.log("h00"))
+    for leader in ("pg2", "pg3", "pg4"):
+        world.lead(leader)
+        world.reach(f"{leader} one")
+    world.ctl("rollout", "resume", "web")
+    world.reach("pg4 two")
+    assert "pg3 two" not in world.lines("checked") and "pg4 two" in world.lines("checked")
 
 
 def test_one_setting_gives_the_stages_back(deploy):

@@ -1163,3 +1163,14 @@ def test_a_host_that_could_not_go_back_tries_again_by_itself(monkeypatch):
         until(world, lambda: "cannot go back" in world.operator.rollout().reason)
         world.run(10)
     until(world, lambda: len(having(world, "good")) == 2)
+
+
+def test_a_new_key_that_is_deleted_during_a_halt_blocks_nothing():
+    world = group(hosts=3, canaries=1)
+    world.operator.halt()
+    world.put("/app/b", "new")
+    world.run(10)
+    world.client.delete_prefix("/app/b")
+    world.run(10)
+    world.resume()
+    until(world, world.operator.is_applied)

@@ -90,7 +90,8 @@ def _absent_canary_fails(stage: PresentStage) -> Obstacle | None:
 def _most_hosts_gone(stage: PresentStage) -> Obstacle | None:
     """Block a rollout with several stages if more than half of its hosts have gone."""
     living, most = stage.tally.followers, stage.progress.followers
-    if stage.progress.stages > 1 and 2 * living < most:
+    is_withdrawn = not living and stage.observed.living_count >= stage.progress.known_hosts
+    if not is_withdrawn and stage.progress.stages > 1 and 2 * living < most:
         return Obstacle(Reason.TOO_FEW_HOSTS, f"only {living} of {most} hosts are alive")
     return None
 
