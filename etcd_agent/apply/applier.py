@@ -271,7 +271,8 @@ class ResourceApplier:
         """
         started_s = time.monotonic()
         self._context.renames.take_over(resource.name)
-        urgent = self._versions.urgent_keys(resource, self._versions.newest(resource, snapshot), snapshot)
+        held = self._versions.newest(self._versions.with_sources(resource), snapshot)
+        urgent = self._versions.urgent_keys(resource, held, snapshot)
         one_pass = self._pass(resource, snapshot, Timing.NOW, Override.NONE, urgent)
         with self._concealed(resource, snapshot):
             try:

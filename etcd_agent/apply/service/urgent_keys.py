@@ -121,7 +121,7 @@ class UrgentKeys:
         """Remember what the record holds against the pass's staged keys, or forget an ended failure."""
         hold = record.hold if record.hold is not None and record.hold.is_of(target) else None
         attempts, running = record.attempts_with_keys_of(target), self.saved.of(current)
-        is_staged = running is not None and not running.equals_except_urgent(self.version)
+        is_staged = not running.equals_except_urgent(self.version) if running else record.is_held_by_hand
         if (hold or attempts) and is_staged and self.version.expects_urgent_keys:
             self.memory.failed = self.version, hold, attempts
         elif self.memory.failed is not None and self.memory.failed[0].has_same_staged_writes(self.version):

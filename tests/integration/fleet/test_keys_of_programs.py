@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -20,7 +21,7 @@ RESOURCE = """
 name = "app"
 keys = ["/app"]
 [[template]]
-contents = "{{{{ getv('/app/leader') }}}} {{{{ getv('/app/password') }}}}{{{{ getv('/app/more', '') }}}}\\n"
+src = "app.j2"
 dest = "{host}/app.conf"
 [reload]
 cmd = "cat {host}/app.conf >>{host}/loaded; {folder}/reload {name} {verb}"
@@ -29,6 +30,7 @@ cmd = "! grep -f {folder}/down {host}/app.conf"
 interval = "100ms"
 retries = {retries}
 """
+TEMPLATE = "{{ getv('/app/leader') }} {{ getv('/app/password') }}{{ getv('/app/more', '') }}\n"
 PROBE = '[probe]\ncmd = "! grep -f {folder}/refused {{{{src}}}}"\n'
 
 
@@ -43,6 +45,7 @@ class Deployment:
             host = fleet.folder / name
             values = {"host": host, "folder": fleet.folder, "name": name, "verb": verb, "retries": retries}
             (host / "conf.d/app.toml").write_text((RESOURCE + more).format(**values))
+            (host / "templates/app.j2").write_text(TEMPLATE)
             if not in_group:
                 settings = fleet.config(name).read_text()
                 fleet.config(name).write_text(re.sub(r"(?s)\[rollout\].*?\n\n", "", settings))
@@ -209,7 +212,12 @@ def test_a_rollback_by_hand_takes_back_the_setting_and_not_the_failover(deploy, 
     world.until(
         lambda: world.fleet.log("h00").count("ready") > 1 and world.fleet.run("h00", "status").returncode == 0
     )
-    world.fleet.run("h00", "rollback", "app")
+    with ThreadPoolExecutor() as pool:  # A key changes before any pass has seen the hold.
+        (world.fleet.hold / "h00").touch()
+        pool.submit(world.fleet.run, "h00", "rollback", "app")
+        world.reach("pg2 one")
+        world.client.put("/app/heartbeat", "1", lease=world.lease)
+        (world.fleet.hold / "h00").unlink()
     for leader in ("pg3", "pg4"):
         world.lead(leader)
         world.reach(f"{leader} one")
@@ -260,6 +268,26 @@ def test_a_waiting_change_is_not_checked_again_for_each_leader(deploy):
     world.ctl("rollout", "resume", "web")
     world.reach("pg4 two")
     assert "pg3 two" not in world.lines("checked") and "pg4 two" in world.lines("checked")
+
+
+def test_an_undo_during_a_halt_outlasts_a_failover(deploy):
+    world = deploy(size=1, more=PROBE)
+    assert world.ctl("put", "/app/password", "two", "--wait").returncode == 0
+    world.ctl("rollout", "halt", "web")
+    world.fail("refused", "pg1")
+    assert world.ctl("rollout", "undo", "web", "--keys").returncode == 0
+    world.show("DONE")
+    world.lead("pg2")
+    world.reach("pg2 one")
+
+
+def test_a_heartbeat_does_not_end_a_rollback_of_the_first_files(deploy):
+    world = deploy(size=1)
+    world.fleet.run("h00", "rollback", "app")
+    for count in range(3):
+        world.client.put("/app/heartbeat", str(count), lease=world.lease)
+        assert world.fleet.run("h00", "apply", "app").returncode == 5
+    assert world.fleet.content("h00") == ""
 
 
 def test_one_setting_gives_the_stages_back(deploy):

@@ -24,6 +24,8 @@ from etcd_fleet.protocol.records import (
 from etcd_fleet.protocol.template_names import text_hash
 from etcd_fleet.state.undo_scope import is_undoable, undo_request
 
+_FAILS_ANYWAY = "fails with the old value too; the change is tried again when it works"
+
 
 def update_failures_and_halt(decision: Decision) -> None:
     """Set ``decision.failures``, delete the outdated ones, and set or end the group's halt by the rest."""
@@ -34,7 +36,7 @@ def update_failures_and_halt(decision: Decision) -> None:
         _sort_out_failures(decision)
     if decision.has_begun_rollout:
         _take_failures_before_renaming(decision)
-    are_too_many = len(decision.blaming_failures) > decision.policy.max_failures
+    are_too_many = len(decision.failures) > decision.policy.max_failures
     if are_too_many and decision.halt is None:
         _halt_group(decision)
     elif not are_too_many and decision.is_halted_by_own_failures:
@@ -126,13 +128,16 @@ def stop_failed_rollout(decision: Decision, tally: Tally) -> None:
     """Show the rollout as halted by a rollback, and request its undo if ``on_failure`` says so."""
     cause = _latest_failure(decision) if decision.failures else decision.halt
     assert cause is not None
-    if decision.policy.on_failure == "undo" and decision.stored.last_good:
+    if decision.policy.on_failure == "undo" and decision.stored.last_good and decision.blaming_failures:
         request = RolloutRequest(rollout=decision.progress.number, by="on_failure")
         decision.put(decision.paths.undo(decision.resource), request, is_guarded=True)
     # A host that has restarted during this change would otherwise stay with its untested files.
-    idle = [*tally.ready, *tally.pending, *tally.refusing]
+    is_in_doubt = not decision.blaming_failures
+    idle = [] if is_in_doubt else [*tally.ready, *tally.pending, *tally.refusing]
     decision.sent_back = set(filter(decision.observed.has_unfinished_bake, idle))
     text = describe_rollback(cause)
+    if decision.failures and not decision.blaming_failures:
+        text += f", where the service {_FAILS_ANYWAY}"
     decision.wait_notice = WaitNotice(WaitReason.HALTED, text)
     decision.set_phase(
         RolloutPhase.HALTED, Reason.ROLLED_BACK, f"{text}: {cause.error}", advice=decision.command("undo")
@@ -148,10 +153,7 @@ def await_service(decision: Decision) -> bool:
     failing = [each for each in decision.failures.values() if each not in blaming]
     if not failing:
         return False
-    text = (
-        f"the service on {failing[0].host} fails with the old value too; "
-        f"the change is tried again when it works: {failing[0].error}"
-    )
+    text = f"the service on {failing[0].host} {_FAILS_ANYWAY}: {failing[0].error}"
     decision.wait_notice = WaitNotice(WaitReason.BLOCKED, f"blocked: {text}")
     hosts = sorted(each.host for each in failing)
     decision.set_phase(

@@ -42,9 +42,9 @@ def _grant_for(decision: Decision, member: str, *, is_admitted: bool) -> Grant |
 
 
 def _may_go_back_at_once(decision: Decision, member: str, *, is_asking: bool) -> bool:
-    """Whether the member is ready to return to the last good state while a rollout is open."""
+    """Whether the member is ready to return to the last good state during a rollout, or after its undo."""
     status = decision.observed.statuses[member]
-    if not decision.progress.is_open or status.state == HostState.STARTING:
+    if not (decision.progress.is_open or decision.progress.is_undone) or status.state == HostState.STARTING:
         return False
     if member in decision.observed.old_members:  # They never ask for that.
         return member in decision.sent_back
