@@ -180,8 +180,8 @@ def measure(
 ) -> Mapping[str, list[float]]:
     """Return the seconds of each failover, by follower.
 
-    "plugin" is an agent that reloads through pgbouncer's console, and "probe" first logs in to the new
-    leader, as after ``init``. "signal" and "confd" only send SIGHUP.
+    "plugin" is an agent that reloads through pgbouncer's console, and "probe" also has ``[probe]``,
+    as after ``init``. "signal" and "confd" only send SIGHUP.
     """
     programs = dict.fromkeys(_RELOADS, str(agent)) | ({"confd": confd} if confd else {})
     times_s: dict[str, list[float]] = {name: [] for name in programs}

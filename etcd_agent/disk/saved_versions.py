@@ -15,7 +15,7 @@ from etcd_agent.disk.manifest import Content, Manifest
 from etcd_agent.errors import FilesError
 from etcd_agent.model.definitions import definition_of, with_definition
 from etcd_agent.model.settings import Resource
-from etcd_agent.model.version import HostVersion
+from etcd_agent.model.version import HostVersion, json_with_versions
 
 
 class SavedVersions:
@@ -35,7 +35,7 @@ class SavedVersions:
                 state = files.read(f"{directory}/{name}")
                 saved = json.loads(state.content if state else b"")
                 self._versions[name] = HostVersion.from_document(
-                    saved, with_definition(resource, saved["definition"])
+                    saved["version"], with_definition(resource, saved["definition"])
                 )
         oldest_first = sorted(self._versions, key=lambda name: self._versions[name].revision)
         self._of_generations = deque(oldest_first, maxlen=2 * most + 2)  # A rollback renews its generation.
@@ -65,9 +65,9 @@ class SavedVersions:
                 self._files.remove(f"{self._directory}/{name}")
             for name in wanted - self._stored:
                 version = self._versions[name]
-                document = {**version.document(), "definition": definition_of(version.resource)}
-                self._files.make_directory(self._directory)
-                self._files.write_private(
-                    f"{self._directory}/{name}", json.dumps(document, default=str).encode()
+                content = json_with_versions(
+                    {"definition": definition_of(version.resource)}, {"version": version}
                 )
+                self._files.make_directory(self._directory)
+                self._files.write_private(f"{self._directory}/{name}", content)
             self._stored = wanted

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -43,13 +44,16 @@ class HostVersion:
 
     @classmethod
     def from_document(cls, saved: Any, resource: Resource) -> HostVersion:
-        """Read what ``document`` has returned. Raises KeyError, TypeError or ValueError."""
+        """Read the parsed ``as_json``. Raises KeyError, TypeError or ValueError."""
         return cls(resource, saved["template"], from_rows(saved["keys"]), saved["revision"], saved["seen"])
 
-    def document(self) -> dict[str, Any]:
-        """Return all but the resource, in a form that can be saved as JSON."""
+    @cached_property
+    def as_json(self) -> str:
+        """All but the resource, as JSON. It is cached, because an apply saves it four times."""
         keys = rows_of(self.entries)
-        return {"template": self.template, "keys": keys, "revision": self.revision, "seen": self.seen}
+        return json.dumps(
+            {"template": self.template, "keys": keys, "revision": self.revision, "seen": self.seen}
+        )
 
     @cached_property
     def subtrees(self) -> dict[str, Version]:
@@ -157,6 +161,13 @@ class HostVersion:
     def has_same_staged_writes(self, other: HostVersion) -> bool:
         """Whether no staged key was written between the two versions, and their templates are the same."""
         return self.template == other.template and self.staged == other.staged
+
+
+def json_with_versions(fields: Mapping[str, Any], versions: Mapping[str, HostVersion]) -> bytes:
+    """Return a JSON object with these fields, and with a further field for each version."""
+    texts = {name: json.dumps(value, default=str) for name, value in fields.items()}
+    texts |= {name: version.as_json for name, version in versions.items()}
+    return ("{" + ", ".join(f'"{name}": {text}' for name, text in texts.items()) + "}").encode()
 
 
 def _common_roots(one: Resource, other: Resource) -> tuple[str, ...]:

@@ -43,7 +43,8 @@ class KeySubtree:
 
     def select(self, keys: Mapping[str, T]) -> dict[str, T]:
         """Return the part of a table whose keys are in this subtree."""
-        return {key: item for key, item in keys.items() if in_subtree(key, self.root)}
+        root, below = self.root, self.root and f"{self.root}/"  # As ``in_subtree``, but faster.
+        return {key: item for key, item in keys.items() if key.startswith(below) or key == root}
 
     def version(self, entries: Entries, revision: int = 0) -> Version:
         """Return its version, given all keys of the resource as they were read at ``revision``."""

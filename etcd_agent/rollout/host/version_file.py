@@ -10,7 +10,7 @@ from typing import Any, Protocol
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.model.definitions import Definition, definition_of, with_definition
 from etcd_agent.model.settings import Resource
-from etcd_agent.model.version import HostVersion
+from etcd_agent.model.version import HostVersion, json_with_versions
 
 logger = logging.getLogger(__name__)
 
@@ -103,16 +103,17 @@ class VersionFile:
         document: dict[str, Any] = {"hash": self.files_hash, "held": self.held}
         if self.target is not None and self.slot_lease:
             document["slot_lease"] = self.slot_lease
+        versions = {}
         for name, version in (("current", self.current), ("target", self.target)):
             if version is None:
                 continue
             known = self._definitions.pop(version.template, {})  # It moves to the end.
             self._definitions[version.template] = known or definition_of(version.resource)
             if self._keeps_values:
-                document[name] = version.document()
+                versions[name] = version
         self._definitions = dict(list(self._definitions.items())[-_KEPT_DEFINITIONS:])
         document["definitions"] = self._definitions
-        content = json.dumps(document, default=str).encode()
+        content = json_with_versions(document, versions)
         if content != self._written:
             self._file.write(content)
             self._written = content
