@@ -44,7 +44,8 @@ class RecordPublisher:
         self._news, self.status_due_at = News.IMPORTANT, math.inf
         is_asked = repeats or self.refresh not in (0, self._answered_refresh)
         self.has_new_status = is_asked or records.status != written
-        is_awaited = self.refresh or (records.grant is not None and records.grant.last_good)
+        is_told_to_return = records.grant is not None and records.grant.last_good
+        is_awaited = self.refresh or (is_told_to_return and records.status.state == HostState.DONE)
         if written is None or is_asked or is_awaited or not self.has_new_status:
             return
         self._news = news_in(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Generator, Iterator, Sequence
 
-from etcd_agent.errors import AgentError, StoreError
+from etcd_agent.errors import AgentError, ProbeError, StoreError
 from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, WRITTEN, PassOutcome, Snapshot
 from etcd_agent.model.settings import Resource
@@ -59,6 +59,8 @@ class Reconciler:
         """The version of an ``apply --force`` that still waits, and whether that was held by hand then."""
         self._refused: tuple[HostVersion, PassResult] | None = None
         """The version that has failed in its latest step, and the result of that."""
+        self._last_try = (0.0, "")
+        """When the present version was last tried, and the hash of the files on disk then."""
 
     def run_pass(
         self, resource: Resource, snapshot: Snapshot | None, observe: Callable[[], HostFiles], force: bool
@@ -127,6 +129,10 @@ class Reconciler:
             if _ends_postponed(earlier):
                 return self._unless_present_has_failed(earlier[-1])
 
+        if not is_forced and (waiting := self._recent_probe_error()):
+            records.conclude(versions.named, ApplyKind.CHANGE, waiting)
+            self.is_at_base = True
+            return waiting
         had_grant = had_grant or records.may_take_slot
         result = yield from self._try_present(needs_stage=needs_stage, had_grant=had_grant, force=is_forced)
         self._remember(result)
@@ -169,6 +175,19 @@ class Reconciler:
             self._forced = None
         present = self._versions.present
         self._refused = (present, result) if failure_text(result, present.resource) else None
+        self._last_try = self._clock(), self._versions.files.hash
+
+    def _recent_probe_error(self) -> ProbeError | None:
+        """Return why the change waits, if only heartbeats have come since, and its next probe is not due."""
+        status, present, (tried_at, files_hash) = self._records.status, self._versions.present, self._last_try
+        if self._refused is None or not status.waits_for or status.request != ApplyKind.CHANGE:
+            return None
+        version, error = self._refused
+        is_heartbeat = version.has_same_staged_writes(present) and version.entries != present.entries
+        if isinstance(error, ProbeError) and is_heartbeat and files_hash == self._versions.files.hash:
+            self._refused = present, error  # So that the next pass with these keys probes, such as an order.
+            return error if self._clock() < tried_at + error.pause_s else None
+        return None
 
     def _unless_present_has_failed(self, postponed: PassResult) -> PassResult:
         """Return the result of a pass that has not come to the present version. A wait hides no failure."""

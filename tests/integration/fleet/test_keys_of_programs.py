@@ -290,6 +290,22 @@ def test_a_heartbeat_does_not_end_a_rollback_of_the_first_files(deploy):
     assert world.fleet.content("h00") == ""
 
 
+def test_heartbeats_cause_neither_probes_nor_writes_while_a_typo_waits(deploy):
+    world = deploy(more=PROBE.replace('"!', '"cat {{{{src}}}} >>{host}/probed; !'))
+    world.fail("refused", "typo")
+    world.client.put("/app/password", "typo")
+    world.show("WAITING_PROBE")
+    probes, began, revisions = len(world.lines("probed")), time.monotonic(), []
+    for count in range(40):
+        revisions.append(world.client.put("/app/heartbeat", str(count), lease=world.lease).revision)
+        time.sleep(0.2)
+    assert len(world.lines("probed")) - probes <= 3 + (time.monotonic() - began) / 2
+    assert revisions[-1] - revisions[20] <= 19 + 6
+    world.fail("refused")
+    with world.writing("/app/heartbeat", world.lease):
+        world.reach("pg1 typo", "pg1 typo")
+
+
 def test_one_setting_gives_the_stages_back(deploy):
     world = deploy(more="[rollout]\nauto_urgent = false\n")
     world.fail("down", "pg2")

@@ -1174,3 +1174,11 @@ def test_a_new_key_that_is_deleted_during_a_halt_blocks_nothing():
     world.run(10)
     world.resume()
     until(world, world.operator.is_applied)
+
+
+@pytest.mark.parametrize("value", ["bad", "invalid"])
+def test_no_undo_is_advised_for_a_first_rollout(value):
+    world = World(1, Rollout("web", canaries=1, lease_ttl_s=9.0), 3, ("app",), ())
+    world.put("/app/a", value)
+    world.run(20)
+    assert world.operator.rollout().next == "correct the keys or the templates"

@@ -180,6 +180,8 @@ class Decision:
         self, phase: RolloutPhase, reason: Reason, text: str, *, advice: str = "", waiting: Iterable[str] = ()
     ) -> None:
         """Set what operators see of the open rollout. That stops no host: only ``admitted`` lets one go."""
+        if not self.stored.last_good and advice.startswith(self.command("undo")):
+            advice = "correct the keys or the templates"  # A first rollout has nothing to return to.
         self.progress = self.progress.in_phase(
             phase, reason, text, advice=advice, waiting=waiting, now=self.context.now
         )
