@@ -27,6 +27,7 @@ from etcd_fleet.operator import actions
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.groups import readable_groups
 from etcd_fleet.operator.queries import check_group_exists, read_group, read_history, with_authors
+from etcd_fleet.operator.reach import hosts_by_warning
 from etcd_fleet.operator.restore_keys import plan_restore, restore_keys
 from etcd_fleet.operator.review import (
     changes_of,
@@ -184,6 +185,8 @@ def _wait_and_show(
     if not doubts and not observer.has_checked_leases:
         echo("this user may not ask the hosts about keys with a lease; they report no failure", err=True)
     _print_view(_for_caller(client, caller, view), as_json=as_json, is_watched=False)
+    for warning, hosts in list(hosts_by_warning(view.hosts, lambda roots: True).items())[:_SHOWN_DOUBTS]:
+        echo(f"warning of {counted(len(hosts), 'host')}: {warning}", err=True)
     for doubt in doubts[:_SHOWN_DOUBTS]:
         echo(f"not applied everywhere: {doubt.reason}", err=True)
     return NOT_WELL if view.trouble or doubts else 0

@@ -306,6 +306,15 @@ def test_heartbeats_cause_neither_probes_nor_writes_while_a_typo_waits(deploy):
         world.reach("pg1 typo", "pg1 typo")
 
 
+def test_a_wait_shows_the_warnings_of_the_hosts(deploy):
+    world = deploy(size=1, more=PROBE)
+    world.fail("refused", "pg")
+    world.lead("pg2")
+    world.until(
+        lambda: "1 host: app: the probe fails" in world.ctl("rollout", "status", "web", "--wait").stderr
+    )
+
+
 def test_one_setting_gives_the_stages_back(deploy):
     world = deploy(more="[rollout]\nauto_urgent = false\n")
     world.fail("down", "pg2")
