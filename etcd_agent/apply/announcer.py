@@ -52,8 +52,13 @@ class Announcer:
         before: Manifest,
         snapshot: Snapshot | None,
         took_s: float,
+        *,
+        is_earlier_version: bool = False,
     ) -> None:
-        """Announce a pass that began with the manifest ``before``, and has tried the keys ``snapshot``."""
+        """Announce a pass that began with the manifest ``before``, and has tried the keys ``snapshot``.
+
+        An earlier version that changes nothing is no news between two waits of the present version.
+        """
         if isinstance(result, AgentError):
             revision = snapshot.revision if snapshot else 0
             kind = WAITING.value if isinstance(result, ProbeError) else _FAILED
@@ -64,7 +69,8 @@ class Announcer:
             detail = result.error or result.detail
             event = Event(result.kind.value, resource.name, result.revision, result.changed, detail, took_s)
             self._warn(resource, result.findings)
-        event = replace(event, repeated=self._repeated(event, snapshot))
+        if not (is_earlier_version and event.kind == UNCHANGED):
+            event = replace(event, repeated=self._repeated(event, snapshot))
         self._plugins.notify("agent_event", event=event)
         if self._audit is None or event.repeated or event.kind in (UNCHANGED, WAITING, PLANNED):
             return

@@ -320,7 +320,7 @@ class ResourceApplier:
 
     def _announced(self, one_pass: Pass, run: Callable[[Pass, Manifest], PassOutcome]) -> PassResult:
         """Run and end the pass. Returns its outcome or error without secrets, and tells plugins and logs."""
-        started_s, resource = time.monotonic(), one_pass.resource
+        started_s, resource, urgent = time.monotonic(), one_pass.resource, one_pass.installer.work.urgent
         with self._context.state(resource).in_pass(), self._concealed(resource, one_pass.snapshot):
             before = self.manifest(resource)
             result: PassResult
@@ -335,7 +335,12 @@ class ResourceApplier:
             self._context.end(resource)
             result = self._without_declared(resource, one_pass.snapshot, cleaned(result))
             self._announcer.announce(
-                resource, result, before, one_pass.snapshot, time.monotonic() - started_s
+                resource,
+                result,
+                before,
+                one_pass.snapshot,
+                time.monotonic() - started_s,
+                is_earlier_version=urgent is not None and urgent.snapshot is not one_pass.snapshot,
             )
         return result
 

@@ -301,6 +301,7 @@ def test_heartbeats_cause_neither_probes_nor_writes_while_a_typo_waits(deploy):
         time.sleep(0.2)
     assert len(world.lines("probed")) - probes <= 3 + (time.monotonic() - began) / 2
     assert revisions[-1] - revisions[20] <= 19 + 6
+    assert world.fleet.log("h01").count("app: waiting") < 15
     world.fail("refused")
     with world.writing("/app/heartbeat", world.lease):
         world.reach("pg1 typo", "pg1 typo")
