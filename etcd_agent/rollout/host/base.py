@@ -67,7 +67,9 @@ class BaseFinder:
         """Whether the records were read for the present version, and nothing suggests a change of them."""
         records = self._records
         is_told_to_read = records.grant is not None and records.grant.last_good != 0
-        if is_told_to_read or self._versions.files.is_unfinished or records.has_unfinished_bake:
+        is_unfinished = self._versions.files.is_unfinished or records.has_unfinished_bake
+        # An attempt that urgent keys have interrupted goes on with what it knows.
+        if is_told_to_read or (is_unfinished and records.attempt is None):
             return False
         return self._read_for == (records.status.change, records.status.template)
 
