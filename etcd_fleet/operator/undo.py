@@ -37,6 +37,7 @@ def plan_undo(group: Group, to: int | None = None, resource: str | None = None) 
         for rollout in group.resources[name].rollouts()
     ]
     if to is None:
+        history = history if resource else _without_steady_writes(group, history)
         targets = undo_targets(group, _choose_latest(group, history))
     elif resource is None and len(resources) > 1:
         raise NotApplicable(
@@ -56,6 +57,41 @@ def plan_undo(group: Group, to: int | None = None, resource: str | None = None) 
 def _undoable(group: Group, history: Sequence[Progress]) -> list[Progress]:
     """Return the rollouts that can still be taken back."""
     return [rollout for rollout in history if is_undoable(group, rollout)]
+
+
+def _without_steady_writes(group: Group, history: Sequence[Progress]) -> list[Progress]:
+    """Leave out the rollouts of steady writers: one is always open, and the next write would end its undo.
+
+    Raises NotApplicable if these rollouts have pushed the last other change out of reach.
+    """
+    steady = [rollout for rollout in history if _repeats_keys(rollout, history)]
+    others = [rollout for rollout in history if rollout not in steady]
+    if not any(rollout.is_open for rollout in steady):
+        return list(history)
+    if any(rollout.is_open for rollout in others):
+        return others
+    completed = (rollout for rollout in others if rollout.is_open_or_completed)
+    latest = max(completed, key=lambda rollout: rollout.revision, default=None)
+    if latest is None or not is_undoable(group, latest):
+        raise NotApplicable(
+            f"a program keeps writing {steady[-1].keys[0]}, and no undo reaches the last other change. "
+            "Find it with `etcd-pyctl log PREFIX`, and run `etcd-pyctl revert PREFIX --change REVISION`"
+        )
+    return others
+
+
+def _repeats_keys(rollout: Progress, history: Sequence[Progress]) -> bool:
+    """Whether a rollout among pinned rollouts goes well, and has only keys of the two rollouts before it."""
+    earlier = [
+        each
+        for each in history
+        if each.resource == rollout.resource and each.number < rollout.number and each.is_open_or_completed
+    ][-2:]
+    goes_well = (rollout.is_running or not rollout.is_open) and not rollout.is_undone
+    is_busy = rollout.is_pinned or any(each.is_pinned for each in earlier)
+    if not (is_busy and goes_well and rollout.keys and earlier) or rollout.templates:
+        return False
+    return all(set(rollout.keys) <= set(each.keys) for each in earlier)
 
 
 def _choose_latest(group: Group, history: Sequence[Progress]) -> list[Progress]:

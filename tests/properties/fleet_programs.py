@@ -163,7 +163,19 @@ def a_steady_writer_spreads_no_mistake(seed):
         world.client.put("/app/a", old)
     elif mistake != "fails":
         assert world.operator.undo(keys=mistake == "keys undone")
-    world.run(3 * rollout_s)
+    world.run(rollout_s)
+    if mistake in ("fails", "undone"):
+        tries = len(world.reached[value])
+        for host in list(world.hosts):
+            host.stop()
+            host.is_alive = False
+            world.run(world.random.choice((0, 2)))
+            host.start()
+            world.run(2)
+        world.join(has_layer=False)
+        world.run(rollout_s)
+        assert len(world.reached[value]) == tries, f"a value that is {mistake} returns with a restart"
+    world.run(rollout_s)
     assert len(set(world.reached[value])) == 1, f"a value that is {mistake} spreads: {world.reached[value]}"
     assert len(world.reached[value]) <= 2, f"a value that is {mistake} is sent out again and again"
     assert set(world.values("a")) == {old}

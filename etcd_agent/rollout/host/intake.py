@@ -13,6 +13,7 @@ from typing import NamedTuple
 from etcd_agent.model.version import HostVersion
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.entries import Entries, differing_keys, revisions_of
+from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Guidance
 
 _STEADY_WRITES = 3
@@ -58,6 +59,12 @@ class Intake:
         for key in differing_keys(revisions_of(last), revisions_of(staged)):
             times = self._writes[key].times if key in self._writes else 0
             self._writes[key] = _Writes(times + 1 if key in unfinished or times >= _STEADY_WRITES else 1, now)
+
+    def resume(self, rollout: Progress, pinned: HostVersion, steady: Collection[str], now: float) -> None:
+        """Take up a stopped rollout that was pinned before the agent's start."""
+        phase = RolloutPhase.HALTED if rollout.is_undone else rollout.state
+        self.guide(Guidance(up_to=pinned.revision, phase=phase))
+        self._writes = dict.fromkeys(steady, _Writes(_STEADY_WRITES, now))
 
     def defers(self, named: HostVersion, newest: HostVersion, carried: Collection[str], now: float) -> bool:
         """Whether the writes between two versions wait. ``carried``: the keys that the rollout changes.

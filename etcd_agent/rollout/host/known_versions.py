@@ -86,6 +86,29 @@ class KnownVersions:
         self.present = self.with_present_urgent_keys(replace(present, resource=newest.resource))
         self.named = named
 
+    def take_pinned(self, rollout: Progress) -> list[str] | None:
+        """Name the version of a pinned rollout. Returns the keys that were written at least twice since.
+
+        Returns None if the history does not have that version.
+        """
+        newest, roots = self.newest, self.newest.resource.ranges
+        revision = max((target.revision for target in rollout.targets.values()), default=0)
+        later = {
+            key: entry.mod_revision for key, entry in newest.staged.items() if entry.mod_revision > revision
+        }
+        if not revision or not later or is_of_v2(self._snapshot):
+            return None
+        entries, between = (
+            self.store.history(roots, revision),
+            self.store.history(roots, min(later.values()) - 1),
+        )
+        if entries is None or between is None:
+            return None
+        self.named = self.present = replace(
+            newest, entries=entries, revision=revision, seen=revisions_of(entries)
+        )
+        return [key for key in later if key in between and between[key].mod_revision > revision]
+
     def see_files(self, files: HostFiles) -> None:
         """Note what is on the disk, and which version that is if the files have changed."""
         self.files = files

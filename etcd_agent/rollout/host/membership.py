@@ -12,6 +12,7 @@ import logging
 import math
 import zlib
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 
 from etcd_agent.model.definitions import urgent_patterns
@@ -298,7 +299,12 @@ class Membership:
         is_asking = any(tracked.records.is_waiting for tracked in self.tracked.values())
         for name in list(self._earlier_slots):
             if is_asking or self.tracked[name].records.status.state in (HostState.DONE, HostState.REFUSED):
-                revoke_or_let_expire(self._client.existing_lease(self._earlier_slots.pop(name)))
+                self._revoke(self._earlier_slots.pop(name))
+
+    def _revoke(self, lease_id: int) -> None:
+        """Revoke a lease of the agent before a restart, unless it has ended."""
+        with suppress(NotFound):
+            revoke_or_let_expire(self._client.existing_lease(lease_id))
 
     def _copy_applied_keys(self) -> None:
         """Save the copies for the last good state. If that is not permitted, warn once and make no more."""
@@ -343,7 +349,7 @@ class Membership:
             if 0 < self.written_revision < kv.mod_revision:
                 self._take_other_id()
             else:
-                revoke_or_let_expire(self._client.existing_lease(kv.lease))
+                self._revoke(kv.lease)
         ttl_s = min(self._config.rollout.lease_ttl_s, self._config.report.ttl_s)
         self._lease = RenewedLease(self._client, ttl_s, self._clock)
         self._must_write_all = True

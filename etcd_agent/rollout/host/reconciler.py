@@ -92,11 +92,26 @@ class Reconciler:
         intake.count_writes(versions.newest, records.status.keys if is_open else (), self._clock())
         has_named = records.status.state != HostState.STARTING
         had_deferred = has_named and versions.named is not versions.present
-        if has_named and intake.defers(versions.named, versions.newest, records.status.keys, self._clock()):
+        carried = records.status.keys if has_named else self._resume_pinned_rollout()
+        if carried is not None and intake.defers(versions.named, versions.newest, carried, self._clock()):
             versions.take_up_to(intake.guidance.up_to)
         else:
             versions.take_newest()
         records.begin_pass(versions.named, is_v2=is_v2, has_deferred=had_deferred)
+
+    def _resume_pinned_rollout(self) -> tuple[str, ...] | None:
+        """Return the keys of a pinned rollout that has stopped, if any, and take up its version.
+
+        A starting agent would otherwise name a steady writer's keys, and so send a failed value out again.
+        """
+        rollout = self._versions.store.read_whole_rollout()
+        if not rollout.defers_writes or (rollout.is_running and not rollout.is_undone):
+            return None
+        steady = self._versions.take_pinned(rollout)
+        if steady is None:
+            return None
+        self.intake.resume(rollout, self._versions.named, steady, self._clock())
+        return rollout.keys
 
     def _reconcile(self, force: bool) -> Steps:
         """Finish an interrupted attempt, go to the base, and try the present version.

@@ -40,6 +40,7 @@ from etcd_fleet.state.last_good import LastGoodStore
 from tests.properties import fleet_host
 from tests.properties.fleet_host import PATHS, Disk
 from tests.properties.fleet_oracle import Oracle
+from tests.properties.fleet_programs import Programs
 from tests.properties.fleet_world import URGENT, World
 
 WAVES = (Wave(1), Wave(30, is_percent=True))
@@ -1182,3 +1183,21 @@ def test_no_undo_is_advised_for_a_first_rollout(value):
     world.put("/app/a", value)
     world.run(20)
     assert world.operator.rollout().next == "correct the keys or the templates"
+
+
+@pytest.mark.parametrize("rollouts_later", [1, 7])
+def test_an_undo_passes_over_the_rollouts_of_a_steady_writer(rollouts_later):
+    world = Programs(1, Rollout("web", canaries=1, bake_s=3.0, lease_ttl_s=9.0))
+    world.keep_writing("/app/weight", 2)
+    world.run(60)
+    old = world.keys["/app/a"]
+    world.put("/app/a", "unwanted")
+    until(world, lambda: len(having(world, "unwanted")) == len(world.hosts))
+    number = state(world).progress.number + rollouts_later
+    until(world, lambda: state(world).progress.number >= number and changing(world), 300)
+    if rollouts_later > 5:
+        with pytest.raises(NotApplicable, match="a program keeps writing /app/weight"):
+            plan_undo(read_group(world.client, PATHS))
+    else:
+        assert world.operator.undo(keys=True) and world.keys["/app/a"] == old
+        until(world, lambda: not having(world, "unwanted"), 20)

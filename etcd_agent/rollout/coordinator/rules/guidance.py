@@ -2,7 +2,7 @@
 
 A newer write replaces a rollout, because it may be a correction. When hosts have had to begin again, the
 rollout is *pinned*: members leave newer writes for the next rollout. That is only advice. A member that has
-read further, such as a new member, moves the pin for all, so no other rule needs to know of it.
+read further, such as an older agent, moves the pin for all, so no other rule needs to know of it.
 """
 
 from __future__ import annotations
@@ -49,9 +49,9 @@ def guide_members(decision: Decision) -> None:
         or bool(observed.new_templates)
         or any(status.state == HostState.READY for status in observed.statuses.values())
     )
-    for member, status in observed.statuses.items():
-        refresh = 0
-        if status.is_quiet:
+    for member in group.members:  # Also a starting member, whose status may be on its way.
+        refresh, status = 0, observed.statuses.get(member)
+        if status is not None and status.is_quiet:
             if group.revision_of(group.paths.status(decision.resource, member)) < requested:
                 refresh = requested
             elif needs_names and status.state == HostState.DONE and member not in observed.up_to_date:
