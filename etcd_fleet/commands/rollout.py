@@ -36,7 +36,7 @@ from etcd_fleet.operator.review import (
     undone_rollouts,
 )
 from etcd_fleet.operator.status import GroupView
-from etcd_fleet.operator.undo import plan_undo, request_undo
+from etcd_fleet.operator.undo import plan_undo, request_undo, successor_of
 from etcd_fleet.operator.undone import failed_hosts, resume_warnings
 from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.paths import Paths
@@ -386,7 +386,9 @@ def rollout_undo(
         _check_group(client, caller, paths, is_refused=True)
         is_whole = not resource or bool(to or number)
         records = read_group(client, paths, None if is_whole else resource)
-        _check_number(records, resource, number)
+        _check_number(
+            records, resource, successor_of(records, resource, number) if resource and number else number
+        )
         targets = plan_undo(records, to, resource)
         changes = changes_to_review(client, undone_rollouts(records, targets))
         if not (number or to):

@@ -5,6 +5,7 @@ That moves only the hosts; ``restore_keys.py`` puts the keys back. Functions wit
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from etcd_client import Client, ops
@@ -52,6 +53,25 @@ def plan_undo(group: Group, to: int | None = None, resource: str | None = None) 
             f"see `rollout history {name}`"
         )
     return targets
+
+
+def successor_of(group: Group, resource: str, number: int) -> int:
+    """Return the number that a rollout has now, if only a steady writer has replaced it since.
+
+    Its successor then has the same keys, and still carries one of its writes.
+    """
+    state = group.resources[resource]
+    latest = state.progress
+    replaced = [rollout for rollout in state.rollouts() if number <= rollout.number < latest.number]
+    if not (latest.is_open and replaced and replaced[0].number == number):
+        return number
+    if any(rollout.result != RolloutResult.REPLACED or rollout.keys != latest.keys for rollout in replaced):
+        return number
+    seen = {change.revision for change in replaced[0].changes}
+    writes = Counter(key for change in latest.changes for key in change.keys)
+    rewritten = {key for change in latest.changes if change.revision not in seen for key in change.keys}
+    is_steady = rewritten and rewritten < set(latest.keys) and all(writes[key] > 2 for key in rewritten)
+    return latest.number if is_steady else number
 
 
 def _undoable(group: Group, history: Sequence[Progress]) -> list[Progress]:

@@ -18,7 +18,7 @@ from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
 from etcd_fleet.operator.queries import read_group, read_history
 from etcd_fleet.operator.restore_keys import keys_to_put_back
 from etcd_fleet.operator.status import hosts_by_version, rollouts_of, warnings_of
-from etcd_fleet.operator.undo import plan_undo
+from etcd_fleet.operator.undo import plan_undo, successor_of
 from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.codec import dump, load
 from etcd_fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitReason
@@ -1201,3 +1201,16 @@ def test_an_undo_passes_over_the_rollouts_of_a_steady_writer(rollouts_later):
     else:
         assert world.operator.undo(keys=True) and world.keys["/app/a"] == old
         until(world, lambda: not having(world, "unwanted"), 20)
+
+
+def test_an_advised_undo_outlasts_a_steady_writer_but_no_correction():
+    world = group(hosts=3, canaries=1)
+    world.put("/app/a", "invalid")
+    numbers = []
+    for key in (*["/app/weight"] * 4, "/app/a"):
+        world.put(key, "invalid")
+        world.run(6)
+        numbers.append(state(world).progress.number)
+        if len(numbers) == 4:
+            assert successor_of(read_group(world.client, PATHS), "app", numbers[0]) == numbers[3] > numbers[0]
+    assert successor_of(read_group(world.client, PATHS), "app", numbers[0]) == numbers[0]
