@@ -85,7 +85,7 @@ class Intake:
             self._has_taken_correction = True
             return False
         # A steady writer may correct its own failure, but must not send out another writer's again.
-        if occasional or (phase != RolloutPhase.PAUSED and not self._without_steady(carried)):
+        if occasional or (phase != RolloutPhase.PAUSED and set(carried) <= set(written)):
             return False
         rests_at = min(self._writes[key].last_at for key in written) + _REST_S
         self.looks_again_at = rests_at if now < rests_at else math.inf

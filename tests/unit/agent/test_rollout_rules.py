@@ -1214,3 +1214,17 @@ def test_an_advised_undo_outlasts_a_steady_writer_but_no_correction():
         if len(numbers) == 4:
             assert successor_of(read_group(world.client, PATHS), "app", numbers[0]) == numbers[3] > numbers[0]
     assert successor_of(read_group(world.client, PATHS), "app", numbers[0]) == numbers[0]
+
+
+def test_a_key_that_a_person_has_written_often_is_not_sent_out_again_and_again():
+    world = Programs(1, Rollout("web", canaries=1, bake_s=6.0, on_failure="undo", lease_ttl_s=9.0))
+    world.keep_writing("/app/weight", 3)
+    world.operator.halt()
+    for kind in ("invalid", "invalid", "invalid", "bad"):
+        world.put("/app/a", kind)
+        world.run(5)
+    world.resume()
+    world.run(120)
+    assert len(world.reached[world.keys["/app/a"]]) <= 2
+    world.put("/app/a", "mended")
+    until(world, lambda: having(world, "mended"), 15)
