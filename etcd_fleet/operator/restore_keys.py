@@ -110,8 +110,14 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
         covered_revision = undone[-1].ended_revision
     else:
         covered_revision = _newest_revision_seen(group, resource, versions.keys(), default=revision)
-    if any(rollout.is_pinned for rollout in undone):  # Their writer goes on, and would win any race.
-        keys = sorted(set(keys) - _puts_after(present, covered_revision, keys).keys())
+    # A steady writer goes on, and would win any race.
+    is_pinned = any(
+        rollout.is_pinned
+        for rollout in (*undone, *[each for each in history if each.resource == resource][-2:])
+    )
+    rewritten = undone[-1].rewritten_keys if undone else ()
+    steady = [key for key in keys if is_pinned or key in rewritten]
+    keys = sorted(set(keys) - _puts_after(present, covered_revision, steady).keys())
     _refuse_later_writes(keys, present, covered_revision, read)
 
     if keys:  # Without a put of its trigger the hosts would not follow.

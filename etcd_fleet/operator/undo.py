@@ -5,7 +5,6 @@ That moves only the hosts; ``restore_keys.py`` puts the keys back. Functions wit
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 
 from etcd_client import Client, ops
@@ -68,9 +67,8 @@ def successor_of(group: Group, resource: str, number: int) -> int:
     if any(rollout.result != RolloutResult.REPLACED or rollout.keys != latest.keys for rollout in replaced):
         return number
     seen = {change.revision for change in replaced[0].changes}
-    writes = Counter(key for change in latest.changes for key in change.keys)
     rewritten = {key for change in latest.changes if change.revision not in seen for key in change.keys}
-    is_steady = rewritten and rewritten < set(latest.keys) and all(writes[key] > 2 for key in rewritten)
+    is_steady = rewritten and rewritten < set(latest.keys) and rewritten <= latest.rewritten_keys
     return latest.number if is_steady else number
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -143,6 +144,12 @@ class Progress:
     def defers_writes(self) -> bool:
         """Whether hosts may leave newer writes for the next rollout."""
         return self.is_open and self.is_pinned
+
+    @property
+    def rewritten_keys(self) -> set[str]:
+        """The keys of which it carries three writes or more, as from a steady writer."""
+        writes = Counter(key for change in self.changes for key in change.keys)
+        return {key for key, count in writes.items() if count >= 3}
 
     @property
     def is_undo_in_force(self) -> bool:

@@ -18,7 +18,8 @@ from etcd_fleet.protocol.records import Guidance
 
 _STEADY_WRITES = 3
 """A key is *steady* after so many writes, each before the former value has reached all hosts."""
-_FORGOTTEN_S = 300.0
+_FORGOTTEN_S = 60.0
+"""It is so until a pass finds it unwritten for this time. A host that bakes makes no pass."""
 _REST_S = 30.0
 """A stopped rollout defers writes only while they keep coming, in case a person has made them after all."""
 
@@ -52,11 +53,18 @@ class Intake:
         """Count the writes since the pass before. ``on_their_way``: the keys of an unfinished rollout."""
         last, staged = self._last, newest.staged
         self._last = staged
-        if last is None or last == staged:
-            return
-        self._writes = {key: each for key, each in self._writes.items() if now - each.last_at < _FORGOTTEN_S}
+        written = (
+            set(differing_keys(revisions_of(last), revisions_of(staged)))
+            if last is not None and last != staged
+            else set()
+        )
+        self._writes = {
+            key: each
+            for key, each in self._writes.items()
+            if key in written or now - each.last_at < _FORGOTTEN_S
+        }
         unfinished = {*on_their_way, *self._deferred}
-        for key in differing_keys(revisions_of(last), revisions_of(staged)):
+        for key in written:
             times = self._writes[key].times if key in self._writes else 0
             self._writes[key] = _Writes(times + 1 if key in unfinished or times >= _STEADY_WRITES else 1, now)
 

@@ -1228,3 +1228,14 @@ def test_a_key_that_a_person_has_written_often_is_not_sent_out_again_and_again()
     assert len(world.reached[world.keys["/app/a"]]) <= 2
     world.put("/app/a", "mended")
     until(world, lambda: having(world, "mended"), 15)
+
+
+def test_the_newest_write_of_a_steady_writer_does_not_keep_other_keys_from_going_back():
+    world = group(hosts=3, canaries=1)
+    old = world.keys["/app/a"]
+    world.put("/app/a", "invalid")
+    for _ in range(4):
+        world.run(6)
+        world.put("/app/weight", "any")
+    assert world.operator.undo(keys=True)
+    assert world.keys["/app/a"] == old and "/app/weight" in world.keys
