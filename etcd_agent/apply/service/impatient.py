@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextvars
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future, wait
 from typing import TypeVar
 
 from etcd_agent.process import workers
@@ -22,6 +21,8 @@ def answer_of(ask: Callable[[], T], is_outdated: Callable[[], bool], *, otherwis
 
     The check then runs to its end in the background, and its answer is dropped.
     """
+    from concurrent.futures import Future, wait  # A slow import, needed only after a failure.
+
     answer: Future[T] = Future()
 
     def run() -> None:
