@@ -11,8 +11,10 @@ from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.queries import read_group, read_hosts
 from etcd_fleet.operator.status import GroupView, view_of
 from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys
+from etcd_fleet.protocol.codes import RolloutResult
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.subtrees import root_of
+from etcd_fleet.state.group import Group
 
 _POLL_S = 0.5
 
@@ -88,6 +90,16 @@ class GroupObserver:
             self._stored.counts_leases = self._stored.ask_quiet_hosts(view.group)
             doubts = list(find_doubts(view.group, self._stored, view.reports))
             if patience.is_settled(doubts) or (doubts and time.monotonic() >= ends_at):
-                lost = overwritten_keys(self._client, awaited)
+                lost = sorted(set(overwritten_keys(self._client, awaited)) - _steady_keys(view.group))
                 return view, [*(Doubt(f"{key} was undone or replaced meanwhile") for key in lost), *doubts]
             patience.sleep()
+
+
+def _steady_keys(group: Group) -> set[str]:
+    """Return the keys that a program changes in each rollout. None of their values stays for long."""
+    keys: set[str] = set()
+    for state in group.resources.values():
+        completed = [each for each in state.rollouts() if each.result == RolloutResult.COMPLETED][-2:]
+        if len(completed) == 2 and any(each.is_pinned for each in completed):
+            keys |= set(completed[0].keys) & set(completed[1].keys)
+    return keys

@@ -1239,3 +1239,16 @@ def test_the_newest_write_of_a_steady_writer_does_not_keep_other_keys_from_going
         world.put("/app/weight", "any")
     assert world.operator.undo(keys=True)
     assert world.keys["/app/a"] == old and "/app/weight" in world.keys
+
+
+def test_a_wait_succeeds_beside_a_steady_writer(monkeypatch):
+    world = Programs(1, Rollout("web", canaries=1, bake_s=3.0, lease_ttl_s=9.0))
+    world.keep_writing("/app/weight", 2)
+    world.run(40)
+    world.put("/app/a", "new")
+    clock = SimpleNamespace(
+        monotonic=lambda: world.now, time=lambda: world.now, sleep=lambda _: world.run(0.5)
+    )
+    monkeypatch.setattr("etcd_fleet.operator.waiting.time", clock)
+    assert GroupObserver(world.client, PATHS, Report().prefix).wait(limit_s=100)[1] == []
+    assert len(having(world, "new")) == len(world.hosts)
