@@ -79,6 +79,7 @@ class GroupObserver:
         """
         ends_at, patience = time.monotonic() + limit_s, Patience()
         awaited: Values | None = None
+        steady: set[str] = set()
         while True:
             view = self.look()
             if not view.group.resources:
@@ -86,11 +87,11 @@ class GroupObserver:
                     f"no agent of 0.2.0 or later has joined group {self._paths.group}: nothing to wait for"
                 )
             if awaited is None:
-                awaited = self._stored.values_on_their_way(view.group)
+                awaited, steady = self._stored.values_on_their_way(view.group), _steady_keys(view.group)
             self._stored.counts_leases = self._stored.ask_quiet_hosts(view.group)
             doubts = list(find_doubts(view.group, self._stored, view.reports))
             if patience.is_settled(doubts) or (doubts and time.monotonic() >= ends_at):
-                lost = sorted(set(overwritten_keys(self._client, awaited)) - _steady_keys(view.group))
+                lost = sorted(set(overwritten_keys(self._client, awaited)) - steady)
                 return view, [*(Doubt(f"{key} was undone or replaced meanwhile") for key in lost), *doubts]
             patience.sleep()
 
