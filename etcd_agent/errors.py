@@ -89,7 +89,7 @@ class ProbeError(GuardError):
     """The change waits, because a probe fails. The text is fit for reports, even of a sensitive resource.
 
     ``targets`` are the public names of what fails, and ``pause_s`` is the time until the next attempt.
-    ``failures`` has the name, the address and the cause of each.
+    ``failures`` has the name, the address and the cause of each. ``is_rejected``: a login was refused.
     """
 
     def __init__(
@@ -98,8 +98,11 @@ class ProbeError(GuardError):
         targets: tuple[str, ...] = (),
         pause_s: float = 0.0,
         failures: tuple[tuple[str, str, str], ...] = (),
+        *,
+        is_rejected: bool = False,
     ) -> None:
         super().__init__(message)
+        self.is_rejected = is_rejected
         self.failures = failures
         self.targets = targets
         self.pause_s = pause_s

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -33,6 +33,8 @@ class ApplyStep:
     """The service runs the files already, so the forced step does not reload it."""
     version: HostVersion | None = None
     """The version that ``resource`` and ``snapshot`` come from."""
+    is_dry_run: bool = False
+    """Only render, check and probe. The result is PLANNED, or the error that an apply would have."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +82,12 @@ class Gate(Protocol):
 
     def rendered(self, resource: Resource, files_hash: str) -> None:
         """Note that the step would lead to these files."""
+
+    def note_failing(self, resource: Resource, names: Collection[str]) -> None:
+        """Note which health checks and targets fail with the files that the step would replace."""
+
+    def note_repaired(self, resource: Resource, names: Collection[str]) -> None:
+        """Note that these checks and targets have failed before the step, and work with its files."""
 
     def await_turn(self, resource: Resource) -> WaitNotice | None:
         """As ``acquire``, but without taking the slot: the host may now probe, and is not exposed yet."""

@@ -18,6 +18,7 @@ from etcd_fleet.protocol.codes import State as State
 from etcd_fleet.protocol.codes import WaitReason
 from etcd_fleet.protocol.entries import Entry as Entry
 from etcd_fleet.protocol.entries import in_subtree
+from etcd_fleet.protocol.records import HeldPart
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,6 +258,10 @@ class Findings:
     """The message of a health check that failed before the change and still fails."""
     has_service_ended: bool = False
     """A service that ran before the last change has no process now."""
+    failing_checks: tuple[str, ...] = ()
+    """The health checks behind a rollback or ``unhealthy``. The check of a part has the part's name."""
+    held_parts: tuple[HeldPart, ...] = ()
+    """The parts that keep their last good keys. The rest of the outcome is about the other parts."""
 
     @property
     def service_problem(self) -> str:

@@ -18,6 +18,7 @@ from etcd_client.internal_keys import AGENTS
 from etcd_fleet.protocol.entries import tops_of
 from etcd_fleet.protocol.policy import Rollout as Rollout
 from etcd_fleet.protocol.policy import Wave as Wave
+from etcd_fleet.protocol.records import PartPattern
 
 Command = tuple[str, ...] | str
 
@@ -199,7 +200,7 @@ class Resource:
     ``sources``: the names and texts of its template files, if they are not to be read from their folder.
     ``allow_no_keys``: without any key, it may still replace a file that the agent has not written.
     ``probe``: None if its changes are not tried first. ``urgent_keys``: the absolute patterns that plugins
-    have named for the running pass.
+    have named for the running pass. ``parts``: likewise; without any, the resource is one part.
     """
 
     name: str
@@ -226,6 +227,7 @@ class Resource:
     allow_no_keys: bool = False
     probe: ProbeSettings | None = None
     urgent_keys: tuple[str, ...] = ()
+    parts: tuple[PartPattern, ...] = ()
 
     @property
     def prefixes(self) -> tuple[str, ...]:

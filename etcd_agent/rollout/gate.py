@@ -11,7 +11,7 @@ import math
 import random
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -124,6 +124,17 @@ class FleetGate:
         """Note which files the running step would write."""
         with self._lock:
             self._member.tracked[resource.name].reconciler.runner.note_rendered(files_hash)
+
+    def note_failing(self, resource: Resource, names: Collection[str]) -> None:
+        """Tell the group which health checks and targets fail with the files on disk."""
+        with self._lock:
+            self._member.tracked[resource.name].records.note_failing(names)
+
+    def note_repaired(self, resource: Resource, names: Collection[str]) -> None:
+        """Tell the group what the running step has made work, before the end of its bake time."""
+        with self._lock:
+            self._member.tracked[resource.name].records.note_repaired(names)
+        self._tick_needed.set()
 
     def acquire(self, resource: Resource, revision: int) -> WaitNotice | None:
         """Ask for a grant, wait a moment for it, and take the slot. Returns None, or why to wait."""

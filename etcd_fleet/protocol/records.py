@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from etcd_fleet.protocol.codec import SparseRecord, load, stored_as
-from etcd_fleet.protocol.codes import GrantVerdict, HaltedBy, HostState, WaitNotice
+from etcd_fleet.protocol.codes import GrantVerdict, HaltedBy, HostState, State, WaitNotice
 from etcd_fleet.protocol.policy import Rollout
 
 PROTOCOL = 5
@@ -75,6 +75,57 @@ class Change:
     author: str = ""
     """Empty, like ``note``, unless the store records it and the coordinator may read the keys."""
     note: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class PartPattern:
+    """Assigns keys to a part of a resource, as in ``PartPattern("/nginx/upstreams/*", "upstream *")``."""
+
+    pattern: str = ""
+    """An absolute pattern. It also covers the keys below a match."""
+    name: str = ""
+    """A ``*`` in it stands for what the pattern's ``*`` has matched."""
+
+
+@dataclass(frozen=True, slots=True)
+class HeldPart:
+    """A part of a resource that keeps its last good keys, because a change of it was stopped."""
+
+    name: str = ""
+    state: str = State.ROLLED_BACK
+    """WAITING_PROBE or FAILED: hosts refuse the change, and test it again. ROLLED_BACK covers an undo."""
+    cause: str = ""
+    """Why the change was first stopped, as all readers of reports may see it."""
+    changes: tuple[Change, ...] = ()
+    """The writes that stay back. A transaction has its keys of other parts too."""
+    deleted: tuple[str, ...] = ()
+    """The keys that these writes have deleted."""
+    revision: int = 0
+    """The store had the stopped values at this revision. A later change of the part ends the hold."""
+    rollout: int = 0
+    """The number of the rollout that was stopped; 0 outside of a group."""
+    host: str = ""
+    """The host that has stopped the change; "" for an undo by a person."""
+    waits_for: tuple[str, ...] = ()
+    """As in that host's status."""
+    old_value_fails: bool = False
+    """The part fails with its last good keys too, so putting those back is no cure."""
+
+    @property
+    def keys(self) -> list[str]:
+        """The keys that stay back, sorted."""
+        return sorted({key for change in self.changes for key in change.keys})
+
+    @property
+    def authors(self) -> list[str]:
+        """The users who have written these keys, as far as that is known."""
+        return sorted({change.author for change in self.changes} - {""})
+
+    def __str__(self) -> str:
+        keys = self.keys
+        more = f" and {len(keys) - MOST_NAMES} more" if len(keys) > MOST_NAMES else ""
+        by = f" by {', '.join(self.authors)}" if self.authors else ""
+        return f"{self.name} is held ({', '.join(keys[:MOST_NAMES])}{more}{by}): {self.cause}"
 
 
 # --- written by hosts ---
@@ -146,6 +197,12 @@ class HostStatus(SparseRecord):
     """It refuses only until the probes of these targets pass. The names are hashes."""
     restore_error: str = field(default="", metadata=stored_as("stuck"))
     """Why it cannot return to the last good state."""
+
+    # What it knows about the files that it runs
+    failing: tuple[str, ...] | None = field(default=None, kw_only=True)
+    """The health checks and targets that fail without the present version; None if it has not looked."""
+    repaired: tuple[str, ...] = field(default=(), kw_only=True)
+    """Those that have begun to work with the present version."""
 
     # Its settings
     is_v2: bool = False

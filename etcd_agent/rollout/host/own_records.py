@@ -5,7 +5,7 @@ Each change of the host's status is a method here. ``publisher.py`` writes the r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import combinations
 
@@ -241,6 +241,8 @@ class OwnRecords:
             error="",
             is_change=True,
             has_deferred=has_deferred,
+            failing=None,
+            repaired=(),
         )
         self.withdraw_request(new_ticket=self.attempt is None)
 
@@ -317,6 +319,15 @@ class OwnRecords:
         """Say what the host runs: the names of its parts by root, and the revision of its newest key."""
         revision = newest_put(current.staged) if current else 0
         self.status = replace(self.status, applied=names, applied_revision=revision)
+
+    def note_failing(self, names: Collection[str]) -> None:
+        """Say which health checks and targets fail without the present version."""
+        self.status = replace(self.status, failing=tuple(sorted(names)))
+
+    def note_repaired(self, names: Collection[str]) -> None:
+        """Say what the running attempt has made work, unless newer keys have come since its start."""
+        if self.attempt is not None and self.attempt.status.change == self.status.change:
+            self.status = replace(self.status, repaired=tuple(sorted(names)))
 
     def note_restore_error(self, error: str) -> None:
         """Say why the host cannot return to the last good state; "" if nothing keeps it from that."""
