@@ -136,9 +136,10 @@ class BusyError(ReloadError):
 
 
 class HealthError(AgentError):
-    """The service is not healthy after the reload."""
+    """The service is not healthy after the reload. ``checks`` are the names of the checks at fault."""
 
     exit_status = 5
+    checks: tuple[str, ...] = ()
 
 
 class StoreError(AgentError):

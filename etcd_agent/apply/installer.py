@@ -47,9 +47,11 @@ class Installer:
             self.work.tidy()
         return self._run(Seen(timing=timing))
 
-    def apply(self, plan: Plan, snapshot: Snapshot, timing: Timing, override: Override) -> PassOutcome:
+    def apply(
+        self, plan: Plan, snapshot: Snapshot, timing: Timing, override: Override, *, is_restore: bool = False
+    ) -> PassOutcome:
         """Apply a plan that was made from the present manifest and these keys."""
-        seen = Seen(plan=plan, timing=timing, override=override)
+        seen = Seen(plan=plan, timing=timing, override=override, is_restore=is_restore)
         outcome = self._run(seen, snapshot)
         assert outcome is not None
         return outcome.with_findings(warnings=seen.warnings)
@@ -127,7 +129,7 @@ class Installer:
                 work.state.save_record(record)
             case steps.Keep(plan):
                 assert snapshot is not None
-                replacing.probe(work, seen, plan, snapshot)
+                replacing.probe_same_files(work, seen, plan, snapshot)
                 return replacing.keep_files(work, plan, snapshot)
             case steps.Replace():
                 assert snapshot is not None
@@ -195,6 +197,9 @@ def _with_follow_up(outcome: PassOutcome, found: PassOutcome) -> PassOutcome:
     return outcome.with_findings(
         service=found.findings.service,
         unhealthy=found.findings.unhealthy,
+        failing_checks=outcome.findings.failing_checks
+        if outcome.kind is ROLLED_BACK
+        else found.findings.failing_checks,
         has_service_ended=found.findings.has_service_ended,
         drift=outcome.findings.drift + found.findings.drift,
     )

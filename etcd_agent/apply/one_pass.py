@@ -39,7 +39,7 @@ class Pass:
     """One pass over a resource. It plans, and runs the installer for each part. Call one method, once.
 
     Without a snapshot, the store is unreachable.
-    ``on_rendered`` gets the hash of the planned files.
+    ``on_rendered`` gets the hash of the planned files. ``is_restore``: as in ``Seen``.
     """
 
     resource: Resource
@@ -49,6 +49,7 @@ class Pass:
     timing: Timing = Timing.NOW
     override: Override = Override.NONE
     on_rendered: Callable[[str], None] = lambda files_hash: None
+    is_restore: bool = False
     _planned: Content | None = field(default=None, init=False)
 
     @property
@@ -129,7 +130,7 @@ class Pass:
             plan = self._plan(snapshot)
             if not plan.actions and failure is not None and not self.override.is_forced:
                 raise failure
-            outcome = self.installer.apply(plan, snapshot, timing, self.override)
+            outcome = self.installer.apply(plan, snapshot, timing, self.override, is_restore=self.is_restore)
         except AgentError:
             manifest, record = self._state.manifest(), self._state.record()
             if record.owed is not Owed.NOTHING or manifest.current.hash in record.probations:
@@ -151,7 +152,9 @@ class Pass:
         """Written files wait for their reload. Newer files go first, but the reload still happens."""
         try:
             plan = self._plan(snapshot)
-            outcome = self.installer.apply(plan, snapshot, self.timing, self.override)
+            outcome = self.installer.apply(
+                plan, snapshot, self.timing, self.override, is_restore=self.is_restore
+            )
             if outcome.kind is not HELD:
                 return _with_findings_of(plan, outcome)
             if finished := self.installer.finish_pending(self.timing):

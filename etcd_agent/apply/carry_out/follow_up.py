@@ -10,6 +10,7 @@ from etcd_agent.apply.carry_out.load import load_current_files, load_new_files, 
 from etcd_agent.apply.carry_out.roll_back import reopen, way_back
 from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.files.plan import sha256
+from etcd_agent.apply.rules import parts
 from etcd_agent.apply.rules.loaded import loaded_by
 from etcd_agent.apply.rules.retries import Now
 from etcd_agent.apply.rules.seen import AtRest, Failure, Seen
@@ -115,7 +116,9 @@ def check_health(work: Work, seen: Seen) -> PassOutcome | None:
             else ", as it did before the change"
         )
         step = Watch(f"the service fails its health check{when}", until_healthy=True)
-        return watch(work, seen, step).with_findings(unhealthy=str(unhealthy(failing)))
+        return watch(work, seen, step).with_findings(
+            unhealthy=str(unhealthy(failing)), failing_checks=parts.names_of(failing)
+        )
     record = state.record().owing(Owed.NOTHING)
     # Only a unit can still crash within a time to start.
     state.save_record(record if any(each.is_unit for each in services) else record.without_probations())

@@ -13,9 +13,11 @@ from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.rules.seen import Seen
 from etcd_agent.apply.rules.steps import Replace
+from etcd_agent.apply.service.evidence import Evidence
+from etcd_agent.apply.service.prober import Comparison
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.disk.record import Hold, ServiceRecord
-from etcd_agent.errors import FilesError
+from etcd_agent.errors import FilesError, ProbeError
 from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, PassOutcome, Snapshot
 from etcd_agent.model.service import Owed
 from etcd_agent.process import workers
@@ -43,11 +45,16 @@ def replace_files(
     is_repair = (
         plan.target.hash == work.state.manifest().current.hash and work.state.manifest().target is None
     )
+    evidence = None
     if by_programs:
         waiting = _admit_urgent(work, seen, plan, snapshot, by_programs)
     else:
-        waiting = probe(work, seen, plan, snapshot)
+        comparison = work.prober.compare(plan, snapshot) if work.prober else None
+        evidence = None if is_repair else _evidence(work, seen, plan, comparison)
+        waiting = _admit(work, seen, comparison, evidence)
     if waiting := waiting or ask_for_slot(work, revision, is_repair=is_repair):
+        if evidence is not None:
+            evidence.report(is_patient=False)
         work.memory.waiting = work.urgent.version if work.urgent and work.gate else work.memory.waiting
         return waiting
     if step.is_retry:
@@ -60,6 +67,7 @@ def replace_files(
             is_urgent=bool(by_programs),
             is_by_programs=bool(by_programs),
             is_old_value_broken=partial(_is_old_value_broken, work, plan),
+            evidence=evidence,
         )
     hold = work.state.record().hold
     if hold is not None and (hold.is_by_hand or hold.is_of(plan.target)):
@@ -84,6 +92,8 @@ def _still_waits(work: Work, revision: int) -> PassOutcome | None:
     )
     waiting = _await_grant(work, revision) if is_known else None
     work.memory.waiting = version if waiting else None
+    if waiting and work.memory.survey is not None:
+        work.memory.survey.report_to(partial(work.gate.note_failing, work.resource))
     return waiting
 
 
@@ -103,24 +113,57 @@ def check_and_lock(work: Work, plan: Plan, snapshot: Snapshot) -> None:
         work.locks.take(plan.changed)
 
 
-def probe(work: Work, seen: Seen, plan: Plan, snapshot: Snapshot) -> PassOutcome | None:
+def _evidence(work: Work, seen: Seen, plan: Plan, comparison: Comparison | None) -> Evidence | None:
+    """Make the evidence about a change; None if neither a group nor the resource's parts need any."""
+    if work.gate is None and not work.resource.parts:
+        return None
+    return Evidence(
+        resource=work.resource,
+        plan=plan,
+        replaced=work.prober.replaced(comparison) if work.prober and comparison else (),
+        state=work.state,
+        memory=work.memory,
+        inspector=work.inspector,
+        prober=work.prober,
+        # What the last good state repairs says nothing about the change that is rolled out.
+        gate=None if seen.is_restore else work.gate,
+    )
+
+
+def probe_same_files(work: Work, seen: Seen, plan: Plan, snapshot: Snapshot) -> None:
+    """Try the targets of a plan that changes no file, and leave their warnings in ``seen``."""
+    if work.prober is not None:
+        seen.warnings = work.prober.admit(work.prober.compare(plan, snapshot), seen.override)
+
+
+def _admit(
+    work: Work, seen: Seen, comparison: Comparison | None, evidence: Evidence | None
+) -> PassOutcome | None:
     """Try what the plan's files point to. Raises ProbeError if the change must wait for that.
 
     Returns the outcome of the pass if it is not this host's turn yet.
     """
-    if work.prober is None:
+    if work.prober is None or comparison is None:
         return None
-    comparison = work.prober.compare(plan, snapshot)
-    if work.prober.needs_turn(comparison) and (waiting := _await_grant(work, plan.target.revision)):
+    if work.prober.needs_turn(comparison) and (
+        waiting := _await_grant(work, comparison.plan.target.revision)
+    ):
         return waiting
-    seen.warnings = work.prober.admit(comparison, seen.override)
+    try:
+        seen.warnings = work.prober.admit(
+            comparison, seen.override, evidence.dead_targets if evidence else dict
+        )
+    except ProbeError:
+        if evidence is not None:
+            evidence.report(is_patient=True)
+        raise
     return None
 
 
 def _admit_urgent(
     work: Work, seen: Seen, plan: Plan, snapshot: Snapshot, keys: list[str]
 ) -> PassOutcome | None:
-    """As ``probe``, for a change of nothing but these keys of programs."""
+    """As ``_admit``, for a change of nothing but these keys of programs."""
     if work.prober is not None:
         seen.warnings = work.prober.admit_urgent(work.prober.compare(plan, snapshot), keys, snapshot)
     return urgent.await_turn(work, plan, keys)
@@ -153,6 +196,7 @@ def swap(work: Work, plan: Plan, hold: Hold | None, *, then: Phase) -> None:
     """
     state = work.state
     work.on_swap()
+    work.memory.forget_survey()
     before, record = state.manifest(), state.record().holding(hold)
     generation = work.swap.save_generation(before, plan)
     if (

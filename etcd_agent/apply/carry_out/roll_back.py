@@ -9,6 +9,7 @@ from etcd_agent.apply.carry_out.load import load_current_files
 from etcd_agent.apply.carry_out.replace import INTERRUPTED
 from etcd_agent.apply.carry_out.urgent import with_present_urgent_keys
 from etcd_agent.apply.carry_out.work import Work
+from etcd_agent.apply.rules import parts
 from etcd_agent.apply.rules.retries import earlier_attempts
 from etcd_agent.apply.rules.seen import Failure
 from etcd_agent.disk.generations import Generation
@@ -106,6 +107,7 @@ def roll_back(work: Work, failure: Failure) -> PassOutcome:
     work.memory.old_files_fail = old_files_work is False
 
     baseline = record.baseline
+    unrelated = parts.untouched(baseline.failing_checks, work.resource, failed.current, failed.on_disk)
     is_unhealthy = isinstance(error, HealthError)
     have_others_failed = work.reloads.failures_of_others(work.resource) != work.memory.failures_of_others
     # After a late crash a retry would look like a success, and then crash again. Only a health check, or a
@@ -114,7 +116,7 @@ def roll_back(work: Work, failure: Failure) -> PassOutcome:
         work.resource.health.configured and (is_unhealthy or not old_files_work)
     )
     facts = RollbackFacts(
-        failed_before=baseline.was_broken,
+        failed_before=baseline.was_stopped or not unrelated.issuperset(baseline.failing_checks),
         broke=(has_crashed or is_unhealthy) and not baseline.was_stopped,
         old_files_work=old_files_work,
         was_interrupted=not have_others_failed
@@ -209,4 +211,4 @@ def _record_verdict(
         hash=manifest.current.hash,
         verdict=verdict,
         is_late=failure.is_late,
-    )
+    ).with_findings(failing_checks=failure.error.checks if isinstance(failure.error, HealthError) else ())

@@ -63,6 +63,8 @@ class Seen:
     override: Override = Override.NONE
     plan: Plan | None = None
     """The files that the keys call for, until a step has replaced the old ones."""
+    is_restore: bool = False
+    """The plan has the last good state of the rollout group, so the files on disk may have been undone."""
     is_follow_up: bool = False
     """The files are dealt with, and only the service is left."""
     has_rolled_back: bool = False

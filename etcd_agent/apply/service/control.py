@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
 from etcd_agent.apply.files.origins import changed_templates
+from etcd_agent.apply.rules import parts
+from etcd_agent.apply.service.evidence import Evidence
 from etcd_agent.apply.service.health import Failing
 from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.loading import Load, Loaded
@@ -49,12 +51,14 @@ class Service(Protocol):
         is_urgent: bool = False,
         is_by_programs: bool = False,
         is_old_value_broken: Callable[[], bool] = lambda: False,
+        evidence: Evidence | None = None,
     ) -> None:
         """Store which services run and which checks fail, before the files are replaced.
 
         A service that is starting gets its time first, unless the change ``is_urgent`` or replaces a
         broken value. That question costs a probe, so it is only asked then. If it ``is_by_programs``,
         no check is run, and a unit in a loop of crashes counts as running: the change may be its cure.
+        ``evidence`` runs the checks without waiting for dead servers, and gets the result of the reload.
         """
 
     def load_new_files(self, manifest: Manifest, *, is_urgent: bool = False) -> str:
@@ -93,6 +97,7 @@ class NoService(Service):
         is_urgent: bool = False,
         is_by_programs: bool = False,
         is_old_value_broken: Callable[[], bool] = lambda: False,
+        evidence: Evidence | None = None,
     ) -> None:
         """Do nothing, because no service is observed."""
 
@@ -137,6 +142,8 @@ class ManagedService(Service):
             Load, state=state, inspector=inspector, plugins=plugins, reloads=reloads, step=step, memory=memory
         )
         self._latest: Load | None = None
+        self._evidence: Evidence | None = None
+        self._unrelated: Collection[str] = ()
 
     @property
     def reloading(self) -> Reloading | None:
@@ -161,7 +168,9 @@ class ManagedService(Service):
         is_urgent: bool = False,
         is_by_programs: bool = False,
         is_old_value_broken: Callable[[], bool] = lambda: False,
+        evidence: Evidence | None = None,
     ) -> None:
+        self._evidence, self._unrelated = evidence, ()
         may_wait = not self._inspector.is_booting and not is_urgent
         self._reloads.note_result(self._resource)
         while True:
@@ -169,6 +178,8 @@ class ManagedService(Service):
             is_well = not baseline.stopped and not baseline.failing_checks
             if is_well or not may_wait or not self._await_other_resources():
                 break
+        if evidence is not None:
+            evidence.conclude()
         self._memory.failures_of_others = self._reloads.failures_of_others(self._resource)
         self._state.save_record(self._state.record().with_baseline(baseline))
 
@@ -205,25 +216,34 @@ class ManagedService(Service):
             return Baseline(running, stopped)
         if is_by_programs:
             return Baseline(running, stopped, record.baseline.failing_checks)
-        if may_wait and self._resource.health.configured and self._checks.rest_of_start(states):
-            may_wait = not is_old_value_broken()
-        failing = set(self._failing_before_change(manifest.current, states, may_wait=may_wait))
+        failing = set(
+            self._failing_before_change(manifest.current, states, is_old_value_broken, may_wait=may_wait)
+        )
         if manifest.changed:  # the service may still run with files that were rolled back
             failing.intersection_update(record.baseline.failing_checks)
         return Baseline(running, stopped, tuple(sorted(failing)))
 
-    def _failing_before_change(self, content: Content, states: States, *, may_wait: bool) -> Failing:
+    def _failing_before_change(
+        self, content: Content, states: States, is_old_value_broken: Callable[[], bool], *, may_wait: bool
+    ) -> Failing:
         """Return the checks that fail with the old files, and not only because the service is starting."""
         applied = Applied(content.revision, tuple(content.files), (), resources=(self._resource.name,))
         check = partial(self._checks.failing, applied, before_apply=True)
         start_s = self._checks.rest_of_start(states) if self._resource.health.configured else 0.0
-        if may_wait:
+        evidence = self._evidence
+        failing, is_certain = (
+            evidence.failing_checks(states, may_be_starting=bool(start_s)) if evidence else (None, False)
+        )
+        if may_wait and not is_certain and not (start_s and is_old_value_broken()):
             # One retry, so that a single lost request does not switch the check off.
-            failing = self._checks.repeat(
-                check, retries=min(1, self._resource.health.retries), start_s=start_s
-            )
-        elif (failing := check()) and start_s:
-            return {}  # it may only be starting
+            retries = min(1, self._resource.health.retries)
+            failing = self._checks.repeat(check, retries=retries, start_s=start_s, first=failing)
+            if evidence is not None:
+                evidence.note_retry(failing)
+        else:
+            failing = check() if failing is None else failing
+            if failing and start_s:  # it may only be starting, so the change must pass its own checks
+                return {name: failing[name] for name in evidence.untouched(failing)} if evidence else {}
         self._checks.note_started(states)
         return failing
 
@@ -231,7 +251,10 @@ class ManagedService(Service):
 
     def load_new_files(self, manifest: Manifest, *, is_urgent: bool = False) -> str:
         keys = changed_keys(manifest.current, manifest.on_disk)
-        return self._begin_load(manifest, keys=keys, is_rollback=False, is_urgent=is_urgent).run(self._gate)
+        failed = self._state.record().baseline.failing_checks
+        self._unrelated = parts.untouched(failed, self._resource, manifest.current, manifest.on_disk)
+        load = self._begin_load(manifest, keys=keys, is_rollback=False, is_urgent=is_urgent)
+        return load.run(self._gate, self._evidence)
 
     def load_current_files(self, manifest: Manifest) -> str:
         return self._begin_load(manifest, keys=(), is_rollback=True).run(None)
@@ -253,7 +276,10 @@ class ManagedService(Service):
             was_stopped=baseline.stopped,
         )
         self._latest = self._new_load(
-            Reloading(self._inspector.observer, self._resource, applied), content, is_urgent=is_urgent
+            Reloading(self._inspector.observer, self._resource, applied),
+            content,
+            is_urgent=is_urgent,
+            unrelated=self._unrelated,
         )
         return self._latest
 

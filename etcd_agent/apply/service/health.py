@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 
+from etcd_agent.apply.rules import parts
 from etcd_agent.apply.service import impatient
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Reloading, States
@@ -30,7 +31,7 @@ _RELOAD_ARGUMENT = re.compile(r"[ =]-{0,2}(reload|graceful|(SIG)?(HUP|USR1|USR2)
 class HealthChecks:
     """The checks of ``[health]`` and of all plugins. ``sleep`` waits between two tries.
 
-    ``forced`` gives the names of the checks whose targets are known to fail. ``is_outdated`` tells
+    ``without_forced`` leaves out the checks whose targets are known to fail. ``is_outdated`` tells
     whether newer urgent keys wait for the pass; None for a resource without such keys.
     """
 
@@ -40,14 +41,14 @@ class HealthChecks:
         plugins: PluginSet,
         memory: Memory,
         sleep: Callable[[float], None],
-        forced: Callable[[], Collection[str]] = tuple,
+        without_forced: Callable[[Failing], Failing] = dict,
         is_outdated: Callable[[], bool] | None = None,
     ) -> None:
         self._resource = resource
         self._plugins = plugins
         self._memory = memory
         self._sleep = sleep
-        self._forced = forced
+        self._without_forced = without_forced
         self._is_outdated = is_outdated
 
     def failing(self, applied: Applied, *, before_apply: bool = False) -> Failing:
@@ -58,8 +59,7 @@ class HealthChecks:
         if self._is_outdated is not None and (latest := self._memory.failing_checks):
             ask = partial(impatient.answer_of, ask, self._is_outdated, otherwise=latest)
         failing = self._memory.failing_checks = ask()
-        forced = self._forced() if failing else ()
-        return {name: message for name, message in failing.items() if name not in forced}
+        return self._without_forced(failing)
 
     def repeat(
         self,
@@ -68,15 +68,17 @@ class HealthChecks:
         retries: int,
         start_s: float = 0.0,
         gives_way: Callable[[Failing], bool] = bool,
+        first: Failing | None = None,
     ) -> Failing:
         """Call ``check`` until it passes, or until both the retries and the time ``start_s`` are used up.
 
         Newer urgent keys end the wait, if ``gives_way`` allows that for the checks that fail.
+        ``first``: the answer of a call that was just made.
         """
         began_s, slept_s = time.monotonic(), 0.0
         interval_s = self._resource.health.interval_s
         for retry in itertools.count():
-            failing = check()
+            failing = check() if retry or first is None else first
             self.note_failing(bool(failing))
             spent_s = max(slept_s, time.monotonic() - began_s)
             is_last = retry >= retries or spent_s >= self._resource.health.longest_s
@@ -165,6 +167,8 @@ def _may_restart(command: Command) -> bool:
     return "start" in text or not _RELOAD_ARGUMENT.search(text)
 
 
-def unhealthy(failing: Failing) -> HealthError:
-    """Return the error for these failing checks."""
-    return HealthError("unhealthy: " + "; ".join(failing.values()))
+def unhealthy(failing: Failing, at_fault: Collection[str] = ()) -> HealthError:
+    """Return the error for these failing checks. ``at_fault``: the checks that did not fail before."""
+    error = HealthError("unhealthy: " + "; ".join(failing.values()))
+    error.checks = parts.names_of(at_fault or failing)
+    return error

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
 
@@ -73,8 +73,13 @@ class Inspector:
         """Return the resource's health checks. ``pause`` waits between two tries."""
         is_outdated = self.is_outdated if self._is_impatient else None
         return HealthChecks(
-            self._resource, self._plugins, self._memory, pause or self.pause, self._forced, is_outdated
+            self._resource, self._plugins, self._memory, pause or self.pause, self.without_forced, is_outdated
         )
+
+    def without_forced(self, failing: Failing) -> Failing:
+        """Return the failing checks, except those of targets that were applied although their probe fails."""
+        forced = self._forced() if failing else ()
+        return {name: message for name, message in failing.items() if name not in forced}
 
     def _forced(self) -> list[str]:
         """Return the checks of the targets that have worked, and whose probe fails with the files on disk.
@@ -125,6 +130,18 @@ class Inspector:
         """Run each health check once, and return those that fail. Safe from any thread."""
         return self.health_checks().failing(self._as_reloaded(content))
 
+    def failing_at_rest(self, content: Content, only: Collection[str] | None = None) -> Failing:
+        """Run the checks that need no reload before them, for all files or ``only`` some. From any thread."""
+        files = tuple(content.files if only is None else (dest for dest in only if dest in content.files))
+        applied = Applied(content.revision, files, (), resources=(self._resource.name,))
+        return self._plugins.failing_checks(self._resource, applied, before_apply=True)
+
+    def assume_known_failures(self) -> None:
+        """Spare the end of the pass the checks that keep failing. The watch notices their recovery."""
+        latest = self.without_forced(self._memory.failing_checks)
+        if not self._state.record().baseline.new_failures(latest):
+            self.last_failing = latest
+
     def awaits_boot(self, content: Content) -> bool:
         """Whether the agent is not ready yet and the service is stopped, so that it may start any moment."""
         return self.is_booting and are_left_alone(
@@ -146,8 +163,8 @@ class Inspector:
             failing = checks.repeat(partial(self.failing, content), retries=retries)
             if not failing:
                 checks.note_started(states)
-        if baseline.new_failures(failing):
-            raise unhealthy(failing)
+        if at_fault := baseline.new_failures(failing):
+            raise unhealthy(failing, at_fault)
         return failing
 
     def interrupted_since(self, before: States, content: Content) -> str:

@@ -7,10 +7,11 @@ check that failed before the change cannot fail the change.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.rules.loaded import loaded_by
+from etcd_agent.apply.service.evidence import Evidence
 from etcd_agent.apply.service.hardening import with_remedy
 from etcd_agent.apply.service.health import Failing, unhealthy
 from etcd_agent.apply.service.inspector import Inspector
@@ -55,6 +56,7 @@ class Load:
     """Makes the service load ``content``, once. ``step`` is as ``FileSystem.step``.
 
     ``is_urgent``: only keys of programs have changed, so no health check counts against the files.
+    ``unrelated``: the checks that failed before, of parts that the change leaves alone. They get no retry.
     """
 
     def __init__(
@@ -69,7 +71,9 @@ class Load:
         step: Callable[[str, str], None],
         memory: Memory,
         is_urgent: bool,
+        unrelated: Collection[str],
     ) -> None:
+        self._unrelated = unrelated
         self._memory = memory
         self._is_urgent = is_urgent
         self.reloading = reloading
@@ -85,7 +89,7 @@ class Load:
         self._owed = Owed.NOTHING
         self._baked_s = 0.0
 
-    def run(self, gate: Gate | None) -> str:
+    def run(self, gate: Gate | None, evidence: Evidence | None = None) -> str:
         """Reload and check health; with a ``gate``, also for the bake time of its group.
 
         Returns a line for the log. Raises ReloadError, HealthError or BakeInterruptedError.
@@ -104,8 +108,10 @@ class Load:
             return detail
         if self._probation_s() and not self._resource.health.configured:
             self._pause(_EARLY_EXIT_S)
-        self._await_health(self._checks.time_to_start_after(reloading))
+        states = self._await_health(self._checks.time_to_start_after(reloading))
         self._reloads.note_result(self._resource)
+        if evidence is not None:
+            evidence.report_repairs(self._inspector.last_failing, states)
         if gate is not None:
             self._bake(gate)
         return detail
@@ -198,8 +204,8 @@ class Load:
 
     # After the reload.
 
-    def _await_health(self, start_s: float, *, is_baking: bool = False) -> None:
-        """Wait until the checks pass. Raises ReloadError as soon as a service crashes, or HealthError."""
+    def _await_health(self, start_s: float, *, is_baking: bool = False) -> States:
+        """Wait until the checks pass, and return the services. Raises HealthError; ReloadError at a crash."""
         reloading, inspector, baseline = self.reloading, self._inspector, self._state.record().baseline
         states: States = ()
 
@@ -211,8 +217,10 @@ class Load:
             if crash and (not is_baking or any(state.stays_broken for state in states)):
                 raise ReloadError(crash)
             failing = inspector.last_failing = {} if reloading.was_stopped_by_others(states) else failing
-            # Right after the reload, all checks get their time: the change may be the cure.
-            return baseline.new_failures(failing) if is_baking else failing
+            if is_baking:
+                return baseline.new_failures(failing)
+            # Right after the reload, a check that failed before gets its time: the change may be the cure.
+            return {name: message for name, message in failing.items() if name not in self._unrelated}
 
         def is_on_trial(failing: Failing) -> bool:
             return bool(baseline.new_failures(failing)) and not (
@@ -235,10 +243,12 @@ class Load:
         if failing and self._owed is Owed.NOTHING:
             self._owed = Owed.HEALTH_CHECK
         if baseline.new_failures(failing) and not self._is_urgent:
-            raise unhealthy(failing)
+            raise unhealthy(failing, baseline.new_failures(failing))
         self._memory.healthy_hash = self._content.hash
-        baseline = replace(baseline, failing_checks=tuple(sorted(failing)))
+        # A plugin may not have run the checks of other parts.
+        baseline = replace(baseline, failing_checks=tuple(sorted({*failing, *self._unrelated})))
         self._state.save_record(self._state.record().with_baseline(baseline))
+        return states
 
     def _look_again(self) -> States:
         """Return the services as they are now. The end of the pass can use the same answer."""

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from etcd_agent.apply.service.probe_memory import ProbeMemory
+from etcd_agent.apply.service.survey import Survey
 from etcd_agent.disk.record import FailedAttempts, Hold
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
@@ -32,6 +33,8 @@ class Memory:
     """The rejected logins, and how long a change has waited."""
     failing_checks: Mapping[str, str] = field(default_factory=dict)
     """The answer of the latest health checks."""
+    survey: Survey | None = None
+    """What fails with the files on disk, while a change waits."""
     healthy_hash: str = ""
     """The files with which the service has last passed its checks after a reload."""
     old_files_fail: bool = False
@@ -54,3 +57,9 @@ class Memory:
     """The files of the latest apply that only keys of programs have caused."""
     has_lost_value: bool = False
     """That apply has only taken something out of the files."""
+
+    def forget_survey(self) -> None:
+        """Drop the survey, so that its late answers reach nobody."""
+        if self.survey is not None:
+            self.survey.report_to(None)
+        self.survey = None

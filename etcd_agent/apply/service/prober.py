@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -24,6 +24,8 @@ from etcd_agent.model.settings import Resource
 
 _Contents = Callable[[], Mapping[str, bytes]]
 """Gives files by destination. Only a command needs them."""
+_DeadTargets = Callable[[], Mapping[str, str]]
+"""Gives the cause for each old target that accepts no connection, sooner than a probe would."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,21 +97,38 @@ class Prober:
         digests = [comparison.new[name].digest for name in comparison.changed]
         return bool(digests) and not any(self.memory.is_waiting(digest, self.clock()) for digest in digests)
 
-    def admit(self, comparison: Comparison, override: Override) -> tuple[str, ...]:
+    def replaced(self, comparison: Comparison) -> list[Target]:
+        """Return the plugins' proven targets of the files on disk that the plan changes."""
+        names = self.state.record().proven_targets.intersection(comparison.changed)
+        return [each.target for name, each in comparison.old.items() if name in names and each.target.plugin]
+
+    def unreachable(self, targets: Sequence[Target], timeout_s: float) -> dict[str, str]:
+        """Connect without a login. Returns each failure's cause by ``PLUGIN:NAME``. From any thread."""
+        settings = self.resource.probe
+        assert settings is not None
+        hurried = replace(
+            self.resource, probe=replace(settings, timeout_s=min(timeout_s, settings.timeout_s))
+        )
+        harmless = [replace(target, login=None) for target in targets]
+        found = self.plugins.gather("agent_probe", resource=hurried, targets=harmless)
+        causes = {probe.target: probe.cause for probe in found if probe.result is ProbeResult.FAILS}
+        return {f"{each.plugin}:{each.name}": causes[each.name] for each in targets if each.name in causes}
+
+    def admit(self, comparison: Comparison, override: Override, dead: _DeadTargets = dict) -> tuple[str, ...]:
         """Probe, and return the warnings of a plan that may be applied. Raises ProbeError if it must wait."""
         if override.is_forced:
             self.memory.allow_logins()
-        found, worked = self._probe(comparison)
-        self.state.save_record(self.state.record().with_proven_targets(frozenset(worked)))
+        probed = self._probe(comparison, dead, is_accepted=override is Override.GUARDS)
+        self.state.save_record(self.state.record().with_proven_targets(probed.worked))
         if override is not Override.NONE:  # Keys that a group has accepted are no mistake.
             comparison = replace(comparison, loss_of_keys=None)
-        decision = _decide(comparison, found, worked, is_forced=override is Override.ALL)
+        decision = _decide(comparison, probed, is_forced=override is Override.ALL)
         if decision.obstacles:
             error = self._wait(comparison, decision.obstacles)
             if self.gate is None or not self.gate.is_forced(self.resource, error.targets):
                 raise error
-            decision = _decide(comparison, found, worked, is_forced=True)
-        new = {name: replace(each, probe=found.get(name)) for name, each in comparison.new.items()}
+            decision = _decide(comparison, probed, is_forced=True)
+        new = {name: replace(each, probe=probed.found.get(name)) for name, each in comparison.new.items()}
         self.saved.save(comparison.plan.target.hash, new, keep=comparison.standing.hash)
         return decision.warnings
 
@@ -140,7 +159,7 @@ class Prober:
     def preview(self, comparison: Comparison) -> probes.Decision:
         """Return what ``admit`` would decide about the changed targets, and save nothing."""
         only_changed = replace(comparison, new={name: comparison.new[name] for name in comparison.changed})
-        return _decide(only_changed, *self._probe(only_changed), is_forced=False)
+        return _decide(only_changed, self._probe(only_changed), is_forced=False)
 
     def failures(
         self,
@@ -207,39 +226,59 @@ class Prober:
 
     # --- trying them ---
 
-    def _probe(self, comparison: Comparison) -> tuple[dict[str, Probe], set[str]]:
-        """Return the probes of the new targets by name, and the names of those that have worked here."""
-        new, plan = comparison.new, comparison.plan
+    def _probe(
+        self, comparison: Comparison, dead: _DeadTargets = dict, *, is_accepted: bool = False
+    ) -> probes.Probed:
+        """Make the probes that ``next_probe`` asks for, and return its result."""
+        new, old, plan = comparison.new, comparison.old, comparison.plan
         if self.is_asked_through_store:
-            new = {name: self._made_harmless(each, comparison.old.get(name)) for name, each in new.items()}
+            new = {name: self._made_harmless(each, old.get(name)) for name, each in new.items()}
+        # The change of one part does not wait for the known failure of another. A later pass tries that.
+        is_hurried = bool(self.resource.parts and comparison.changed)
+        due = {name for name, each in new.items() if _is_open(each) and not (is_hurried and each.probe)}
+        due.update(comparison.changed)
+        answers = probes.Answers(
+            {name: each.probe for name, each in new.items() if each.probe and name not in due}
+        )
+        case = probes.Case(
+            new={name: each.target for name, each in new.items()},
+            due=due,
+            changed=comparison.changed,
+            old={name: each.probe for name, each in old.items()},
+            proven=self.state.record().proven_targets,
+            old_were_working={name for name, each in old.items() if each.digest in self.memory.working},
+            is_accepted=is_accepted,
+        )
         try_new = partial(self._try, contents=partial(_contents_of, plan), revision=plan.target.revision)
-        found = {name: each.probe for name, each in new.items() if each.probe and not _is_open(each)}
-        found |= try_new(each for name, each in new.items() if name in comparison.changed or _is_open(each))
-        worked = {
-            name for name in self.state.record().proven_targets if name in new or name in comparison.old
-        }
+        while True:
+            match probes.next_probe(case, answers):
+                case probes.TryNew(names):
+                    answers.new |= try_new(new[name] for name in names)
+                case probes.TryOld(names):
+                    may_be_repair = all(answers.new[name].result is ProbeResult.WORKS for name in names)
+                    answers.old |= self._try_old(comparison, names, dead() if may_be_repair else {})
+                case probes.TryAgain(names):
+                    for name in names:
+                        self.memory.allow_login(new[name].digest)
+                    answers.repeated.update(names)
+                    answers.new |= try_new(new[name] for name in names)
+                case probes.Probed() as probed:
+                    return probed
 
-        # An old target that works now has worked here. One that stops working shows that a rejected
-        # password may just have become the right one, without any further rejection.
-        failing = [name for name in comparison.changed if found[name].result is ProbeResult.FAILS]
-        doubtful = {name for name in failing if name not in worked or found[name].is_rejected}
-        doubtful.update(name for name in comparison.changed if found[name].doubts)
-        old = [comparison.old[name] for name in doubtful if name in comparison.old]
-        on_disk = partial(self._on_disk, comparison.standing)
-        with_old = self._try(old, on_disk, comparison.standing.revision)
-        for name, probe in with_old.items():
-            digest = comparison.old[name].digest
+    def _try_old(
+        self, comparison: Comparison, names: Sequence[str], dead: Mapping[str, str]
+    ) -> dict[str, Probe]:
+        """Probe these targets of the files on disk unless they are ``dead``, and remember which work."""
+        old, standing = comparison.old, comparison.standing
+        found = {name: Probe(name, ProbeResult.FAILS, cause=dead[name]) for name in names if name in dead}
+        wanted = [old[name] for name in names if name not in dead]
+        found |= self._try(wanted, partial(self._on_disk, standing), standing.revision)
+        for name, probe in found.items():
             if probe.result is ProbeResult.WORKS:
-                worked.add(name)
-                self.memory.working.add(digest)
-            elif digest in self.memory.working:
-                self.memory.working.remove(digest)
-                self.memory.allow_login(new[name].digest)
-                found |= try_new([new[name]])
-        for name in comparison.old.keys() & comparison.changed:
-            earlier = comparison.old[name].probe, with_old.get(name)
-            found[name] = probes.compared_with(earlier, found[name], new[name].target)
-        return found, worked | {name for name, probe in found.items() if probe.result is ProbeResult.WORKS}
+                self.memory.working.add(old[name].digest)
+            else:
+                self.memory.working.discard(old[name].digest)
+        return found
 
     def _made_harmless(self, new: SavedTarget, old: SavedTarget | None) -> SavedTarget:
         """Return a target of someone else's plan, without its login unless that may be sent."""
@@ -299,7 +338,10 @@ class Prober:
             waited_s.append(self.memory.note_wait(each.digest, self.clock()))
         failures = tuple((probe.target, probe.address, probe.cause) for probe in obstacles)
         pause_s = probes.pause_s(min(waited_s))
-        return ProbeError(probes.describe_wait(obstacles), tuple(names), pause_s, failures)
+        is_rejected = any(probe.is_rejected for probe in obstacles)
+        return ProbeError(
+            probes.describe_wait(obstacles), tuple(names), pause_s, failures, is_rejected=is_rejected
+        )
 
 
 def _was_edited(dest: str, state: FileState | None, written: Content) -> bool:
@@ -315,16 +357,14 @@ def _is_open(saved: SavedTarget) -> bool:
     return probe is None or (probe.result is not ProbeResult.CANNOT_BE_TRIED and bool(probe.cause))
 
 
-def _decide(
-    comparison: Comparison, found: Mapping[str, Probe], worked: Collection[str], *, is_forced: bool
-) -> probes.Decision:
+def _decide(comparison: Comparison, probed: probes.Probed, *, is_forced: bool) -> probes.Decision:
     """Apply the rule to the probes. A loss of all keys counts as a changed target that has worked."""
     lost = [comparison.loss_of_keys] if comparison.loss_of_keys else []
     names = [probe.target for probe in lost]
     return probes.decide(
-        [*lost, *found.values()],
-        changed=[*names, *comparison.changed],
-        worked=[*names, *worked],
+        [*lost, *probed.found.values()],
+        changed=[*names, *probed.required],
+        worked=[*names, *probed.worked],
         is_forced=is_forced,
     )
 

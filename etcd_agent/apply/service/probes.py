@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from etcd_agent.model.probe import Probe, ProbeResult, Target
 from etcd_agent.model.results import Snapshot
@@ -28,6 +28,98 @@ class Decision:
 
     obstacles: tuple[Probe, ...]
     warnings: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Case:
+    """What is known about the targets of a plan before any is tried. All fields go by the targets' names."""
+
+    new: Mapping[str, Target]
+    due: Collection[str]
+    """The new targets that need a probe, among them all that are ``changed``."""
+    changed: Collection[str]
+    old: Mapping[str, Probe | None]
+    """The targets of the files on disk, each with its latest probe."""
+    proven: Collection[str]
+    old_were_working: Collection[str] = ()
+    """The old targets that worked when their successors last failed."""
+    is_accepted: bool = False
+    """The rollout group has accepted the plan's values, and the host only catches up."""
+
+
+@dataclass(slots=True)
+class Answers:
+    """The probes so far. ``new`` begins with the earlier probes that are still valid."""
+
+    new: dict[str, Probe] = field(default_factory=dict)
+    old: dict[str, Probe] = field(default_factory=dict)
+    repeated: set[str] = field(default_factory=set)
+
+
+@dataclass(frozen=True, slots=True)
+class TryNew:
+    """Probe these targets of the plan."""
+
+    names: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class TryOld:
+    """Probe these targets of the files on disk."""
+
+    names: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class TryAgain:
+    """Probe these targets of the plan once more, even if their login was rejected lately."""
+
+    names: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Probed:
+    """The result for ``decide``: the final probes, the proven targets, and the targets that must work."""
+
+    found: Mapping[str, Probe]
+    worked: frozenset[str]
+    required: Sequence[str]
+
+
+def next_probe(case: Case, answers: Answers) -> TryNew | TryOld | TryAgain | Probed:
+    """Return what to try next, or the result. The first line that applies decides."""
+    if untried := [name for name in case.new if name in case.due and name not in answers.new]:
+        return TryNew(untried)
+    replaced = [name for name in case.changed if name in case.old]
+    doubtful = [name for name in replaced if _depends_on_old(case, name, answers.new[name])]
+    if untried := [name for name in doubtful if name not in answers.old]:
+        return TryOld(untried)
+    # If the old password stops working, the rejected password may just have become right.
+    stopped = answers.old.keys() - _with_result(answers.old, ProbeResult.WORKS)
+    if due := sorted(stopped.intersection(case.old_were_working) - answers.repeated):
+        return TryAgain(due)
+
+    found = dict(answers.new)
+    for name in replaced:
+        found[name] = compared_with((case.old[name], answers.old.get(name)), found[name], case.new[name])
+    worked = {name for name in case.proven if name in case.new or name in case.old}
+    worked |= _with_result(answers.old, ProbeResult.WORKS) | _with_result(found, ProbeResult.WORKS)
+    # A host that is cut off from one backend must still get the group's changes of the other parts.
+    excused = _with_result(answers.old, ProbeResult.FAILS) if case.is_accepted else set()
+    return Probed(found, frozenset(worked), [name for name in case.changed if name not in excused])
+
+
+def _depends_on_old(case: Case, name: str, probe: Probe) -> bool:
+    """Whether the meaning of a changed target's probe depends on how the old target answers now."""
+    if probe.doubts:
+        return True
+    return probe.result is ProbeResult.FAILS and (
+        name not in case.proven or probe.is_rejected or case.is_accepted
+    )
+
+
+def _with_result(found: Mapping[str, Probe], result: ProbeResult) -> set[str]:
+    return {name for name, probe in found.items() if probe.result is result}
 
 
 def decide(

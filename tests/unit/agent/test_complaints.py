@@ -355,6 +355,8 @@ class OneAtATime:
 
     def rendered(self, resource: Resource, files_hash: str) -> None: ...
 
+    def note_failing(self, resource: Resource, names: object) -> None: ...
+
     def bake(self, resource: Resource, baked_s: float) -> float:
         self.baked_s = self.baked_s + baked_s if baked_s else 0.0
         return resource.rollout.bake_s - self.baked_s

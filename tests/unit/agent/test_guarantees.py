@@ -381,6 +381,8 @@ def test_one_crash_repeats_the_bake_time_so_far(tmp_path, crashes_at_s, kind):
         def acquire(self, resource, revision):
             return None
 
+        def note_failing(self, resource, names): ...
+
         def bake(self, resource, baked_s):
             self.baked_s += baked_s
             return max(0.0, 30.0 - self.baked_s)
