@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from etcd_agent.selinux.domain import labelling_new_files
     from etcd_agent.store.keyspace import View
     from etcd_agent.systemd import units
+    from etcd_fleet.protocol.records import PartPattern
 
 __all__ = [
     "HOOK_API",
@@ -40,6 +41,7 @@ __all__ = [
     "Entry",
     "Event",
     "HealthError",
+    "PartPattern",
     "Probe",
     "ProbeResult",
     "Problem",
@@ -86,6 +88,7 @@ _PLACES = {
     "templates_beside": "hooks.attachment:templates_beside",
     "HOOK_API": "hooks.specs:HOOK_API",
     "Adapted": "hooks.specs:Adapted",
+    "PartPattern": "hooks.specs:PartPattern",
     "hookimpl": "hooks.specs:hookimpl",
     "syntax": "model.syntax",
     "Access": "model.access:Access",

@@ -17,6 +17,7 @@ from functools import partial
 from etcd_agent.apply.announcer import Announcer
 from etcd_agent.apply.audit import Audit
 from etcd_agent.apply.context import ApplyContext
+from etcd_agent.apply.dry_run import DryRuns
 from etcd_agent.apply.files.early_edits import is_taken_back
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
@@ -38,7 +39,16 @@ from etcd_agent.masking.redact import Result, cleaned, concealed, masked
 from etcd_agent.masking.sensitive import SensitiveKeys
 from etcd_agent.model.access import ServiceAccess
 from etcd_agent.model.gate import ApplyKind, ApplyStep, Gate, HostFiles, PassResult
-from etcd_agent.model.results import HELD, RESUMED, ROLLED_BACK, Entry, PassOutcome, RenderedFile, Snapshot
+from etcd_agent.model.results import (
+    HELD,
+    RESUMED,
+    ROLLED_BACK,
+    Entry,
+    PassOutcome,
+    RenderedFile,
+    Snapshot,
+    State,
+)
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource
 from etcd_agent.selinux.denials import Denial, denials
 
@@ -74,6 +84,7 @@ class ResourceApplier:
         self._announcer = Announcer(config.host_id, plugins, audit, context.manifest)
         self._planner = Planner(config, plugins, context)
         self._versions = PassVersions(plugins, context, self._planner, has_gate=self._gate is not None)
+        self._dry_runs = DryRuns(context, self._planner)
         for resource in config.resources:
             plugins.check_settings(resource)
         plugins.require_vetoes()
@@ -240,6 +251,7 @@ class ResourceApplier:
         timing = Timing.LATER if defer and self._context.has_services else Timing.NOW
         if not noop:
             self._context.renames.take_over(resource.name)
+        resource = self._versions.with_parts(resource)
         version = self._versions.newest(resource, snapshot)
         one_pass = self._pass(
             resource,
@@ -271,6 +283,7 @@ class ResourceApplier:
         """
         started_s = time.monotonic()
         self._context.renames.take_over(resource.name)
+        resource = self._versions.with_parts(resource)
         held = self._versions.newest(self._versions.with_sources(resource), snapshot)
         urgent = self._versions.urgent_keys(resource, held, snapshot)
         one_pass = self._pass(resource, snapshot, Timing.NOW, Override.NONE, urgent)
@@ -323,14 +336,7 @@ class ResourceApplier:
         started_s, resource, urgent = time.monotonic(), one_pass.resource, one_pass.installer.work.urgent
         with self._context.state(resource).in_pass(), self._concealed(resource, one_pass.snapshot):
             before = self.manifest(resource)
-            result: PassResult
-            try:
-                result = run(one_pass, before)
-            except AgentError as error:
-                result = with_remedy(error) if isinstance(error, CheckError | FilesError) else error
-            except Exception as error:  # any error must affect this resource only
-                logger.debug("%s: unexpected", resource.name, exc_info=True)
-                result = unexpected(error)
+            result = _result_of(resource, partial(run, one_pass, before))
             one_pass.end()
             self._context.end(resource)
             result = self._without_declared(resource, one_pass.snapshot, cleaned(result))
@@ -343,6 +349,15 @@ class ResourceApplier:
                 is_earlier_version=urgent is not None and urgent.snapshot is not one_pass.snapshot,
             )
         return result
+
+    def _dry_run(
+        self, resource: Resource, snapshot: Snapshot, newest: Snapshot, override: Override = Override.NONE
+    ) -> PassResult:
+        """Render, check and probe ``snapshot``. Returns PLANNED, or an apply's error without secrets."""
+        with self._concealed(resource, snapshot):
+            run = partial(self._dry_runs.run, resource, snapshot, override, newest.revision)
+            result = _result_of(resource, run)
+            return self._without_declared(resource, snapshot, cleaned(result))
 
     def _without_declared(self, resource: Resource, snapshot: Snapshot | None, result: Result) -> Result:
         """Mask the declared secrets in a result, from which reports and a group's records are made."""
@@ -367,7 +382,14 @@ class ResourceApplier:
 
     def _run_step(self, gate: Gate, wanted: Pass, step: ApplyStep) -> PassResult:
         """Run a pass with the version that the gate has chosen. First files and urgent keys need no slot."""
+        if step.resource.parts != wanted.resource.parts:  # A saved definition has no parts.
+            step = replace(step, resource=replace(step.resource, parts=wanted.resource.parts))
         resource, kind, timing = step.resource, step.kind, wanted.timing
+        if step.is_dry_run:
+            assert step.snapshot is not None
+            return self._dry_run(
+                resource, step.snapshot, wanted.snapshot or step.snapshot, _override_of(step)
+            )
         is_idle = (
             kind is ApplyKind.REPAIR and step.snapshot and not step.is_present and not resource.interval_s
         )
@@ -385,6 +407,7 @@ class ResourceApplier:
         if urgent is not None and kind is ApplyKind.URGENT:
             urgent.take_turn = partial(gate.acquire, step.resource, urgent.snapshot.revision)
         one_pass = self._pass(resource, step.snapshot, timing, _override_of(step), urgent)
+        one_pass.is_restore = kind in (ApplyKind.FIRST_FILES, ApplyKind.RESTORE)
         return self._announced(
             replace(one_pass, on_rendered=partial(gate.rendered, step.resource)), Pass.apply
         )
@@ -431,6 +454,17 @@ class ResourceApplier:
         )
 
 
+def _result_of(resource: Resource, run: Callable[[], PassOutcome]) -> PassResult:
+    """Return the outcome of ``run``, or the error that it raises."""
+    try:
+        return run()
+    except AgentError as error:
+        return with_remedy(error) if isinstance(error, CheckError | FilesError) else error
+    except Exception as error:  # any error must affect this resource only
+        logger.debug("%s: unexpected", resource.name, exc_info=True)
+        return unexpected(error)
+
+
 def _override_of(step: ApplyStep) -> Override:
     """Return the precautions that a step of the rollout group leaves out."""
     if step.force:
@@ -447,6 +481,12 @@ def snapshot_with(snapshot: Snapshot, values: Mapping[str, bytes], removed: Iter
 
 
 def exit_status(outcome: PassOutcome) -> int:
-    """A command's exit status: 0, or 5 if the keys are rolled back or held, or a health check fails."""
-    is_held = outcome.kind is RESUMED and outcome.findings.held
-    return 5 if outcome.kind in (ROLLED_BACK, HELD) or is_held or outcome.findings.unhealthy else 0
+    """A command's exit status: 5 if keys are rolled back or a health check fails, 3 for a refused part."""
+    findings = outcome.findings
+    if (
+        outcome.kind in (ROLLED_BACK, HELD)
+        or (outcome.kind is RESUMED and findings.held)
+        or findings.unhealthy
+    ):
+        return 5
+    return max((5 if part.state == State.ROLLED_BACK else 3 for part in findings.held_parts), default=0)

@@ -1,9 +1,10 @@
-"""Turns the keys of a pass into a version, which knows its templates and its urgent keys."""
+"""Turns the keys of a pass into a version, which knows its templates, its parts and its urgent keys."""
 
 from __future__ import annotations
 
 import contextlib
 import logging
+import re
 from dataclasses import replace
 from functools import partial
 
@@ -15,12 +16,16 @@ from etcd_agent.errors import RenderError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.definitions import automatic_patterns
 from etcd_agent.model.results import Snapshot
-from etcd_agent.model.settings import Resource
+from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.version import HostVersion
 from etcd_agent.store.keyspace import View
+from etcd_fleet.protocol.records import PartPattern
 from etcd_fleet.protocol.subtrees import split_urgent
 
 logger = logging.getLogger(__name__)
+
+# As `adopt` writes it: constants, and then a template of a plugin.
+_MERE_INCLUDE = re.compile(r'(?:\{% set \w+ = "[^"]*" %\}\s*)*\{% include "([^"]+)" %\}\s*')
 
 
 class PassVersions:
@@ -33,6 +38,19 @@ class PassVersions:
         self._context = context
         self._planner = planner
         self._has_gate = has_gate
+
+    def with_parts(self, resource: Resource) -> Resource:
+        """Return the resource with the parts that its plugin names. Other templates may mix any keys."""
+        owners = set(map(_plugin_of, resource.templates))
+        if resource.trigger or len(owners) != 1 or not owners.isdisjoint(("", "files")):
+            return resource
+        try:
+            named = self._plugins.gather("agent_parts", resource=resource)
+            parts = tuple(PartPattern(each.pattern, each.name) for each in named)
+        except Exception as error:  # any error of a plugin: the resource is then one part
+            logger.warning("%s: a plugin has failed in agent_parts: %s", resource.name, type(error).__name__)
+            return resource
+        return replace(resource, parts=parts) if parts else resource
 
     def newest(self, resource: Resource, snapshot: Snapshot | None) -> HostVersion | None:
         """Return the version of the store's keys, with the urgent keys that the plugins name."""
@@ -76,6 +94,15 @@ class PassVersions:
             render=self._planner.render,
             plan=partial(self._planner.plan, override=Override.GUARDS),
         )
+
+
+def _plugin_of(template: Template) -> str:
+    """Return the name of the plugin whose template this is; "" for a template of the user."""
+    source = template.src
+    if template.contents is not None:
+        include = _MERE_INCLUDE.fullmatch(template.contents)
+        source = include[1] if include else ""
+    return source.partition(":")[0] if ":" in source else ""
 
 
 def is_written_by_programs(earlier: HostVersion | None, later: HostVersion | None) -> bool:

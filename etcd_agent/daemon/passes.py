@@ -155,11 +155,8 @@ def answer_of(result: PassOutcome | AgentError) -> Mapping[str, Any]:
         return {"error": str(result), "exit_status": result.exit_status}
     message = " ".join(filter(None, (result.kind.replace("_", " "), f"at revision {result.revision}")))
     findings = result.findings
-    detail = "; ".join(
-        filter(
-            None, (result.error or result.detail, findings.service, findings.unhealthy, *findings.warnings)
-        )
-    )
+    notes = (findings.service, findings.unhealthy, *findings.warnings, *map(str, findings.held_parts))
+    detail = "; ".join(filter(None, (result.error or result.detail, *notes)))
     status = _NOT_APPLIED if result.kind == WAITING else exit_status(result)
     return {"message": f"{message}: {detail}" if detail else message, "exit_status": status}
 

@@ -37,6 +37,7 @@ from etcd_agent.model.results import (
 )
 from etcd_agent.model.settings import Resource, Retry
 from etcd_agent.process.backoff import backoff_s
+from etcd_fleet.protocol.reports import HeldReport
 
 NEVER = math.inf
 URGENT_INTERVAL_S = 1.0
@@ -255,6 +256,7 @@ class Scheduler:
         self._unseen: frozenset[str] = frozenset()
         self._keeping_up: dict[str, float] = {}  # until when each stays APPLIED, although churn is waiting
         self.settling: set[str] = set()
+        self._statuses: dict[str, ResourceStatus] = {}  # before held parts replace the state APPLIED
         self.statuses: dict[str, ResourceStatus] = {}
 
     def set_pace(self, retry: Retry, interval_s: float, on_error: str) -> None:
@@ -276,9 +278,10 @@ class Scheduler:
                 self._dependants.setdefault(required, []).append(resource.name)
         self._leaving |= {name: known[name].resource for name in self._running if name in known}
         self._leaving = {name: each for name, each in self._leaving.items() if name not in self._pacers}
-        self.statuses = {
-            name: self.statuses.get(name, ResourceStatus(name, since=self._clock())) for name in self._pacers
+        self._statuses = {
+            name: self._statuses.get(name, ResourceStatus(name, since=self._clock())) for name in self._pacers
         }
+        self.statuses = {name: self.statuses.get(name, status) for name, status in self._statuses.items()}
         self._blocked.clear()
         self._heap = []
         for name in self._pacers:
@@ -289,7 +292,7 @@ class Scheduler:
         pacer = self._pacers[resource.name]
         pacer.changed(now)
         self._push(resource.name)
-        state = self.statuses[resource.name].state
+        state = self._statuses[resource.name].state
         if state is State.APPLIED and self._excuse_churn(pacer, now):
             return
         self._note(pacer, now, State.PENDING if state in (State.APPLIED, State.NOT_RUNNING) else state)
@@ -308,9 +311,9 @@ class Scheduler:
     def _end_excuse(self, name: str) -> None:
         """Show that a resource under churn has changes to apply."""
         del self._keeping_up[name]
-        if name in self.statuses and self.statuses[name].state is State.APPLIED:
+        if name in self._statuses and self._statuses[name].state is State.APPLIED:
             state = State.APPLYING if name in self._running else State.PENDING
-            self._put(replace(self.statuses[name], state=state))
+            self._put(replace(self._statuses[name], state=state))
 
     def service_changed(self, resource: Resource, now: float) -> None:
         """Schedule a pass at once, because the service of the resource has started or stopped.
@@ -328,7 +331,7 @@ class Scheduler:
         back, self._unseen = self._unseen - names, names
         for name, pacer in self._pacers.items():
             if name in names:
-                self._put(self.statuses[name])
+                self._put(self._statuses[name])
             elif name in back:
                 self.changed(pacer.resource, now)
 
@@ -336,21 +339,21 @@ class Scheduler:
         """The running pass replaces files, perhaps without a change of a key: by an order, or after drift."""
         if name in self._keeping_up:
             return
-        if name in self.statuses and self.statuses[name].state in (
+        if name in self._statuses and self._statuses[name].state in (
             State.APPLIED,
             State.DRIFTED,
             State.WAITING_PROBE,
         ):
-            self._put(replace(self.statuses[name], state=State.APPLYING, error=""))
+            self._put(replace(self._statuses[name], state=State.APPLYING, error=""))
 
     def show_health(self, is_failing: Callable[[Resource], bool]) -> None:
         """Give each resource that is APPLYING an error while its service fails, and none otherwise."""
         for name in self._running:
             if name in self._keeping_up and name in self._pacers and is_failing(self._pacers[name].resource):
                 self._end_excuse(name)
-            if name in self.statuses and self.statuses[name].state is State.APPLYING:
+            if name in self._statuses and self._statuses[name].state is State.APPLYING:
                 error = _FAILING if is_failing(self._pacers[name].resource) else ""
-                self._put(replace(self.statuses[name], error=error))
+                self._put(replace(self._statuses[name], error=error))
 
     def wake(self, name: str, *, goes_back: bool = False) -> None:
         """Make a resource due, because the slot that the resource waited for is available, or it has an
@@ -381,8 +384,8 @@ class Scheduler:
             self.settling.discard(name)
             if name not in self._going_back and self._obstacles(pacer):
                 self._blocked.add(name)
-                if pacer.settled_once and not self.statuses[name].reload_pending:
-                    self._note(pacer, now, self.statuses[name].state)
+                if pacer.settled_once and not self._statuses[name].reload_pending:
+                    self._note(pacer, now, self._statuses[name].state)
                     continue
                 if pacer.retry_at is not None and pacer.retry_at > now:
                     heapq.heappush(self._heap, (pacer.retry_at, name))
@@ -407,7 +410,7 @@ class Scheduler:
             self._pacers[resource.name].started_settling()
             return False
         defer = self._pacers[resource.name].started(now)
-        status = self.statuses[resource.name]
+        status = self._statuses[resource.name]
         # A known state, a failure too, stays valid until the pass has ended.
         state = status.state if status.state in _KNOWN else State.APPLYING
         self._put(replace(status, state=state, waiting="", due_at=0.0))
@@ -421,10 +424,12 @@ class Scheduler:
         *,
         pending: bool,
         complete: bool = True,
+        other_parts: PassOutcome | None = None,
     ) -> None:
         """Record the result of a pass, and schedule what follows.
 
         ``pending``: a reload is still pending; ``complete``: the pass had the store's keys.
+        ``other_parts``: their outcome, if ``result`` is the failure of a held part.
         """
         self._running.pop(resource.name, None)
         if self._leaving.pop(resource.name, None):
@@ -437,13 +442,18 @@ class Scheduler:
             self._push(resource.name)
             return  # the configuration has changed meanwhile
         self._keeping_up.pop(resource.name, None)
-        status = self.statuses[resource.name]
+        status = self._statuses[resource.name]
         status = replace(
             status,
             passes=status.passes + complete,
             reload_pending=pending,
             is_store_replaced=isinstance(result, ReplacedStoreError),
+            held=status.held if resource.rollout.group or not complete else (),
+            other_parts=None,
+            failing_checks=(),
         )
+        if other_parts is not None:
+            status = self._after_other_parts(status, other_parts, pacer, now)
         if isinstance(result, AgentError):
             pacer.failed(now, pending=pending)
             pacer.in_force = False
@@ -468,9 +478,19 @@ class Scheduler:
         self._push(resource.name)
         waits, _ = pacer.waiting()
         if waits:
-            self._note(pacer, now, self.statuses[resource.name].state)
+            self._note(pacer, now, self._statuses[resource.name].state)
         if pacer.idle or pacer.was_urgent or self._awaits_group(resource.name):
             self._unblock(resource.name)
+
+    def _after_other_parts(
+        self, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer, now: float
+    ) -> ResourceStatus:
+        """Record the reload and the state of the parts that have gone on beside a failure."""
+        failures = pacer.failures
+        pacer.succeeded(now, outcome, complete=True)
+        pacer.failures = failures
+        status = self._after(status, outcome, pacer, now, complete=True)
+        return replace(status, other_parts=status.state)
 
     def _share_reload(self, reloaded: Pacer) -> None:
         """Count a reload for all resources that share it.
@@ -489,6 +509,9 @@ class Scheduler:
     def _after(
         self, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer, now: float, *, complete: bool
     ) -> ResourceStatus:
+        status = replace(status, failing_checks=outcome.findings.failing_checks)
+        if complete and status.other_parts is None:
+            status = replace(status, held=tuple(map(HeldReport.of, outcome.findings.held_parts)))
         if outcome.kind in (ROLLED_BACK, HELD):
             warnings = tuple(filter(None, (*outcome.findings.warnings, outcome.findings.service)))
             return replace(
@@ -565,14 +588,15 @@ class Scheduler:
         if pacer.waits_for_slot:
             return
         due_at = round(self._clock() + until - now, 3) if until < NEVER else 0.0
-        self._put(replace(self.statuses[name], state=state, waiting=waits, due_at=due_at))
+        self._put(replace(self._statuses[name], state=state, waiting=waits, due_at=due_at))
 
     def _put(self, status: ResourceStatus) -> None:
         before = self.statuses[status.name]
         if status.state is State.APPLIED and status.name in self._unseen:
             status = replace(status, state=State.UNKNOWN)
-        if status.state is not before.state:
-            status = replace(status, since=self._clock())
+        self._statuses[status.name] = status
+        status = _with_held_parts(status)
+        status = replace(status, since=before.since if status.state is before.state else self._clock())
         if status != before:
             self.statuses[status.name] = status
             self._on_status(status)
@@ -587,17 +611,29 @@ class Scheduler:
 
         ``written``: resources whose running pass counts, because it has written its files.
         """
-        return all(self._has_passed(name, written) for name in self.statuses)
+        return all(self._has_passed(name, written) for name in self._statuses)
 
     def _has_passed(self, name: str, written: Collection[str]) -> bool:
-        if self.statuses[name].passes or name in written:
+        if self._statuses[name].passes or name in written:
             return True
         return any(
-            required in self.statuses
+            required in self._statuses
             and not self._pacers[required].in_force
             and self._has_passed(required, written)
             for required in self._pacers[name].resource.requires
         )
+
+
+def _with_held_parts(status: ResourceStatus) -> ResourceStatus:
+    """Return the status as it is shown: a resource with a held part is never APPLIED."""
+    if not status.held:
+        return status
+    if status.state is State.APPLIED:
+        state = State.__members__.get(status.held[0].state, State.FAILED)
+        return replace(status, state=state, error=status.held_text, other_parts=State.APPLIED)
+    return (
+        status if status.other_parts and status.state in _KNOWN else replace(status, other_parts=status.state)
+    )
 
 
 def _share_files(one: Resource, other: Resource) -> bool:

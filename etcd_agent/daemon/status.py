@@ -21,11 +21,13 @@ from etcd_agent.errors import FilesError
 from etcd_agent.model.results import ResourceStatus, State
 from etcd_common.display import printable
 from etcd_common.display.columns import padded
+from etcd_fleet.protocol.reports import held_of
 
 logger = logging.getLogger(__name__)
 
 _ASK_LIMIT_S = 10.0
 _RETRY_S = 5.0
+_OPTIONAL = ("held", "other_parts", "failing_checks")  # Earlier releases refuse a file with these fields.
 _LEAST_GAP_S = 0.05
 _GAP_FOR_EACH_S = 0.001  # a long file is written less often, because it delays the syncs of passes
 
@@ -104,7 +106,8 @@ def write_status(state_dir: str, status: AgentStatus) -> None:
 @lru_cache(maxsize=4096)
 def _line(status: ResourceStatus) -> str:
     """Cached: few of many resources change between two writes, and passes wait for the interpreter."""
-    return json.dumps(fields_of(status))
+    fields = {name: value for name, value in fields_of(status).items() if value or name not in _OPTIONAL}
+    return json.dumps(fields, default=fields_of)
 
 
 def read_status(state_dir: str) -> AgentStatus:
@@ -136,13 +139,17 @@ def present_status(state_dir: str) -> AgentStatus:
 
 
 def _parse(document: Mapping[str, Any]) -> AgentStatus:
-    resources = tuple(
-        ResourceStatus(**{**_with_code(each, "error"), "state": State(each["state"]), **lists})
-        for each in document["resources"]
-        for lists in [{name: tuple(each.get(name, ())) for name in ("drift", "warnings")}]
-    )
+    resources = tuple(map(_parse_resource, document["resources"]))
     document = _with_code(document, "store_error")
     return AgentStatus(**{**document, "resources": resources, "nodes": tuple(document["nodes"])})
+
+
+def _parse_resource(document: Mapping[str, Any]) -> ResourceStatus:
+    fields = _with_code(document, "error")
+    fields |= {name: tuple(document.get(name, ())) for name in ("drift", "warnings", "failing_checks")}
+    fields |= {name: State(document[name]) for name in ("state", "other_parts") if document.get(name)}
+    fields["held"] = tuple(held_of(document))
+    return ResourceStatus(**fields)
 
 
 def _with_code(document: Mapping[str, Any], error_field: str) -> dict[str, Any]:
@@ -173,9 +180,12 @@ def report(status: AgentStatus, *, alive: bool, now: float) -> Iterable[str]:
             yield f"           changed externally: {dest}"
         for warning in each.warnings:
             yield f"           warning: {warning}"
-        if each.error:
+        for part in each.held:
+            yield f"           {printable(str(part))}"
+        if each.error not in each.held_text:
             yield f"           {each.error}"
-        if each.state is State.WAITING_PROBE:
+        # A forced apply would also bring back each part that was rolled back.
+        if {each.state, *(part.state for part in each.held)} == {State.WAITING_PROBE}:
             yield f"           if that is meant: etcd-py-agent apply --force {printable(each.name)}"
 
 

@@ -20,6 +20,7 @@ import random
 import threading
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import asdict
 from importlib import metadata
 from typing import Any
 
@@ -49,7 +50,8 @@ _RETRY = Retry(backoff_s=0.5, max_backoff_s=15.0)
 def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
     """Return the report of a resource, without the texts of a sensitive one."""
     warnings = [warning[:MAX_ERROR] for warning in status.warnings[:_MOST_WARNINGS]]
-    hides_error = sensitive and status.state is not State.WAITING_PROBE
+    hides_error = sensitive and status.state is not State.WAITING_PROBE and status.error != status.held_text
+    held = [{**asdict(part), "keys": list(part.keys), "authors": list(part.authors)} for part in status.held]
     return {
         "state": str(status.state),
         "revision": status.revision,
@@ -61,6 +63,8 @@ def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
         "reload_pending": status.reload_pending,
         "drift": list(status.drift),
         **({"warnings": [SENSITIVE] if sensitive else warnings} if warnings else {}),
+        **({"held": held, "other_parts": str(status.other_parts)} if held else {}),
+        **({"failing_checks": list(status.failing_checks)} if status.failing_checks else {}),
     }
 
 

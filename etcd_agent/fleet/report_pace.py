@@ -67,7 +67,8 @@ class ReportPacer:
         if document["state"] in _PASSING_STATES and not document["error"]:
             self._passing_since = min(self._passing_since, now)
         else:
-            self._resting = document if document["state"] in _RESTING_STATES else None
+            state = document.get("other_parts", document["state"])
+            self._resting = document if state in _RESTING_STATES else None
             self._passing_since, self._has_swapped = math.inf, False
 
     def swapping(self) -> None:

@@ -28,6 +28,7 @@ from etcd_agent.model.results import NO_KEYS, Applied, Event, Problem, Snapshot,
 from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Resource
 from etcd_agent.store.keyspace import View
+from etcd_fleet.protocol.records import PartPattern
 
 PROJECT = "etcd_py_agent"
 HOOK_API = "1.3"
@@ -97,6 +98,18 @@ class AgentSpecs:
 
         Called in every pass, so it must be quick, and must not fail for a wrong value. The answer must not
         depend on the named keys themselves.
+        """
+
+    @hookspec
+    def agent_parts(self, resource: Resource) -> list[PartPattern] | None:
+        """Name the independent parts of a resource, such as its upstreams. *Observation.* Since 1.3.
+
+        A part whose change fails keeps its last good keys, and changes of the other parts go on. A key
+        belongs to the first pattern that matches; all remaining keys are one more part. Keys that must change
+        together belong to one part. Give a part the name of its ``Target`` and of its ``Problem.check``.
+
+        Called in every pass, if all templates of the resource are those of one plugin and it has no trigger.
+        The answer must depend only on the resource's settings, so that all hosts agree.
         """
 
     @hookspec

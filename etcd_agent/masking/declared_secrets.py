@@ -41,7 +41,11 @@ class DeclaredSecrets:
         if isinstance(result, StoreError):  # It quotes no file, and another request would fail too.
             return result
         if isinstance(result, ProbeError):
-            return type(result)(masked(str(result)), result.targets, result.pause_s)
+            failures = tuple(
+                (name, masked(address), masked(cause)) for name, address, cause in result.failures
+            )
+            text, is_rejected = masked(str(result)), result.is_rejected
+            return type(result)(text, result.targets, result.pause_s, failures, is_rejected=is_rejected)
         if isinstance(result, AgentError):
             text = masked(str(result))
             return result if text == str(result) else type(result)(text)

@@ -19,6 +19,7 @@ from etcd_fleet.protocol.codes import WaitReason
 from etcd_fleet.protocol.entries import Entry as Entry
 from etcd_fleet.protocol.entries import in_subtree
 from etcd_fleet.protocol.records import HeldPart
+from etcd_fleet.protocol.reports import HeldReport
 
 
 @dataclass(frozen=True, slots=True)
@@ -333,3 +334,13 @@ class ResourceStatus:
     warnings: tuple[str, ...] = ()
     is_store_replaced: bool = False
     """``error`` is the refusal of another cluster, or of an older copy of the store."""
+    held: tuple[HeldReport, ...] = ()
+    """The parts that keep their last good keys. ``revision`` is then that of the other parts."""
+    other_parts: State | None = None
+    """With ``held``: the state that the resource would have without those parts."""
+    failing_checks: tuple[str, ...] = ()
+
+    @property
+    def held_text(self) -> str:
+        """Names each held part, in words that are fit for reports."""
+        return "; ".join(map(str, self.held))

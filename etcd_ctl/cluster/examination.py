@@ -34,13 +34,13 @@ from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault, is_down
 from etcd_ctl.hints import reason
 from etcd_ctl.settings import Settings
 from etcd_fleet.protocol.codes import State
-from etcd_fleet.protocol.reports import hosts_of, warnings_of
+from etcd_fleet.protocol.reports import HostReports, held_in, hosts_of, is_only_held, warnings_of
 
 _HASH_S = 60.0
 _ELECTION_S = 3.0
 _POLL_S = 0.1
 _PAGE_KEYS = 1000
-_GROUP_KINDS = (["state"], ["halt"], ["coordinator"], ["policy"], ["settings"])
+_GROUP_KINDS = (["state"], ["halt"], ["held"], ["coordinator"], ["policy"], ["settings"])
 _FAILED = (State.FAILED, State.ROLLED_BACK)
 
 
@@ -287,7 +287,9 @@ def _examine_keys(settings: Settings, client: Client, cluster: Cluster, scope: S
         # A refused stranger would leave a line in the member's log at each run.
         cluster.is_open = not _has_users(client) and any(_is_open(settings, url) for url in client.endpoints)
     with _checking(cluster, "agents"):
-        cluster.agents = _agents(client, scope.report_prefix)
+        reports = (kv for _, kv in _below(client, scope.report_prefix))
+        hosts = hosts_of(scope.report_prefix.removesuffix("/"), reports)
+        cluster.agents, cluster.held = _agents(hosts), held_in(hosts)
     with _checking(cluster, "rollouts"):
         cluster.rollouts = _rollouts(client, scope.rollout_prefix)
     cluster.past = _past(client)
@@ -325,11 +327,12 @@ def _below(client: Client, prefix: str, *, keys_only: bool = False) -> Iterator[
         key, revision = page.kvs[-1].key + b"\0", revision or page.revision
 
 
-def _agents(client: Client, prefix: str) -> dict[str, Agent]:
+def _agents(hosts: list[HostReports]) -> dict[str, Agent]:
     """Read from the reports which agents run, and which of their resources have failed."""
     agents = {}
-    for host in hosts_of(prefix.removesuffix("/"), (kv for _, kv in _below(client, prefix))):
-        failed = [name for name, report in host.resources.items() if report.get("state") in _FAILED]
+    for host in hosts:
+        unexplained = {name: report for name, report in host.resources.items() if not is_only_held(report)}
+        failed = [name for name, report in unexplained.items() if report.get("state") in _FAILED]
         unproven = [
             (name, report["state"])
             for name, report in host.resources.items()
@@ -338,7 +341,7 @@ def _agents(client: Client, prefix: str) -> dict[str, Agent]:
         expires = (host.about or {}).get("certificate_expires")
         waiting = [
             (name, str(report.get("error")))
-            for name, report in host.resources.items()
+            for name, report in unexplained.items()
             if report.get("state") == State.WAITING_PROBE
         ]
         untested = [name for name, report in host.resources.items() if report.get("untested")]

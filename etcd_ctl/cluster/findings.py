@@ -24,7 +24,7 @@ from etcd_fleet.operator.status import (
     shared_names,
     template_remarks,
 )
-from etcd_fleet.protocol.codes import RolloutPhase
+from etcd_fleet.protocol.codes import RolloutPhase, State
 
 WARNING, CRITICAL = "warning", "critical"
 SYNCS = "etcd_disk_wal_fsync_duration_seconds"
@@ -86,6 +86,7 @@ def findings(cluster: Cluster) -> list[Finding]:
         _encryption,
         _access,
         _agents,
+        _held_parts,
         _agent_certificates,
         _rollouts,
         _policies,
@@ -532,6 +533,21 @@ def _agents(cluster: Cluster) -> Iterator[Finding]:
         names = [f"{name} on {host}" for host, name, _ in waiting]
         fix = "etcd-pyctl fleet  # correct the key, or start what it names; the change then follows by itself"
         yield Finding(WARNING, "probe", f"{_listed(names)}: {waiting[0][2]}", fix)
+
+
+def _held_parts(cluster: Cluster) -> Iterator[Finding]:
+    """Name each held part once."""
+    for held in cluster.held:
+        key = shlex.quote(held.part.keys[0]) if held.part.keys else "KEY"
+        fix = f"etcd-pyctl log {key} --patch  # shows its earlier values; write a value that works"
+        yield Finding(
+            WARNING, _check_of(held.part.state), f"{held.resource} on {_listed(held.hosts)}: {held.part}", fix
+        )
+
+
+def _check_of(state: str) -> str:
+    """Return the name of the finding for a held part in this state."""
+    return "probe" if state == State.WAITING_PROBE else "resources"
 
 
 def _agent_certificates(cluster: Cluster) -> Iterator[Finding]:

@@ -12,6 +12,7 @@ from etcd_client.types import KeyValue
 from etcd_common.member_errors import DISK_FULL, LOST_WRITES
 from etcd_ctl.cluster.survey import Seen, quorum_of
 from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.reports import HeldOnHosts
 from etcd_fleet.state.group import Group
 
 RETENTIONS_H = (720, 168, 24, 1)
@@ -60,6 +61,8 @@ class Cluster:
     unchecked: list[str] = field(default_factory=list)
     proposals: Sequence[int] = ()
     """The numbers of the open proposals that the user may read."""
+    held: Sequence[HeldOnHosts] = ()
+    """The held parts in the hosts' reports. ``agents`` leaves out the failures that these explain."""
 
     @property
     def running(self) -> list[tuple[Seen, Message]]:

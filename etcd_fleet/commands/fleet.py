@@ -22,7 +22,7 @@ from etcd_fleet.operator.queries import read_group, read_hosts, read_overview
 from etcd_fleet.operator.status import shared_names, template_remarks
 from etcd_fleet.protocol.reports import HostReports
 from etcd_fleet.state.group import Group
-from etcd_fleet.views.hosts import fleet_document, rows, summary, table
+from etcd_fleet.views.hosts import fleet_document, held_lines, rows, summary, table
 
 
 @click.command()
@@ -92,7 +92,7 @@ def _show(client: Client, caller: Caller, as_json: bool, *, compact: bool = Fals
         document = fleet_document(hosts) | ({"warnings": warnings} if warnings else {})
         click.echo(json.dumps(document, separators=(",", ":")) if compact else json.dumps(document, indent=1))
     elif hosts:
-        for line in (*table(list(rows(hosts, time.time()))), "", summary(hosts)):
+        for line in (*table(list(rows(hosts, time.time()))), "", *held_lines(hosts), summary(hosts)):
             echo(line)
         for warning in warnings:
             echo(f"warning: {warning}", err=True)

@@ -6,24 +6,49 @@
                                 lease: the last report stays readable when the host is gone; `untested` is
                                 true for a resource with neither a probe nor a health check
 
+While parts of a resource are held, its report has `held`, and in `other_parts` the state that it would have
+without them; `revision` is then that of the other parts. `failing_checks` names the health checks that fail.
+
 Reports stay plain JSON objects, because ``--json`` passes on the fields of every release. Any field may be
 missing or of another type. etcd_agent/fleet/report.py writes them.
 """
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from etcd_client import KeyValue
-from etcd_fleet.protocol.codec import parse_object
+from etcd_fleet.protocol.codec import load, parse_object
 from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.entries import in_subtree
+from etcd_fleet.protocol.records import Change, HeldPart
 
 ResourceReport = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class HeldReport:
+    """A held part, as reports and the agent's status name it."""
+
+    name: str = ""
+    state: str = ""
+    keys: tuple[str, ...] = ()
+    authors: tuple[str, ...] = ()
+    cause: str = ""
+
+    @classmethod
+    def of(cls, part: HeldPart) -> HeldReport:
+        """Return the report of a held part."""
+        return cls(part.name, str(part.state), tuple(part.keys), tuple(part.authors), part.cause)
+
+    def __str__(self) -> str:
+        changes = tuple(Change(keys=self.keys, author=author) for author in self.authors or ("",))
+        return str(HeldPart(self.name, cause=self.cause, changes=changes))
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +79,15 @@ class HostReports:
     def well(self) -> bool:
         """Whether it is alive, and all its resources are well."""
         return self.is_alive and all(map(is_well, self.resources.values()))
+
+
+class HeldOnHosts(NamedTuple):
+    """A part that these hosts hold. ``group`` is "" for hosts without a group."""
+
+    group: str
+    resource: str
+    part: HeldReport
+    hosts: list[str]
 
 
 def hosts_of(prefix: str, kvs: Iterable[KeyValue]) -> list[HostReports]:
@@ -87,6 +121,29 @@ def warnings_of(report: ResourceReport) -> list[str]:
     """Return the warnings about the applied files, such as that of a dead server beside working ones."""
     warnings = report.get("warnings")
     return list(map(str, warnings)) if isinstance(warnings, list) else []
+
+
+def held_of(report: ResourceReport) -> list[HeldReport]:
+    """Return the parts of the reported resource that keep their last good keys."""
+    held = report.get("held")
+    parts = held if isinstance(held, list | tuple) else ()
+    return [load(HeldReport, json.dumps(part).encode()) for part in parts if isinstance(part, dict)]
+
+
+def is_only_held(report: ResourceReport) -> bool:
+    """Whether the state and the error of the resource are those of its held parts."""
+    return bool(held_of(report)) and report.get("other_parts") == State.APPLIED
+
+
+def held_in(hosts: Iterable[HostReports]) -> list[HeldOnHosts]:
+    """Return each part that living hosts hold, once for each group."""
+    found: dict[object, HeldOnHosts] = {}
+    for host in (host for host in hosts if host.is_alive):
+        for resource, report in host.resources.items():
+            for part in held_of(report):
+                first = HeldOnHosts(host.group, resource, part, [])
+                found.setdefault((host.group, resource, part.name, part.keys), first).hosts.append(host.name)
+    return list(found.values())
 
 
 def keys_read(report: ResourceReport, keys: Iterable[str]) -> list[str]:

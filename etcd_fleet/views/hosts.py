@@ -10,7 +10,14 @@ from etcd_common.display import printable
 from etcd_common.display.columns import padded, widths
 from etcd_common.display.streams import Styled, joined, styled
 from etcd_fleet.protocol.codes import State
-from etcd_fleet.protocol.reports import HostReports, ResourceReport, warnings_of
+from etcd_fleet.protocol.reports import (
+    HostReports,
+    ResourceReport,
+    held_in,
+    held_of,
+    is_only_held,
+    warnings_of,
+)
 
 _COLOURS = {
     State.APPLIED: "green",
@@ -42,6 +49,13 @@ def summary(hosts: Sequence[HostReports]) -> str:
     return f"{len(hosts)} hosts, {alive} alive; {states.total()} resources: {printable(counts) or 'none'}"
 
 
+def held_lines(hosts: Sequence[HostReports]) -> Iterator[str]:
+    """Yield a line for each held part, with its keys, their authors and the first cause."""
+    for held in held_in(hosts):
+        place = held.hosts[0] if len(held.hosts) == 1 else f"{len(held.hosts)} hosts"
+        yield printable(f"{held.resource} on {place}: {held.part}")
+
+
 def rows(hosts: Sequence[HostReports], now: float) -> Iterator[tuple[str, ...]]:
     """Yield the cells of the table: the titles, and a row for each resource of each host."""
     yield ("HOST", "ALIVE", "RESOURCE", "STATE", "FOR", "REVISION", "FILES", "NOTE")
@@ -65,9 +79,10 @@ def rows(hosts: Sequence[HostReports], now: float) -> Iterator[tuple[str, ...]]:
 
 
 def _note(report: ResourceReport) -> str:
-    """Return the last column: the error, a pending reload, drift and warnings."""
-    notes = []
-    if report.get("error"):
+    """Return the last column: held parts, the error, a pending reload, drift and warnings."""
+    held = ", ".join(part.name for part in held_of(report))
+    notes = [held and f"held: {held}"]
+    if report.get("error") and not is_only_held(report):
         notes.append(str(report["error"]))
     elif report.get("state") == State.UNKNOWN:
         notes.append("it has not read its keys, or cannot; `status` on the host says why")

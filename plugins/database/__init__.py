@@ -19,6 +19,7 @@ from etcd_agent import (
     Activity,
     Adapted,
     Applied,
+    PartPattern,
     Probe,
     Problem,
     ReloadError,
@@ -34,7 +35,7 @@ from etcd_agent import (
     units,
 )
 
-from ..common import envfile, extra_lines, patroni, processes
+from ..common import envfile, extra_lines, parts, patroni, processes, urgent
 from . import (
     conflicts,
     drivers,
@@ -256,6 +257,16 @@ def agent_urgent_keys(resource: Resource, keys: View) -> list[str] | None:
     if resource.settings(NAME) is None:
         return None
     return [pattern for top in model.clusters(keys) for pattern in patroni.urgent_keys(resource, top)]
+
+
+@hookimpl
+def agent_parts(resource: Resource) -> list[PartPattern] | None:
+    """Name each database, and each client of a pool."""
+    if (settings := resource.settings(NAME)) is None:
+        return None
+    if probe.has_one_database(resource) and not settings.get("name"):
+        return [PartPattern(pattern, "database") for pattern in urgent.absolute(resource, ["/databases"])]
+    return parts.of_children(resource, {"/databases": "database", "/clients": "client"})
 
 
 @hookimpl

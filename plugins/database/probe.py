@@ -7,7 +7,7 @@ import os
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 
-from etcd_agent import Probe, ProbeResult, RenderError, Target, View, commands
+from etcd_agent import Probe, ProbeResult, RenderError, Resource, Target, View, commands
 
 from . import doubts, model, options
 from .model import MYSQL, POSTGRESQL, REDIS, Database
@@ -37,12 +37,15 @@ _MODES = {
 }  # fmt: skip
 
 
+def has_one_database(resource: Resource) -> bool:
+    """Whether each template of the resource is known to write a single database."""
+    sources = (template.src.partition(":") for template in resource.templates)
+    return all(plugin == model.PLUGIN and file not in _OF_ALL_DATABASES for plugin, _, file in sources)
+
+
 def targets(view: View, name: str) -> Iterator[Target]:
     """Yield the databases that the resource's files may name. ``name`` is the plugin's setting."""
-    sources = [template.src.partition(":") for template in view.resource.templates]
-    has_only_one = all(
-        plugin == model.PLUGIN and file not in _OF_ALL_DATABASES for plugin, _, file in sources
-    )
+    has_only_one = has_one_database(view.resource)
     for database in model.valid_databases(view):
         is_used = database.name == name or not (name and has_only_one)
         is_elsewhere = database.has_service or "hostaddr" in database.options

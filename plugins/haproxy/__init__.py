@@ -21,6 +21,7 @@ from etcd_agent import (
     Adapted,
     Applied,
     CheckError,
+    PartPattern,
     Probe,
     Problem,
     ReloadError,
@@ -41,7 +42,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from ..common import certificates, processes, registered, undefined, web_service
+from ..common import certificates, parts, processes, registered, undefined, web_service
 from ..common.versions import Program
 from . import access, check, clusters, control, fields, inherited, model, old_leaders, references, runtime
 from .targets import probe, targets_in
@@ -120,6 +121,13 @@ def agent_urgent_keys(resource: Resource, keys: View) -> list[str] | None:
     """Name the registrations, their drains, and Patroni's keys of each cluster that a backend follows."""
     patterns = registered.urgent_keys(resource, NAME, ["/backends/*/servers"])
     return None if patterns is None else [*patterns, *clusters.urgent_keys(keys)]
+
+
+@hookimpl
+def agent_parts(resource: Resource) -> list[PartPattern] | None:
+    """Name each backend, frontend, map and certificate."""
+    kinds = {"/backends": "backend", "/frontends": "frontend", "/maps": "map"}
+    return parts.of_proxy(resource, NAME, kinds, services="backend")
 
 
 @hookimpl

@@ -21,6 +21,7 @@ from etcd_agent import (
     Adoption,
     Applied,
     CheckError,
+    PartPattern,
     Probe,
     Problem,
     Resource,
@@ -39,7 +40,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from ..common import certificates, key_reader, processes, registered, undefined, upstreams, web_service
+from ..common import certificates, key_reader, parts, processes, registered, undefined, upstreams, web_service
 from . import (
     access,
     adoption,
@@ -128,6 +129,13 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 @hookimpl
 def agent_urgent_keys(resource: Resource) -> list[str] | None:
     return registered.urgent_keys(resource, NAME, (f"{top}/*/servers" for top in fields.FOLDERS.values()))
+
+
+@hookimpl
+def agent_parts(resource: Resource) -> list[PartPattern] | None:
+    """Name each upstream, stream, site and certificate."""
+    kinds = {"/upstreams": "upstream", "/streams": "stream upstream", "/servers": "site"}
+    return parts.of_proxy(resource, NAME, kinds, services="upstream")
 
 
 @hookimpl

@@ -362,6 +362,13 @@ def test_agent_urgent_keys_are_those_of_all_plugins(tmp_path: Path) -> None:
     assert sorted(load(tmp_path).gather("agent_urgent_keys", resource=RESOURCE, keys=None)) == ["/a", "/web"]
 
 
+def test_agent_parts_are_those_of_all_plugins(tmp_path: Path) -> None:
+    source = GOOD.replace("agent_event(event)", "agent_parts(resource)")
+    for name, body in (("a", "return ['a']"), ("b", "pass")):
+        (tmp_path / f"{name}.py").write_text(source.replace("pass", body))
+    assert load(tmp_path).gather("agent_parts", resource=RESOURCE) == ["a"]
+
+
 def test_agent_restore_takes_the_first_answer(tmp_path: Path) -> None:
     source = GOOD.replace("agent_event(event)", "agent_restore(saved, present)")
     for name, body in (("a", "pass"), ("b", "return saved + present")):
