@@ -5,6 +5,7 @@ One thread at a time works on a resource; different resources are independent.
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -15,6 +16,7 @@ from etcd_agent.apply.files.checks import Checker
 from etcd_agent.apply.files.swap import Swap
 from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.rules.seen import Policy
+from etcd_agent.apply.rules.siblings import Sibling
 from etcd_agent.apply.service.control import ManagedService, NoService, Service
 from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.memory import Memory
@@ -33,6 +35,7 @@ from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.disk.renames import Renames
 from etcd_agent.disk.saved_versions import SavedVersions
 from etcd_agent.disk.state_folder import StateFolder
+from etcd_agent.errors import FilesError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.settings import Resource, Retry, Safety
@@ -71,6 +74,7 @@ class ApplyContext:
     ) -> None:
         self._state_dir = state_dir
         self._plugins = plugins
+        self._resources = resources
         self._safety = safety
         self._retry = retry
         self._startup = startup or Startup()
@@ -154,6 +158,7 @@ class ApplyContext:
             locks=self._locks,
             clock=self._clock,
             on_swap=partial(self._on_swap, resource.name),
+            siblings=partial(self._siblings, resource),
             tidy=partial(self._tidy, resource),
         )
         return Installer(work)
@@ -175,6 +180,20 @@ class ApplyContext:
             is_outdated=is_outdated,
             clock=self._clock,
         )
+
+    def _siblings(self, resource: Resource) -> list[Sibling]:
+        """Return the other resources that have changed one of the resource's services."""
+        services, found = set(self.record(resource).baseline.running), []
+        for other in self._resources:
+            with contextlib.suppress(FilesError):  # that resource's own pass reports it
+                state, memory = self._states.get(other.name) or self.state(other), self.memory(other)
+                if other.name == resource.name or services.isdisjoint(state.known_services()):
+                    continue
+                has_way_back = other.rollback.enabled and not memory.old_files_fail and bool(state.way_back())
+                found.append(
+                    Sibling(state.stored_manifest(), state.record(), has_way_back, memory.rolled_back_span)
+                )
+        return found
 
     def _service(self, resource: Resource, inspector: Inspector, gate: Gate | None) -> Service:
         """Make the resource's service for one pass."""

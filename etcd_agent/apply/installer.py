@@ -38,14 +38,14 @@ class Installer:
 
     work: Work
 
-    def finish_pending(self, timing: Timing = Timing.NOW) -> PassOutcome | None:
+    def finish_pending(self, timing: Timing = Timing.NOW, *, is_restore: bool = False) -> PassOutcome | None:
         """Finish an apply that a kill, a failure or a delay has left; None if there is none. Needs no store.
 
         Raises ReloadError or HealthError if the reload fails and rollback is disabled.
         """
         if self.work.state.manifest().phase is Phase.IDLE:
             self.work.tidy()
-        return self._run(Seen(timing=timing))
+        return self._run(Seen(timing=timing, is_restore=is_restore))
 
     def apply(
         self, plan: Plan, snapshot: Snapshot, timing: Timing, override: Override, *, is_restore: bool = False
@@ -118,6 +118,8 @@ class Installer:
                 self._observe(step, seen)
             case steps.ObserveAtRest():
                 follow_up.observe_at_rest(work, seen)
+            case steps.ObserveSiblings():
+                seen.siblings = work.siblings()
             case steps.ProbeOldFiles():
                 seen.old_failures = roll_back.probe_old_files(work)
             case steps.AskForSlot():

@@ -119,7 +119,7 @@ class Pass:
         """Finish an earlier apply, then apply the keys. If they change nothing, the first result stands."""
         finished, failure, timing = None, None, self.timing
         try:
-            finished = self.installer.finish_pending()
+            finished = self.installer.finish_pending(is_restore=self.is_restore)
         except (ReloadError, HealthError, CheckError) as error:
             failure = error  # the old files may be the cause, so continue with the keys
         if finished is not None and finished.kind is WAITING:
@@ -200,7 +200,8 @@ class Pass:
 
     def _finish_pending(self) -> PassOutcome:
         """Finish an earlier apply without looking at the keys."""
-        return self.installer.finish_pending(self.timing) or unchanged(self._state.manifest())
+        finished = self.installer.finish_pending(self.timing, is_restore=self.is_restore)
+        return finished or unchanged(self._state.manifest())
 
     def _awaits_trigger(self, snapshot: Snapshot, manifest: Manifest) -> bool:
         """Whether the keys must wait for a put of the resource's trigger key."""

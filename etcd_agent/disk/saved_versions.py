@@ -1,7 +1,8 @@
 """``versions/HASH``: the templates and values behind a resource's present files and its generations.
 
-With them, a rollback renders the old settings with the present urgent keys. Only a resource with urgent keys
-has such files. A missing or damaged file costs only that: the rollback then restores the saved files.
+With them, a rollback renders the old settings with the present urgent keys. Outside of a group, a held part
+takes its keys from them. Only a resource with urgent keys or parts has such files. Without its file, a
+rollback restores the saved files, and a failure holds back the whole resource.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ class SavedVersions:
         self._files, self._directory, self._keeps_values = files, directory, keeps_values
         self._versions: dict[str, HostVersion] = {}
         self._stored: set[str] = set()
+        self._outdated: set[str] = set()
         with contextlib.suppress(FilesError):
             self._stored.update(files.names(directory))
         for name in self._stored:
@@ -46,6 +48,9 @@ class SavedVersions:
 
     def note(self, content: Content, version: HostVersion) -> None:
         """Remember the version of planned files, at least until ``save``."""
+        known = self._versions.get(content.hash)
+        if known is not None and _holds_parts(version) and not known.has_same_staged_writes(version):
+            self._outdated.add(content.hash)
         self._versions[content.hash] = version
 
     def keep(self, content: Content) -> None:
@@ -58,16 +63,23 @@ class SavedVersions:
         needed = {manifest.current.hash, manifest.on_disk.hash, *self._of_generations}
         self._versions = {name: version for name, version in self._versions.items() if name in needed}
         wanted = {
-            name for name, each in self._versions.items() if self._keeps_values and each.expects_urgent_keys
+            name
+            for name, each in self._versions.items()
+            if self._keeps_values and (each.expects_urgent_keys or _holds_parts(each))
         }
         with contextlib.suppress(FilesError):  # The next pass tries again.
             for name in self._stored - wanted:
                 self._files.remove(f"{self._directory}/{name}")
-            for name in wanted - self._stored:
+            for name in wanted - (self._stored - self._outdated):
                 version = self._versions[name]
                 content = json_with_versions(
                     {"definition": definition_of(version.resource)}, {"version": version}
                 )
                 self._files.make_directory(self._directory)
                 self._files.write_private(f"{self._directory}/{name}", content)
-            self._stored = wanted
+            self._stored, self._outdated = wanted, set()
+
+
+def _holds_parts(version: HostVersion) -> bool:
+    """Whether the host itself holds back the parts of the version's resource."""
+    return bool(version.resource.parts) and not version.resource.rollout.group

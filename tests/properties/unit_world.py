@@ -7,6 +7,7 @@ database, makes it unhealthy or ends its start. The agent's own module for units
 import math
 from collections import Counter
 from dataclasses import replace
+from functools import partial
 from random import Random
 
 from etcd_agent.apply.applier import ResourceApplier
@@ -128,7 +129,9 @@ class Application:
 class UnitWorld:
     """`agent_stops_at`: the agent is restarted in its first wait after this time; `reboots`: the host."""
 
-    def __init__(self, seed, resource=RESOURCE):
+    def __init__(self, seed, resource=RESOURCE, others=()):
+        self.others = others
+        self.gate = None
         self.resource = resource
         self.reboots = False
         self.random = Random(seed)
@@ -137,16 +140,23 @@ class UnitWorld:
         self.value = ""
         self.files, self.store = MemoryFiles(), Cluster(7)
         self.application = Application(self)
-        self.config = replace(configuration(), resources=(resource,))
+        self.config = replace(configuration(), resources=(resource, *others))
         self.start_agent()
 
     def start_agent(self):
         plugins = PluginSet(self.config.plugins, [("builtin", BuiltinPlugin())])
-        executor = ApplyContext("/state", plugins, files=self.files, clock=self.time, sleep=self._sleep)
+        executor = ApplyContext(
+            "/state",
+            plugins,
+            files=self.files,
+            clock=self.time,
+            sleep=self._sleep,
+            resources=self.config.resources,
+        )
         executor.service_watch = ServiceWatch(executor._observer, self._is_alive)
-        self.applier = ResourceApplier(self.config, plugins, executor)
+        self.applier = ResourceApplier(self.config, plugins, executor, gate=self.gate)
         self.scheduler = Scheduler(Retry(), 300.0, "retry", random=self.random.random, clock=self.time)
-        self.scheduler.set_resources([self.resource], self.now)
+        self.scheduler.set_resources([self.resource, *self.others], self.now)
 
     def time(self):
         return self.now
@@ -174,15 +184,18 @@ class UnitWorld:
                 self.scheduler.service_changed(resource, self.now)
             for resource in self.scheduler.due(self.now):
                 defer = self.scheduler.started(resource, self.now)
-                read = self.store.snapshot
-                passes.run(
-                    self.config, self.applier, resource, read, defer=defer, order=None, report=self._finish
-                )
+                read, report = partial(self._keys_of, resource), partial(self._finish, resource)
+                passes.run(self.config, self.applier, resource, read, defer=defer, order=None, report=report)
             self.now += 2.0
 
-    def _finish(self, done):
+    def _keys_of(self, resource):
+        snapshot = self.store.snapshot()
+        own = {key: entry for key, entry in snapshot.entries.items() if key in resource.ranges}
+        return replace(snapshot, entries=own)
+
+    def _finish(self, resource, done):
         assert "unexpected" not in str(done.result), done.result
-        self.scheduler.finished(self.resource, done.result, self.now, pending=done.pending)
+        self.scheduler.finished(resource, done.result, self.now, pending=done.pending)
         if self.now > self.agent_stops_at:
             self.agent_stops_at = math.inf
             self.start_agent()

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import replace
 
 from etcd_agent.apply.carry_out.work import Work
-from etcd_agent.apply.rules import probation
+from etcd_agent.apply.rules import probation, siblings
 from etcd_agent.apply.rules.retries import Now
 from etcd_agent.apply.rules.seen import Failure, Seen
 from etcd_agent.apply.service.loading import BakeInterruptedError, Loaded
-from etcd_agent.disk.manifest import Manifest, Phase
+from etcd_agent.disk.manifest import Content, Manifest, Phase
 from etcd_agent.disk.record import FailedReload, ReloadFailureKind, ServiceRecord
-from etcd_agent.errors import AgentError, HealthError, ReloadError
+from etcd_agent.errors import AgentError, FilesError, HealthError, ReloadError
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.results import RESUMED, WRITTEN, OutcomeKind, PassOutcome
 from etcd_agent.model.service import Owed
@@ -52,13 +53,13 @@ def load_new_files(
         state.save_record(state.record().owing(Owed.RELOAD))
         seen.failure = Failure(error, is_of_urgent_keys=is_urgent)
         return None
-    hold = _accept(work, manifest, applied_at).hold
+    hold = _accept(work, manifest, applied_at, is_restore=seen.is_restore).hold
     return PassOutcome(
         kind, target.revision, manifest.changed, detail, reloaded=work.policy.has_service, hash=target.hash
     ).with_findings(held=hold.error if hold else "")
 
 
-def _accept(work: Work, manifest: Manifest, applied_at: float | None) -> ServiceRecord:
+def _accept(work: Work, manifest: Manifest, applied_at: float | None, *, is_restore: bool) -> ServiceRecord:
     """End an apply whose files the service has loaded: they become the current ones. Returns the record."""
     loaded, now = work.service.loaded, work.clock()
     record = probation.after_new_files(
@@ -67,8 +68,28 @@ def _accept(work: Work, manifest: Manifest, applied_at: float | None) -> Service
         _end_of_probation(loaded, now),
         work.policy,
         is_urgent=_is_by_programs(work, manifest),
+        is_undo=is_restore or _is_put_back(work, manifest.on_disk),
+        siblings_until=_end_of_siblings_probations(work),
     )
     return _end_apply(work, manifest, record.after_acceptance(manifest.on_disk), applied_at or now)
+
+
+def _is_put_back(work: Work, content: Content) -> bool:
+    """Whether these are the files from before a change that is still on probation."""
+    for number in {each.generation for each in work.state.record().probations.values()}:
+        with contextlib.suppress(FilesError):  # it was removed, or is damaged
+            if number is not None and work.state.generations.read(number).content.hash == content.hash:
+                return True
+    return False
+
+
+def _end_of_siblings_probations(work: Work) -> float | None:
+    """Return until when other resources are on probation with a unit that has just reloaded the files."""
+    states = work.service.reloading.after if work.service.reloading else None
+    # Earlier crashes must not count against the files.
+    if not states or not any(state.is_unit for state in states) or any(state.restarts for state in states):
+        return None
+    return siblings.end_of_probations(work.siblings(), work.clock())
 
 
 def _is_by_programs(work: Work, manifest: Manifest) -> bool:

@@ -25,15 +25,7 @@ from etcd_agent.model.service import Owed
 
 def way_back(work: Work) -> Generation | None:
     """Return the generation that a rollback of the files on probation would restore; None if none can."""
-    state = work.state
-    probation = state.record().probations.get(state.manifest().current.hash)
-    if probation is None or probation.generation is None or not work.resource.rollback.enabled:
-        return None
-    with contextlib.suppress(FilesError):  # it was removed, or is damaged
-        previous = state.generations.read(probation.generation)
-        if any(previous.states.values()):  # the service may need its first files
-            return previous
-    return None
+    return work.state.way_back() if work.resource.rollback.enabled else None
 
 
 def probe_old_files(work: Work) -> list[Probe]:
@@ -87,8 +79,10 @@ def reopen(work: Work) -> bool:
 
 def roll_back(work: Work, failure: Failure) -> PassOutcome:
     """Restore the files from before the failure and reload. Hold the new ones if they are to blame."""
-    if work.state.manifest().phase is Phase.IDLE and not reopen(work):
-        raise failure.error
+    if (applied := work.state.manifest()).phase is Phase.IDLE:
+        if not reopen(work):
+            raise failure.error
+        work.memory.rolled_back_span = applied.applied_at, work.clock()
     _renew_way_back(work)
     state, error, reloading = work.state, failure.error, work.service.reloading
     failed, record = state.manifest(), state.record()

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from etcd_agent.apply.files.checks import Checker
 from etcd_agent.apply.files.swap import Swap
 from etcd_agent.apply.rules.seen import Policy
+from etcd_agent.apply.rules.siblings import Sibling
 from etcd_agent.apply.service.control import Service
 from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.memory import Memory
@@ -49,6 +50,7 @@ class Work:
     clock: Callable[[], float]
     on_swap: Callable[[], None]
     tidy: Callable[[], None]
+    siblings: Callable[[], list[Sibling]]
     urgent: UrgentKeys | None
     """None for a pass without keys."""
 

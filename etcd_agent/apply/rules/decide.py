@@ -12,7 +12,7 @@ from functools import partial
 
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Timing
-from etcd_agent.apply.rules import loaded, probation, steps
+from etcd_agent.apply.rules import loaded, probation, siblings, steps
 from etcd_agent.apply.rules.retries import (
     Later,
     Never,
@@ -33,6 +33,7 @@ from etcd_agent.model.service import Activity, Owed, ServiceState, needs_reload,
 
 # A second one is needed if the service restarts just before the first.
 _MOST_MISSED_RELOADS = 2
+_WAIT_FOR_SIBLING_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +91,19 @@ def _for_plan(situation: Situation, plan: Plan) -> Step:
         case Later(reason):
             return _held(situation, plan, reason, Verdict.SUSPECT)
         case Never(reason):
-            return _held(situation, plan, reason, None)
+            return _clear_of_blame(situation, plan) or _held(situation, plan, reason, None)
+
+
+def _clear_of_blame(situation: Situation, plan: Plan) -> Step | None:
+    """Give held keys their retry if the crash has come again, and was laid to another resource's change."""
+    record, seen = situation.record, situation.seen
+    if not record.probations or (cleared := record.after_old_files_failed()) == record:
+        return None
+    if seen.siblings is None:
+        return steps.ObserveSiblings()
+    return (
+        steps.Save(cleared) if siblings.was_blamed_for_sibling(record, plan.target, seen.siblings) else None
+    )
 
 
 def _note_recovery(situation: Situation, plan: Plan) -> Step | None:
@@ -186,7 +199,24 @@ def _after_failure(situation: Situation, failure: Failure) -> Step:
         and not situation.record.is_held_by_hand
     ):
         return steps.KeepFailedFiles(_with_reason(error, "the service fails with the old ones too"))
-    return _roll_back(situation, failure, steps.KeepFailedFiles)
+    return _keep_undo(situation, error) or _roll_back(situation, failure, steps.KeepFailedFiles)
+
+
+def _keep_undo(situation: Situation, error: AgentError) -> Step | None:
+    """Keep the group's last good state after a crash for which another resource's change can answer."""
+    seen = situation.seen
+    if not seen.is_restore:
+        return None
+    if seen.services is None:
+        return steps.Observe()
+    if seen.siblings is None:
+        return steps.ObserveSiblings()
+    crashed = [unit.name for unit in situation.record.baseline.crashing(seen.services)]
+    suspect = siblings.first_suspect(seen.siblings, crashed, 0.0, situation.now)
+    if suspect is None:
+        return None
+    reason = f"a change of {suspect.manifest.resource} may be the cause"
+    return steps.KeepFailedFiles(_with_reason(error, reason))
 
 
 def _roll_back(situation: Situation, failure: Failure, stay: Callable[[AgentError], Step]) -> Step:
@@ -220,6 +250,8 @@ def _follow_up(situation: Situation) -> Step:
         return (
             steps.End() if seen.has_rolled_back else _if_reload_is_allowed(situation, steps.DoPendingReload)
         )
+    if record.probations and seen.siblings is None:
+        return steps.ObserveSiblings()  # first, because their rollback outdates what is seen of a crash
     if seen.at_rest is None:
         return _end_probation(situation) or steps.ObserveAtRest()
     return (
@@ -254,6 +286,8 @@ def _after_crash(situation: Situation, at_rest: AtRest) -> Step | None:
     crashed = [unit for unit in units if unit.activity is Activity.FAILED or unit.restarts]
     if on_probation is None or not crashed:
         return None
+    if step := _leave_to_sibling(situation, at_rest, crashed):
+        return step
     if not at_rest.has_way_back:
         return _after_crash_without_way_back(record, on_probation, crashed)
     if broken := [unit for unit in crashed if unit.stays_broken]:
@@ -262,6 +296,21 @@ def _after_crash(situation: Situation, at_rest: AtRest) -> Step | None:
     if not on_probation.crashes:
         return steps.Save(record.after_crash(current, Owed.HEALTH_CHECK))  # systemd gives it another start
     return None
+
+
+def _leave_to_sibling(situation: Situation, at_rest: AtRest, crashed: list[ServiceState]) -> Step | None:
+    """Wait while a newer change of another resource answers for the crash. The probation waits too."""
+    record, manifest, now = situation.record, situation.manifest, situation.now
+    since, names = manifest.applied_at if at_rest.has_way_back else 0.0, [unit.name for unit in crashed]
+    suspect = siblings.first_suspect(situation.seen.siblings or (), names, since, now)
+    if suspect is None:
+        return None
+    if (paused := record.with_probation_until(manifest.current, None)) != record:
+        return steps.Save(paused)
+    if not any(unit.stays_broken for unit in crashed):
+        return steps.Watch(until=now + at_rest.start_timeout_s)
+    problem = f"{names[0]} has crashed after a change of {suspect.manifest.resource}"
+    return steps.Watch(problem, until=now + _WAIT_FOR_SIBLING_S)
 
 
 def _after_crash_without_way_back(
@@ -315,6 +364,9 @@ def _bring_record_up_to_date(situation: Situation, at_rest: AtRest) -> Step | No
     if situation.manifest.current.hash:  # before the first files no service is observed
         record = record.also_loaded_by(loaded_by)
     record = probation.timed(record, situation.manifest.current, at_rest, situation.now)
+    record = siblings.with_time_after_rollbacks(
+        record, situation.manifest.current, situation.seen.siblings or ()
+    )
     return None if record == situation.record else steps.Save(record)
 
 

@@ -15,12 +15,21 @@ from etcd_agent.model.service import Owed, ServiceState, are_left_alone
 
 
 def after_new_files(
-    record: ServiceRecord, manifest: Manifest, until: float | None, policy: Policy, *, is_urgent: bool = False
+    record: ServiceRecord,
+    manifest: Manifest,
+    until: float | None,
+    policy: Policy,
+    *,
+    is_urgent: bool = False,
+    is_undo: bool = False,
+    siblings_until: float | None = None,
 ) -> ServiceRecord:
     """Return the record with the new files on probation, unless they are proved or have no way back.
 
     ``record`` says what is still owed after the reload. ``until``: if that has restarted a unit, the end of
     its time to start. ``is_urgent``: the files only share the way back of an earlier change on probation.
+    ``is_undo``: the replaced files must not come back. ``siblings_until``: the end of the probation that
+    other resources have with the same process.
     """
     target, earlier = manifest.on_disk, record.probations.get(manifest.current.hash)
     if record.after_acceptance(target).is_held_by_hand or not policy.resource.rollback.enabled:
@@ -32,10 +41,15 @@ def after_new_files(
         way_back = None if record.do_old_files_fail(target) else manifest.generation
         if is_urgent:
             way_back = earlier.generation if earlier is not None and earlier.until is not None else None
-        return record.on_probation(target, way_back, until)
+        return record.on_probation(target, None if is_undo else way_back, until)
     if earlier is not None and earlier.until is not None:
         # Nothing was restarted, so the process of the earlier change has yet to prove itself.
-        return record.on_probation(target, earlier.generation, earlier.until)
+        is_own_change = not is_urgent and target.hash != manifest.current.hash
+        way_back = earlier.generation or (manifest.generation if is_own_change else None)
+        return record.on_probation(target, None if is_undo else way_back, earlier.until)
+    if siblings_until is not None and not (is_undo or is_urgent) and target.hash != manifest.current.hash:
+        # Otherwise a crash by these files would count against an older change.
+        return record.on_probation(target, manifest.generation, siblings_until)
     return record.without_probations()
 
 

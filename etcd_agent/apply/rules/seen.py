@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
+from etcd_agent.apply.rules.siblings import Sibling
 from etcd_agent.errors import AgentError
 from etcd_agent.model.probe import Probe
 from etcd_agent.model.results import PassOutcome
@@ -78,6 +79,7 @@ class Seen:
     failing: Mapping[str, str] | None = None
     """The message of each health check that fails."""
     at_rest: AtRest | None = None
+    siblings: Sequence[Sibling] | None = None
     old_failures: Sequence[Probe] | None = None
     """The probes that fail with the files that a rollback would restore."""
     has_slot: bool = False
@@ -96,4 +98,4 @@ class Seen:
 
     def forget_services(self) -> None:
         """Drop the observations, because a reload has outdated them."""
-        self.services = self.failing = self.at_rest = None
+        self.services = self.failing = self.at_rest = self.siblings = None

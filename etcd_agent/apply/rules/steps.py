@@ -25,6 +25,11 @@ class ObserveAtRest:
 
 
 @dataclass(frozen=True)
+class ObserveSiblings:
+    """Read the state of the other resources that configure the same services."""
+
+
+@dataclass(frozen=True)
 class TryHealth:
     """Run each health check once."""
 
@@ -177,6 +182,7 @@ class End:
 Step = (
     Observe
     | ObserveAtRest
+    | ObserveSiblings
     | TryHealth
     | ProbeOldFiles
     | AskForSlot

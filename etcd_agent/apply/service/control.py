@@ -237,7 +237,13 @@ class ManagedService(Service):
         if may_wait and not is_certain and not (start_s and is_old_value_broken()):
             # One retry, so that a single lost request does not switch the check off.
             retries = min(1, self._resource.health.retries)
-            failing = self._checks.repeat(check, retries=retries, start_s=start_s, first=failing)
+            failing = self._checks.repeat(
+                check,
+                retries=retries,
+                start_s=start_s,
+                first=failing,
+                has_start_failed=partial(self._have_crashed, content),
+            )
             if evidence is not None:
                 evidence.note_retry(failing)
         else:
@@ -246,6 +252,13 @@ class ManagedService(Service):
                 return {name: failing[name] for name in evidence.untouched(failing)} if evidence else {}
         self._checks.note_started(states)
         return failing
+
+    def _have_crashed(self, content: Content) -> bool:
+        """Observe the services again, and return whether each has crashed."""
+        states = self._inspector.states(content)
+        return bool(states) and all(
+            each.activity is Activity.FAILED or each.keeps_crashing for each in states
+        )
 
     # After a change.
 

@@ -69,6 +69,7 @@ class HealthChecks:
         start_s: float = 0.0,
         gives_way: Callable[[Failing], bool] = bool,
         first: Failing | None = None,
+        has_start_failed: Callable[[], bool] = lambda: False,
     ) -> Failing:
         """Call ``check`` until it passes, or until both the retries and the time ``start_s`` are used up.
 
@@ -82,7 +83,7 @@ class HealthChecks:
             self.note_failing(bool(failing))
             spent_s = max(slept_s, time.monotonic() - began_s)
             is_last = retry >= retries or spent_s >= self._resource.health.longest_s
-            if not failing or (is_last and spent_s >= start_s):
+            if not failing or (is_last and (spent_s >= start_s or has_start_failed())):
                 break
             if retry == retries:
                 logger.warning(

@@ -39,6 +39,8 @@ class Memory:
     """The files with which the service has last passed its checks after a reload."""
     old_files_fail: bool = False
     """At the latest failure, the service has failed with the old value too."""
+    rolled_back_span: tuple[float, float] | None = None
+    """As in ``Sibling``."""
 
     # Urgent keys
     read_newest: Callable[[], Snapshot | None] | None = None
