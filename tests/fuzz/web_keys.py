@@ -88,6 +88,9 @@ HAPROXY = HAPROXY_MAPS | flat({
         "replace_path": {"regex": "^/a", "to": "/b"},
     },
     "/backends/other/": {"servers/a": "10.0.0.1:80", "stick": {"header": "Key"}},
+    "/backends/writes/": {"patroni": "/main"},
+    "/backends/reads/": {"patroni": "/main", "role": "all"},
+    "/main/": {"leader": "a", "members/a": {"conn_url": "postgres://db1"}},
     "/frontends/web/": {
         "bind": "127.0.0.1:18080 unix:/nowhere/sockets/a", "bind_tls": 18443, "certificate": "a.pem b.pem",
         "http2": True, "tls_min_version": "TLSv1.2", "tls_ciphers": "HIGH", "client_ca": "ca.pem",
