@@ -16,7 +16,7 @@ from typing import TypeVar
 from etcd_agent.disk import record_file, side_files
 from etcd_agent.disk.file_cache import FileCache
 from etcd_agent.disk.files import FileSystem
-from etcd_agent.disk.generations import Generations
+from etcd_agent.disk.generations import Generation, Generations
 from etcd_agent.disk.manifest import Manifest
 from etcd_agent.disk.ownership import Owners
 from etcd_agent.disk.record import ServiceRecord
@@ -24,6 +24,7 @@ from etcd_agent.disk.saved_acls import SavedAcls
 from etcd_agent.disk.saved_targets import SavedTargets
 from etcd_agent.disk.saved_versions import SavedVersions
 from etcd_agent.disk.stage import Stage
+from etcd_agent.errors import FilesError
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.service import Owed
 from etcd_agent.model.settings import Resource
@@ -110,6 +111,21 @@ class StateFolder:
     def record(self) -> ServiceRecord:
         """The record of the resource's service."""
         return self._load().record
+
+    def known_services(self) -> tuple[str, ...]:
+        """The services that ran before the latest change. Only the first call may read the disk."""
+        return (self._stored or self._load()).record.baseline.running
+
+    def way_back(self) -> Generation | None:
+        """The generation that a rollback of the files on probation would restore; None if there is none."""
+        probation = self.record().probations.get(self.stored_manifest().current.hash)
+        if probation is None or probation.generation is None:
+            return None
+        with contextlib.suppress(FilesError):  # it was removed, or is damaged
+            previous = self.generations.read(probation.generation)
+            if any(previous.states.values()):  # the service may need its first files
+                return previous
+        return None
 
     def saved_at(self) -> float:
         """When the manifest was last written, in seconds since the epoch."""
