@@ -106,7 +106,7 @@ def test_the_traffic_of_agents_is_shown_on_request(site: Site, view: str) -> Non
 def test_the_overview_has_a_halted_rollout(site: Site) -> None:
     page = site.open("overview")
     expect(row(page, "db1 is being replaced")).to_contain_text("alice")
-    expect(page.get_by_text("Rollout of group web")).to_have_count(0)
+    expect(page.get_by_text("Needs attention")).to_have_count(0)
     site.put("/_agents/rollout/other/halt", json.dumps({"host": "h9", "error": "the reload failed"}))
     expect(page.get_by_text("the reload failed")).to_be_visible()
     site.ctl("del", "/_agents/rollout/other/halt")
@@ -141,8 +141,8 @@ def test_a_rollout_is_halted_and_resumed(site: Site, shown: tuple[Site, AgentFle
     expect(page.get_by_text("etcd-pyctl rollout undo web --resource app")).to_be_visible()
     button(page, "Undo").click()
     confirm(page, "Undo")
-    reason = "undone by root@console, because h00 rolled it back; all hosts are in the last good state"
-    expect(page.get_by_text(reason)).to_be_visible()
+    reason = "undone by root@console, because h00 rolled it back.*; all hosts are in the last good state"
+    expect(page.get_by_text(re.compile(reason))).to_be_visible()
     button(page, "Resume").click()
     expect(page.get_by_role("dialog")).to_contain_text("undone values go out again too: /app/value")
     button(page, "Cancel").click()

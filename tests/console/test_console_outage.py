@@ -156,7 +156,7 @@ def test_people_see_only_what_they_may_use(world: Invited) -> None:
     world.roll_out("bob", "second")
     world.admin("group set web --waves 1:pause")
     world.run("bob", "put /app/value third")
-    for person, buttons in (("ann", ["Halt", "Promote", "Undo", "Undo"]), ("rita", [])):
+    for person, buttons in (("ann", ["Promote", "Halt", "Undo", "Undo"]), ("rita", [])):
         page = world.open(person, "fleet")
         menu = page.get_by_role("navigation").get_by_role("link")
         expect(menu).to_have_text(
@@ -185,11 +185,11 @@ def test_a_change_that_waits_for_its_probe_names_the_command_that_forces_it(worl
     world.start()
     world.run("ann", "put /app/value down")
     page = world.open("ann", "overview")
-    expect(page.locator("[data-check=probe]")).to_contain_text("10.0.0.9:80 refuses")
-    command = page.get_by_text("etcd-pyctl rollout force web")
-    expect(command).to_be_visible()
+    expect(page.get_by_role("article")).to_contain_text("10.0.0.9:80 refuses")
+    expect(page.get_by_role("article").get_by_role("button")).to_have_text("Restore the keys")
     assert_usable(page)
     page.get_by_role("navigation").get_by_role("link", name="Fleet").click()
+    command = page.get_by_text("etcd-pyctl rollout force web")
     expect(row(page, "WAITING_PROBE")).to_contain_text("10.0.0.9:80 refuses")
     expect(button(page, "Promote")).to_have_count(0)
     assert_usable(page)

@@ -163,11 +163,11 @@ def test_a_halt_is_a_finding_and_its_error_stands_once(site: Site, client: Clien
     records = {"halt": incident, "failed/web1/app": incident, "state/app": state}
     client.txn(success=[ops.put(f"{top}/{key}", value) for key, value in records.items()])
     page = site.open("overview")
-    expect(page.locator("[data-check=rollout]")).to_contain_text(f"the group web is halted: {error}")
+    expect(page.get_by_role("article")).to_contain_text(error)
     expect(page.get_by_text("No findings")).to_have_count(0)
-    for view in ("overview", "fleet"):
+    for view, text in (("overview", "Voters that answer"), ("fleet", "web1 rolled back revision 3")):
         site.open(view, page=page)
-        expect(page.get_by_text("web1 rolled back revision 3")).to_be_visible()
+        expect(page.get_by_text(text)).to_be_visible()
         expect(page.get_by_text(error)).to_have_count(1)
     client.delete_prefix(top)
 

@@ -14,6 +14,7 @@ METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "CONNECT"
 PATHS = (
     "/console", "/console/", "/console/session", "/console/audit", "/console/%2e%2e/files.py",
     "/console/undo",
+    "/console/restore",
     "*", "/", "", "//", "/health", "/livez", "/livez/serializable_read", "/readyz", "/readyz/data_corruption",
     "/readyz/", "/version", "/metrics", "/revisions", "/members", "/members/hashkv", "/leases",
     "/leases/internal", "/members/promote/1", "/members/promote/" + "9" * 5000, "/v2/members",

@@ -46,8 +46,7 @@ export interface Undoing extends KeyChange {
   obstacle?: "lease" | "changed";
 }
 
-/** The keys that differ from what they were before a change, as by `etcd-pyctl revert --change`. */
-export async function planUndo(spans: Span[], revision: bigint): Promise<Undoing[]> {
+async function eventsAt(spans: Span[], revision: bigint): Promise<Event[]> {
   const events: Event[] = [];
   let position = 0n;
   do {
@@ -57,6 +56,21 @@ export async function planUndo(spans: Span[], revision: bigint): Promise<Undoing
     events.unshift(...page.changes.flatMap((change) => change.events).reverse());
     position = page.next;
   } while (position);
+  return events;
+}
+
+/** The keys that differ from what they were before these changes, as by `etcd-pyctl revert --change`. */
+export async function planUndo(spans: Span[], revisions: bigint[]): Promise<Undoing[]> {
+  const byKey = new Map<Bytes, Event>();
+  for (const revision of revisions.toSorted((one, other) => Number(one - other))) {
+    for (const event of await eventsAt(spans, revision)) {
+      // Another write between two of these changes stays.
+      const earlier = byKey.get(event.kv.key);
+      const isAdjacent = earlier && event.prev_kv.mod_revision <= earlier.kv.mod_revision;
+      byKey.set(event.kv.key, isAdjacent ? { ...event, prev_kv: earlier.prev_kv } : event);
+    }
+  }
+  const events = [...byKey.values()];
   const present = await stored(events.map(({ kv }) => kv.key));
   return events.flatMap(({ type, kv, prev_kv }): Undoing[] => {
     const [before, now] = [prev_kv.key ? prev_kv : undefined, present.get(kv.key)];

@@ -1,15 +1,15 @@
 /** What the store knows about rollouts besides their records: values, authors, and which are undone. */
 
-import { type Bytes, escaped, fromText, join, toText } from "../model/bytes";
+import { type Bytes, fromText, join, toText } from "../model/bytes";
 import { changeOf, type KeyChange } from "../model/changeSet";
 import { type Document, documentOf, numberOf, objectOf, partOf } from "../model/fleet";
 import {
   type Change,
   type Group,
   groupsOf,
-  isUndoInForce,
   type Progress,
   progressOf,
+  recordOf,
   type Target,
 } from "../model/rollouts";
 import { below, rangeOf, single } from "../model/spans";
@@ -47,7 +47,7 @@ export async function withAuthors(changes: Change[]): Promise<Change[]> {
   return Promise.all(
     changes.map(async (change) => {
       const [key, revision] = [fromText(change.keys[0] ?? ""), BigInt(change.revision)];
-      if (change.author || change.note || !key || !readable(single(key)).length) return change;
+      if (change.author || change.note || !key || !revision || !readable(single(key)).length) return change;
       const write = (await authorsOf(key, revision, revision)).get(revision);
       return write ? { ...change, author: write.user, note: write.note } : change;
     }),
@@ -61,10 +61,8 @@ async function subtreeAt({ root }: Target, revision: number) {
   return new Map(kvs.map((kv) => [kv.key, kv]));
 }
 
-/** A subtree in the last good state. If that revision is compacted: just before the rollout's first change. */
-async function subtreeBefore({ top }: Group, { part, changes }: Progress, target: Target) {
-  const record = await readKey(`${top}good/${part}/${partOf(target.id)}` as Bytes);
-  const revision = record && numberOf(objectOf(documentOf(record.value).version).revision);
+/** A subtree at the last good revision. If that is compacted: just before the rollout's first change. */
+async function subtreeBefore({ changes }: Progress, target: Target, revision: number) {
   return subtreeAt(target, revision || 1).catch((error: unknown) => {
     if (!hasCode(error, Code.OUT_OF_RANGE) || !changes[0]) throw error;
     return subtreeAt(target, changes[0].revision - 1);
@@ -76,56 +74,55 @@ export async function diffOf(group: Group, rollout: Progress): Promise<KeyChange
   const diff: KeyChange[] = [];
   const listed = rollout.keys.map(fromText);
   for (const target of rollout.targets) {
+    const good = objectOf(recordOf(group, `good/${rollout.part}/${partOf(target.id)}`).version);
+    // While a part was held, the store's history does not have its last good values.
+    const restored = good.in_store ? await planRestore(group, rollout.part, rollout.number) : [];
     const [before, after] = await Promise.all([
-      subtreeBefore(group, rollout, target),
+      subtreeBefore(rollout, target, numberOf(good.revision)),
       subtreeAt(target, target.revision),
     ]);
     for (const key of [...new Set([...before.keys(), ...after.keys()])].sort()) {
-      const [old, value] = [before.get(key), after.get(key)?.value];
-      if (old?.value !== value && (!rollout.hasAllKeys || listed.includes(key)))
-        diff.push({ ...changeOf(key, value, old), lease: old?.lease });
+      const change = changeOf(key, after.get(key)?.value, before.get(key));
+      const old = (restored.find((each) => each.key === key) ?? before.get(key))?.value;
+      if (old !== change.value && (!rollout.hasAllKeys || listed.includes(key)))
+        diff.push({ ...change, old });
     }
   }
   return diff;
 }
 
-/** The writes that give the undone keys of a group their old values. Keys with a lease belong to their owners. */
-export async function planRestore(group: Group): Promise<KeyChange[]> {
-  const writes = new Map<Bytes, KeyChange>();
-  for (const rollout of group.rollouts.filter(isUndoInForce)) {
-    for (const { id, hasTrigger, hasUrgentKeys } of rollout.targets) {
-      const hasLastGood = await readKey(`${group.top}good/${rollout.part}/${partOf(id)}` as Bytes);
-      if (!hasLastGood || hasTrigger || (hasUrgentKeys && !rollout.hasAllKeys))
-        throw new Error(t("Only the command can tell which keys belong to this change."));
-    }
-    const diff = await diffOf(group, rollout);
-    const present = await stored(diff.map(({ key }) => key));
-    for (const { key, old, value, lease } of diff) {
-      const now = present.get(key);
-      if (lease || now?.lease || now?.value === old) continue;
-      if (now?.value !== value)
-        throw new Error(t("{key} was written after the rollout.", { key: escaped(key) }));
-      writes.set(key, changeOf(key, old, now));
-    }
-  }
-  return [...writes.values()];
+/** The writes that put back the keys of a stopped rollout, or of its held parts. The member works them out. */
+export async function planRestore({ top }: Group, part: string, rollout: number): Promise<KeyChange[]> {
+  const question = { group: toText(top.slice(0, -1) as Bytes), resource: part, rollout };
+  let answer: { reads?: unknown[]; refusal?: string; writes?: [string, string | null, number][] } = {
+    reads: [],
+  };
+  while (answer.reads) answer = await (await post("/console/restore", { ...question, ...answer })).json();
+  if (!answer.writes) throw new Error(answer.refusal);
+  const writes = answer.writes.map(([key, value, seen]) => ({
+    key: atob(key) as Bytes,
+    value: value === null ? undefined : (atob(value) as Bytes),
+    seen: BigInt(seen),
+  }));
+  const present = await stored(writes.map(({ key }) => key));
+  return writes.map((write) => ({ ...write, old: present.get(write.key)?.value }));
 }
 
-/** The latest rollouts of all groups that the user may read. It skips the records of their hosts. */
-export async function latestRollouts(prefix: Bytes): Promise<Progress[]> {
-  const rollouts: Progress[] = [];
+/** All groups that the user may read, without the records of their hosts. */
+export async function readGroups(prefix: Bytes): Promise<Group[]> {
+  const groups: Group[] = [];
   for (const span of readable(below(prefix))) {
     for (let key: Bytes = span.key; key < span.end;) {
       const [first] = (await call("Range", { ...rangeOf({ ...span, key }), limit: 1n, keys_only: true })).kvs;
       if (!first) break;
       const top = first.key.slice(0, first.key.indexOf("/", prefix.length) + 1) as Bytes;
       if (top) {
-        const folders = ["keys/", "state/"].map((kind) => below(join(top, fromText(kind))));
+        const folders = ["good/", "held/", "keys/", "state/"].map((kind) => below(join(top, fromText(kind))));
         const { kvs } = await readAll(folders.flatMap((folder) => readable(folder)));
-        rollouts.push(...groupsOf(prefix, kvs, []).flatMap((group) => group.rollouts));
+        groups.push(...groupsOf(prefix, kvs, []));
       }
       key = top ? below(top).end : single(first.key).end;
     }
   }
-  return rollouts;
+  return groups;
 }

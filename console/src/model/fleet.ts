@@ -18,6 +18,10 @@ export interface Resource {
   /** It has neither a probe nor a health check. */
   isUntested: boolean;
   keys: string[];
+  /** Its state and its error are those of its held parts. */
+  isOnlyHeld: boolean;
+  /** The parts that keep their last good keys. */
+  held: { name: string; keys: string[]; authors: string[]; cause: string }[];
 }
 
 /** `passing`: the last check; undefined before the first. */
@@ -124,11 +128,20 @@ function resourceOf(name: string, document: Document): Resource {
     warnings: listOf(document.warnings).map(textOf),
     isUntested: document.untested === true,
     keys: listOf(document.keys).map(textOf),
+    isOnlyHeld: document.other_parts === "APPLIED",
+    held: listOf(document.held)
+      .map(objectOf)
+      .map(({ name, keys, authors, cause }) => ({
+        name: textOf(name),
+        keys: listOf(keys).map(textOf),
+        authors: listOf(authors).map(textOf),
+        cause: textOf(cause),
+      })),
   };
 }
 
 const isApplied = (resource: Resource) =>
-  resource.state === "APPLIED" && !resource.reloadPending && !resource.drift.length;
+  resource.state === "APPLIED" && !resource.reloadPending && !resource.drift.length && !resource.held.length;
 
 export const isWell = (host: Host) =>
   host.isAlive && !host.hasRefusedReload && host.resources.every(isApplied);

@@ -13,6 +13,7 @@ import {
   partOf,
   textOf,
 } from "./fleet";
+import { partNameOf } from "./parts";
 
 /** A slot, a rollback or a halt. */
 export interface Incident {
@@ -34,13 +35,22 @@ export interface Change {
   note: string;
 }
 
+/** A part of a resource that keeps its last good keys. `rollout`: the number of the one that was stopped. */
+export interface HeldPart {
+  resource: string;
+  name: string;
+  cause: string;
+  changes: Change[];
+  rollout: number;
+  host: string;
+  oldValueFails: boolean;
+}
+
 /** A subtree that a rollout changes, and the revision at which hosts have read it. */
 export interface Target {
   id: string;
   root: string;
   revision: number;
-  hasTrigger: boolean;
-  hasUrgentKeys: boolean;
 }
 
 /** The latest rollout of a resource, as its coordinator has judged it. `part`: the resource in keys. */
@@ -57,6 +67,16 @@ export interface Progress {
   result: string;
   endedS: number;
   waitsForProbe: boolean;
+  /** It stands still only because the group is halted. */
+  waitsForGroup: boolean;
+  /** The first error that has stopped it. */
+  cause: string;
+  blamed: HeldPart[];
+  /** The revisions at fault, if it has the changes of several people. */
+  suspects: number[];
+  oldValueFails: boolean;
+  /** Who has sent it to all hosts at once. */
+  rushedBy: string;
   /** It is blocked only because no agent coordinates the group. */
   lacksCoordinator?: boolean;
   hosts: number;
@@ -84,6 +104,8 @@ export interface Group {
   slots: Incident[];
   failures: Incident[];
   rollouts: Progress[];
+  /** The parts that other changes have overtaken. */
+  held: HeldPart[];
   /** All its keys, without `top`. `recordOf` and `recordsOf` parse them. */
   records: Map<string, Pair>;
   hasCoordinator: boolean;
@@ -103,14 +125,40 @@ function incidentOf(value: Bytes): Incident {
   };
 }
 
+const rootOf = (id: string) => nameOf(id.split(",")[0] ?? "");
+
 function targetOf([id, version]: [string, unknown]): Target {
-  const [root = "", trigger, ...urgent] = id.split(",");
-  const revision = numberOf(objectOf(version).revision);
-  return { id, root: nameOf(root), revision, hasTrigger: !!trigger, hasUrgentKeys: urgent.length > 0 };
+  return { id, root: rootOf(id), revision: numberOf(objectOf(version).revision) };
 }
 
+const names = (list: unknown) => listOf(list).map(textOf);
+
+const changesOf = (list: unknown): Change[] =>
+  listOf(list)
+    .map(objectOf)
+    .map(({ revision, keys, author, note }) => ({
+      revision: numberOf(revision),
+      keys: names(keys),
+      author: textOf(author),
+      note: textOf(note),
+    }));
+
+const heldPartsOf = (part: string, list: unknown): HeldPart[] =>
+  listOf(list)
+    .map(objectOf)
+    .map((document) => ({
+      resource: nameOf(part),
+      name: textOf(document.name),
+      cause: textOf(document.cause),
+      changes: changesOf(document.changes),
+      rollout: numberOf(document.rollout),
+      host: textOf(document.host),
+      oldValueFails: document.old_value_fails === true,
+    }));
+
+export const keysOf = ({ changes }: HeldPart) => changes.flatMap(({ keys }) => keys);
+
 export function progressOf(part: string, document: Document): Progress {
-  const names = (list: unknown) => listOf(list).map(textOf);
   return {
     resource: nameOf(part),
     part,
@@ -123,19 +171,18 @@ export function progressOf(part: string, document: Document): Progress {
     result: textOf(document.result),
     endedS: numberOf(document.ended),
     waitsForProbe: document.reason_code === "probe fails",
+    waitsForGroup: document.reason_code === "group halted",
+    cause: textOf(document.cause),
+    blamed: heldPartsOf(part, document.blamed),
+    suspects: listOf(document.suspects).map(numberOf).filter(Number.isInteger),
+    oldValueFails: document.old_value_fails === true,
+    rushedBy: textOf(document.rushed_by),
     isUndone: document.is_undone === true,
     hosts: numberOf(document.hosts),
     done: numberOf(document.done),
     keys: names(document.keys),
     hasAllKeys: document.has_all_keys === true,
-    changes: listOf(document.changes)
-      .map(objectOf)
-      .map(({ revision, keys, author, note }) => ({
-        revision: numberOf(revision),
-        keys: names(keys),
-        author: textOf(author),
-        note: textOf(note),
-      })),
+    changes: changesOf(document.changes),
     targets: Object.entries(objectOf(document.targets)).map(targetOf),
     waiting: names(document.waiting),
     failed: names(document.failed),
@@ -161,6 +208,7 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
       slots: [],
       failures: [],
       rollouts: [],
+      held: [],
       records: new Map(),
       hasCoordinator: false,
       hasUndoRequest: false,
@@ -186,10 +234,12 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
     if (kind === "undo") group(part).hasUndoRequest = true;
     if (kind === "coordinator") group(part).hasCoordinator = true;
   }
-  for (const found of groups.values())
+  for (const found of groups.values()) {
+    found.held = recordsOf(found, "held/").flatMap(([part, { parts }]) => heldPartsOf(part, parts));
     found.rollouts = recordsOf(found, "state/").map(([part, record]) =>
       asObserved(rolloutOf(found, part, record), found.hasCoordinator),
     );
+  }
   return [...groups.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
 }
 
@@ -251,11 +301,31 @@ export function hasSharedName(group: Group): boolean {
 
 export const isUndoInForce = ({ isUndone, state }: Progress) => isUndone && state !== "done";
 
-/** The undone keys that go out again if these keys are written. */
-export function returningKeys(rollouts: Progress[], written: string[]): string[] {
-  const isTouched = ({ root }: Target) => written.some((key) => `${key}/`.startsWith(`${root}/`));
-  const ended = rollouts.filter((rollout) => isUndoInForce(rollout) && rollout.targets.some(isTouched));
-  return [...new Set(ended.flatMap(({ keys }) => keys))].filter((key) => !written.includes(key));
+/** The held or undone keys that go out again if these keys are written: those of the same part. */
+export function returningKeys(group: Group, written: string[]): string[] {
+  const returning = group.rollouts.flatMap((rollout) => {
+    const { part, resource, targets, blamed } = rollout;
+    const within = (roots: string[]) =>
+      written.filter((key) => roots.some((root) => `${key}/`.startsWith(`${root}/`)));
+    const changedRoots = targets.map(({ root }) => root);
+    const goodRoots = recordsOf(group, `good/${part}/`).map(([id]) => rootOf(nameOf(id)));
+    const ofSamePart = (parts: HeldPart[], { patterns }: Document) => {
+      const touched = new Set(
+        within([...changedRoots, ...goodRoots]).map((key) => partNameOf(key, patterns)),
+      );
+      return parts.filter(({ name }) => touched.has(name)).flatMap(keysOf);
+    };
+    const isWhole = isUndoInForce(rollout) && !blamed.length && within(changedRoots).length > 0;
+    return [
+      ...(isWhole ? rollout.keys : []),
+      ...ofSamePart(rollout.state === "done" ? [] : blamed, recordOf(group, `state/${part}`)),
+      ...ofSamePart(
+        group.held.filter((each) => each.resource === resource),
+        recordOf(group, `held/${part}`),
+      ),
+    ];
+  });
+  return [...new Set(returning)].filter((key) => !written.includes(key));
 }
 
 /** The state of a whole group: the first of STATES that applies. */
@@ -264,8 +334,8 @@ export function stateOf({ halt, rollouts }: Group): State {
   return STATES.find((state) => rollouts.some((rollout) => rollout.state === state)) ?? "done";
 }
 
-/** Whether the group does not go on without a person. */
-export const needsAttention = (group: Group) => !["done", "in progress"].includes(stateOf(group));
+/** Whether a rollout does not go on without a person. */
+export const isStopped = ({ state }: Progress) => state !== "done" && state !== "in progress";
 
 /** An error may have been cut short where it is quoted, so its beginning tells it. */
 const ERROR_START = 200;

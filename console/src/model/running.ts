@@ -12,10 +12,10 @@ import {
   type Resource,
   textOf,
 } from "./fleet";
-import { type Group, recordOf, recordsOf } from "./rollouts";
+import { type Group, keysOf, recordOf, recordsOf } from "./rollouts";
 
-/** "changing": it is replacing its files, or is baking them. */
-export type ReadAt = number | "changing" | "unknown";
+/** "changing": it is replacing its files, or is baking them. "held": it has kept the last good value. */
+export type ReadAt = number | "changing" | "held" | "unknown";
 
 export interface Reader {
   host: Host;
@@ -31,14 +31,15 @@ export function readersOf(key: string, hosts: Host[], groups: Group[]): Reader[]
       .filter((resource) => isReading(resource, key))
       .map((resource) => {
         const exact = recorded.get(JSON.stringify([host.name, resource.name]));
-        const readAt = resource.state === "APPLYING" ? "changing" : (exact ?? byReport(resource));
+        const readAt = resource.state === "APPLYING" ? "changing" : (exact ?? byReport(key, resource));
         return { host, resource, readAt };
       }),
   );
 }
 
 /** After a rollback, a report can still have the revision that has failed. */
-function byReport({ state, revision }: Resource): ReadAt {
+function byReport(key: string, { state, revision, held }: Resource): ReadAt {
+  if (held.some(({ keys }) => keys.includes(key))) return "held";
   return revision && state !== "ROLLED_BACK" ? revision : "unknown";
 }
 
@@ -73,6 +74,7 @@ function byVersion(key: string, group: Group, part: string, id: string, position
   const [, trigger, ...urgent] = id.split(",");
   const present = objectOf(objectOf(position.parts)[id]);
   const rollout = group.rollouts.find((each) => each.part === part);
+  if (group.held.some((each) => each.resource === nameOf(part) && keysOf(each).includes(key))) return "held";
   // With a trigger, the name stays while other keys change. So only the last good record has its revision.
   if (name === present.name && (!trigger || urgent.length)) return numberOf(present.revision) || "unknown";
   // Urgent keys are in no version. A key that the rollout does not carry is as the host has last read it.
@@ -81,5 +83,7 @@ function byVersion(key: string, group: Group, part: string, id: string, position
   const { version, before, older } = recordOf(group, `good/${part}/${partOf(id)}`);
   const target = objectOf(recordOf(group, `state/${part}`).targets)[id];
   const known = [version, before, ...listOf(older), target].map(objectOf).find((each) => each.name === name);
+  // The store did not have this version at its revision: the key may have been held until this rollout.
+  if (known?.in_store && known !== target && rollout?.keys.includes(key)) return "held";
   return numberOf(known?.revision ?? position.applied_revision) || "unknown";
 }

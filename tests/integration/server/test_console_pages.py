@@ -96,6 +96,23 @@ def test_the_scope_of_an_undo_is_told_to_those_who_may_read_the_group(tmp_path: 
         assert "permission denied" in refused.text
 
 
+def test_the_keys_to_put_back_are_read_as_the_caller(tmp_path: Path) -> None:
+    def ask(token: str = "", **fields: object) -> requests.Response:
+        body = {"group": "/fleet/web", "resource": "shop", "rollout": 2, **fields}
+        headers = {"Authorization": token} if token else {}
+        return requests.post(f"{server.url}/console/restore", json=body, headers=headers, timeout=WAIT_S)
+
+    with LiveServer(tmp_path, flags=("--bcrypt-cost", "4")) as server:
+        assert ask().json() == {"refusal": "rollout shop #2 holds no keys back any more"}
+        for reads in (1, [[]], [["a", "", 1]], [["YQ==", "", 1 << 63]], [["YQ==", "", 1]] * 129):
+            assert ask(reads=reads).status_code == 400
+        protect(server)
+        assert "user name is empty" in ask().text
+        login = {"name": "app", "password": "app's password"}
+        token = requests.post(f"{server.url}/v3/auth/authenticate", json=login, timeout=WAIT_S).json()
+        assert "permission denied" in ask(token["token"]).text
+
+
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="it lists the groups of system calls")
 def test_a_file_is_read_with_the_system_calls_of_the_unit() -> None:
     root = Path(__file__).parents[3]

@@ -1,4 +1,4 @@
-"""The console has its own copy of the change set's guards; console/tests/changes.test.ts runs these cases."""
+"""The console has its own copy of these rules; console/tests/ runs the same cases."""
 
 import json
 from pathlib import Path
@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 
 from etcd_client import changeset, internal_keys
+from etcd_fleet.protocol.parts import part_of
+from etcd_fleet.protocol.records import PartPattern
 
 CASES = json.loads((Path(__file__).parents[2] / "data/change_sets.json").read_text())
 
@@ -28,3 +30,9 @@ def test_the_guards_of_many_keys(case) -> None:
     keys, others = ([each.encode() for each in case[name]] for name in ("keys", "others"))
     found = changeset._ranges(keys, others, case["most"])
     assert [[part.decode() for part in each] for each in found] == case["ranges"]
+
+
+def test_the_part_of_a_key() -> None:
+    cases = json.loads((Path(__file__).parents[2] / "data/parts.json").read_text())
+    patterns = tuple(PartPattern(**each) for each in cases["patterns"])
+    assert {key: part_of(key, patterns) for key in cases["parts"]} == cases["parts"]

@@ -51,6 +51,7 @@ function List({ group, latest }: Props) {
                 <button onClick={() => askToUndo(rollout.number)}>{t("Undo")}</button>
               )}
             </div>
+            {rollout.cause && <p class="long">{rollout.cause}</p>}
             <ChangeList rollout={rollout} />
           </li>
         );

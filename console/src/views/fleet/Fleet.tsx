@@ -6,12 +6,14 @@ import { type Bytes, escaped, unescaped } from "../../model/bytes";
 import { findingsOfAgents } from "../../model/findings";
 import { documentOf, type Host, isWell, type Offer, type Resource, textOf } from "../../model/fleet";
 import { groupsOf } from "../../model/rollouts";
+import { situationsOf } from "../../model/situations";
 import { below, single } from "../../model/spans";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";
 import { useCell, useFollow, useNowS } from "../../ui/hooks";
 import { Badge, Section, Setting, Table, Wait } from "../../ui/parts";
 import { agentsPrefix, link, place, servicesPrefix } from "../../ui/place";
+import { Attention } from "./Attention";
 import { FindingList, fleetOf } from "./FleetFindings";
 import { prefixOf, useHosts } from "./hosts";
 import { Rollout } from "./Rollout";
@@ -29,8 +31,18 @@ export function Fleet() {
   const chosen = useCell(place).query.get("group");
   const refusal = refusalOf(prefixOf("rollout"));
   const rollouts = useFollow(below(prefixOf("rollout")));
+  const isChosen = (name: string) => !chosen || name === chosen;
+  const groups = groupsOf(prefixOf("rollout"), rollouts.value ?? [], hosts.value ?? []).filter(({ name }) =>
+    isChosen(name),
+  );
+  const situations = situationsOf(
+    groups,
+    (hosts.value ?? []).filter(({ group }) => isChosen(group)),
+  );
+  const troubledFirst = new Set([...situations.flatMap(({ group }) => group ?? []), ...groups]);
   return (
     <>
+      <Attention situations={situations} />
       {refusal && <p class="note warn">{refusal}</p>}
       {chosen && (
         <p>
@@ -40,10 +52,10 @@ export function Fleet() {
       <FindingList findings={findingsOfAgents(fleetOf(hosts.value ?? [], rollouts.value ?? []))} />
       <div class="tiles">
         <Wait of={rollouts}>
-          {(pairs) =>
-            groupsOf(prefixOf("rollout"), pairs, hosts.value ?? [])
-              .filter(({ name }) => !chosen || name === chosen)
-              .map((group) => <Rollout key={group.top} group={group} />)
+          {() =>
+            [...troubledFirst].map((group) => (
+              <Rollout key={group.top} group={group} situations={situations} />
+            ))
           }
         </Wait>
       </div>
@@ -53,9 +65,17 @@ export function Fleet() {
   );
 }
 
-function notesOf({ error, reloadPending, drift, warnings }: Resource): string {
+function notesOf({ error, reloadPending, drift, warnings, held, isOnlyHeld }: Resource): string {
   const changed = drift.length > 0 && t("changed on the host: {files}", { files: drift.join(", ") });
-  return [error, reloadPending && t("reload pending"), changed, ...warnings].filter(Boolean).join("; ");
+  return [
+    !isOnlyHeld && error,
+    reloadPending && t("reload pending"),
+    changed,
+    ...held.map(({ name }) => `${name}: ${t("held")}`),
+    ...warnings,
+  ]
+    .filter(Boolean)
+    .join("; ");
 }
 
 function Hosts({ hosts }: { hosts: Host[] }) {

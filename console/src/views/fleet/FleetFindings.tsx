@@ -32,14 +32,19 @@ export function fleetOf(hosts: Host[], rollouts: KeyValue[]): Pick<Cluster, "age
   };
 }
 
+/** The checks whose findings a page shows as situations, above all others. */
+const SITUATIONS = ["rollout", "probe", "resources"];
+
 export const FindingList = ({ findings }: { findings: Finding[] }) => (
   <>
-    {findings.map(({ level, check, text, fix }) => (
-      <div class={`finding ${level === "critical" ? "bad" : "warn"}`} data-check={check}>
-        <p>{text}</p>
-        <p class="literal">{fix}</p>
-      </div>
-    ))}
+    {findings
+      .filter(({ check }) => !SITUATIONS.includes(check))
+      .map(({ level, check, text, fix }) => (
+        <div class={`finding ${level === "critical" ? "bad" : "warn"}`} data-check={check}>
+          <p>{text}</p>
+          <p class="literal">{fix}</p>
+        </div>
+      ))}
   </>
 );
 

@@ -1,17 +1,23 @@
-/** The dialogs of a promotion and of an undo. They list what they move, and ask about other people's changes. */
+/** The dialogs of promotion, undo and restore. They list what they move, and ask about other people's changes. */
 
 import type { ComponentChildren } from "preact";
+import { write } from "../../api/changeSet";
 import { call } from "../../api/gateway";
 import { user } from "../../api/identity";
-import { checkIsLatest, undoScope, withAuthors } from "../../api/rollouts";
+import { checkIsLatest, planRestore, undoScope, withAuthors } from "../../api/rollouts";
 import { quoted } from "../../model/findings";
+import { partOf } from "../../model/fleet";
 import { promoteRequest, undoRequest, undoSinceRequest } from "../../model/rolloutActions";
 import type { Group, Progress } from "../../model/rollouts";
+import { restoreCommand } from "../../model/situations";
 import { t } from "../../strings";
 import { Dialog } from "../../ui/dialogs";
 import { useLoad } from "../../ui/hooks";
-import { Wait } from "../../ui/parts";
+import { NoteField, Wait } from "../../ui/parts";
+import { Changes } from "../../ui/ValueDiff";
+import { keysChanged } from "../keys/drafts";
 import { ChangeList } from "./RolloutChanges";
+import { notifySaved } from "./saved";
 
 export const signature = () => `${user().name || "someone"}@console`;
 
@@ -110,6 +116,37 @@ export function UndoDialog({ group, latest, first, onClose }: Props & { first: n
         )}
       </Wait>
       {scope.error && <p class="literal">{undoCommand(group, latest, first)}</p>}
+    </Dialog>
+  );
+}
+
+/** `number`: of a rollout that is stopped, or whose parts are held. */
+export function RestoreDialog(props: { group: Group; resource: string; number: number; onClose(): void }) {
+  const { group, resource, number, onClose } = props;
+  const planned = useLoad(() => planRestore(group, partOf(resource), number), []);
+  const changes = planned.value ?? [];
+  async function run(field: (name: string) => string) {
+    notifySaved(await write(changes, field("note")), changes);
+    keysChanged.value++;
+  }
+  return (
+    <Dialog
+      title={t("Restore the keys")}
+      isWide
+      {...(changes.length > 0 && { action: t("Restore the keys"), run })}
+      onClose={onClose}
+    >
+      <Wait of={planned}>
+        {() =>
+          changes.length ? (
+            <Changes changes={changes} />
+          ) : (
+            <p class="quiet">{t("There is nothing to undo.")}</p>
+          )
+        }
+      </Wait>
+      {planned.error && <p class="literal">{restoreCommand(group, resource, number)}</p>}
+      <NoteField suggestion={`undo of rollout ${resource} #${number}`} />
     </Dialog>
   );
 }

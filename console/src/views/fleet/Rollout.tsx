@@ -10,45 +10,29 @@ import {
   type Group,
   hasSharedName,
   type Incident,
+  isStopped,
   isUndoInForce,
   type Progress,
-  type State,
+  STATES,
   stateOf,
   withoutErrors,
 } from "../../model/rollouts";
+import type { Situation } from "../../model/situations";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";
 import { ask, show } from "../../ui/dialogs";
 import { useNowS } from "../../ui/hooks";
-import { Badge, Field, Section, type Tone } from "../../ui/parts";
+import { Badge, Field, Section } from "../../ui/parts";
 import { link } from "../../ui/place";
 import { Earlier } from "./Earlier";
 import { templateRemarks } from "./FleetFindings";
 import { named } from "./hosts";
 import { PromoteDialog, signature, UndoDialog } from "./Review";
-import { ChangeList, mayRestore, RestoreDialog, Returning, RolloutDiff } from "./RolloutChanges";
+import { ChangeList, Returning } from "./RolloutChanges";
 import { Stages } from "./Stages";
-import { stateName } from "./State";
+import { RolloutState, stateName } from "./State";
 
 const SHOWN_INCIDENTS = 10;
-const TONES: Record<State, Tone> = {
-  halted: "bad",
-  blocked: "bad",
-  paused: "warn",
-  "in progress": "plain",
-  done: "good",
-};
-
-function StateBadge({ state }: { state: State }) {
-  const names = {
-    halted: t("halted"),
-    blocked: t("blocked"),
-    paused: t("paused"),
-    "in progress": t("in progress"),
-    done: t("done"),
-  };
-  return <Badge tone={TONES[state]}>{names[state]}</Badge>;
-}
 
 function Policy({ group: { policy } }: { group: Group }) {
   const options = policy && policyOptions(policy);
@@ -60,16 +44,19 @@ function Policy({ group: { policy } }: { group: Group }) {
   );
 }
 
-function Course({ group, rollout, reason }: { group: Group; rollout: Progress; reason: string }) {
-  const { resource, part, number, state, next, isUndone } = rollout;
+/** `situation` stands above it on the page, with the cause, the changes and the advised button. */
+function Course({ group, rollout, situation }: { group: Group; rollout: Progress; situation?: Situation }) {
+  const { resource, part, number, state, isUndone, exposed, failed } = rollout;
+  const reason = withoutErrors(rollout.reason, [situation?.cause ?? "", group.halt?.error ?? ""]);
+  const advised = situation?.remedy?.kind;
   const asked = { group, latest: rollout };
   // A promotion does not make a probe pass. It would only take the canary's stage away.
   const mayPromote = canPromote(rollout) && !rollout.waitsForProbe && mayRequest(group, `promote/${part}`);
   const lists = [
-    [t("Has reached"), state === "done" ? [] : rollout.exposed],
+    [t("Has reached"), state === "done" || isUndone ? [] : exposed.filter((host) => !failed.includes(host))],
     [t("Not alive since it reached them"), rollout.dead],
     [t("Waits for"), rollout.waiting],
-    [t("Not applied on"), rollout.failed],
+    [t("Not applied on"), failed],
   ] as const;
   return (
     <div class="course">
@@ -80,29 +67,26 @@ function Course({ group, rollout, reason }: { group: Group; rollout: Progress; r
             <bdi>{resource}</bdi> #{number}
           </a>
         </strong>
-        <StateBadge state={state} />
-        {isUndone && <Badge tone="warn">{state === "in progress" ? t("being undone") : t("undone")}</Badge>}
+        <RolloutState of={rollout} />
         <span class="grow long">{reason}</span>
-        {mayPromote && (
+        {mayPromote && advised !== "promote" && (
           <button onClick={() => show((onClose) => <PromoteDialog {...asked} onClose={onClose} />)}>
             {t("Promote")}
           </button>
         )}
-        {canUndo(rollout) && mayRequest(group, `undo/${part}`) && (
+        {canUndo(rollout) && advised !== "undo" && mayRequest(group, `undo/${part}`) && (
           <button
             onClick={() => show((onClose) => <UndoDialog {...asked} first={number} onClose={onClose} />)}
           >
             {t("Undo")}
           </button>
         )}
-        {isUndoInForce(rollout) && mayRestore(rollout) && (
-          <button onClick={() => show((onClose) => <RestoreDialog {...{ group, onClose }} />)}>
-            {t("Restore the keys")}
-          </button>
-        )}
       </div>
       <Stages group={group} rollout={rollout} />
-      <ChangeList rollout={rollout} />
+      {!situation && <ChangeList rollout={rollout} />}
+      {state === "done" && rollout.cause && !reason.includes(rollout.cause) && (
+        <p class="long">{rollout.cause}</p>
+      )}
       {lists.map(
         ([title, names]) =>
           names.length > 0 && (
@@ -111,29 +95,24 @@ function Course({ group, rollout, reason }: { group: Group; rollout: Progress; r
             </p>
           ),
       )}
-      {state === "paused" && <RolloutDiff group={group} rollout={rollout} />}
-      {next && <p class="literal long">{next}</p>}
       <Probing group={group} rollout={rollout} />
       <Earlier group={group} latest={rollout} />
     </div>
   );
 }
 
-/** The command that forces a change past its probe, and the hosts that wait unless the rollout names them. */
+/** The command that forces a change past its probe. */
 function Probing({ group, rollout }: { group: Group; rollout: Progress }) {
-  const waiting = group.hosts.flatMap(({ name, isAlive, resources }) =>
-    resources
-      .filter((each) => isAlive && each.name === rollout.resource && each.state === "WAITING_PROBE")
-      .map(({ error }) => ({ name, error })),
+  const isWaiting = group.hosts.some(
+    ({ isAlive, resources }) =>
+      isAlive &&
+      resources.some(
+        ({ name, state, held }) => name === rollout.resource && state === "WAITING_PROBE" && !held.length,
+      ),
   );
-  if (!waiting[0] || rollout.isUndone) return null;
+  if (!(isWaiting || rollout.waitsForProbe) || rollout.isUndone) return null;
   return (
     <>
-      {!rollout.waitsForProbe && (
-        <p class="note warn">
-          {named(waiting.map(({ name }) => name))}: {waiting[0].error}
-        </p>
-      )}
       <p class="note">{t("Only if this outage is meant on all hosts:")}</p>
       <p class="literal long">
         etcd-pyctl rollout force {quoted(group.name)} --resource {quoted(rollout.resource)}
@@ -142,9 +121,13 @@ function Probing({ group, rollout }: { group: Group; rollout: Progress }) {
   );
 }
 
-/** `isBesideFindings`: those tell why it has stopped. */
-export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFindings?: boolean }) {
-  const { hosts, slots, failures, halt, rollouts } = group;
+/** `situations`: what the page shows above the groups. */
+export function Rollout({ group, situations }: { group: Group; situations: Situation[] }) {
+  const { hosts, slots, failures, halt, held } = group;
+  const own = situations.filter((each) => each.group === group);
+  const rollouts = group.rollouts.toSorted(
+    (one, other) => STATES.indexOf(one.state) - STATES.indexOf(other.state),
+  );
   const nowS = useNowS();
   const done = hosts.filter(isWell).length;
   const canaries = hosts.filter((host) => host.isCanary);
@@ -157,26 +140,27 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
   const isRunning = slots.length > 0 || hosts.some(isChanging);
   const worst = stateOf(group);
   const state = worst !== "done" ? worst : isRunning ? "in progress" : undefined;
-  const isStopped = state === "halted";
-  // One error stands in the halt, in the rollout's reason and in the host's rollback. It is shown once.
-  const errors = [halt, ...failures.slice(0, SHOWN_INCIDENTS)].map((each) => each?.error ?? "");
-  const reasonOf = ({ state, reason }: Progress) =>
-    isBesideFindings && !halt && (state === "blocked" || state === "halted")
-      ? ""
-      : withoutErrors(reason, errors);
-  const stated = isBesideFindings && !halt ? rollouts.map(({ reason }) => reason) : [];
+  const isHalted = state === "halted";
+  // Hosts that rightly keep the last good state are neither up to date nor behind.
+  const isHeldBack =
+    held.length > 0 ||
+    rollouts.some(
+      (each) => isUndoInForce(each) || (isStopped(each) && each.state !== "paused" && !each.waitsForGroup),
+    );
+  // One error stands in a situation, and in the rollback of each host. It is shown once.
   const errorAt = (at: number) => {
-    const error = errors[at] ?? "";
-    return [...stated, ...errors.slice(0, at)].some((text) => withoutErrors(text, [error]) !== text)
-      ? ""
-      : error;
+    const error = failures[at]?.error ?? "";
+    const stated = [...own.map(({ cause }) => cause), ...failures.slice(0, at).map((each) => each.error)];
+    return stated.some((text) => withoutErrors(text, [error]) !== text) ? "" : error;
   };
   const remarks = templateRemarks(group);
   const stopped = hosts.filter(({ isAlive }) => !isAlive).map(({ name }) => name);
   const actions = (
     <>
       {state ? (
-        <StateBadge state={state} />
+        <RolloutState of={{ state }} />
+      ) : held.length ? (
+        <Badge tone="bad">{t("parts are held")}</Badge>
       ) : !hosts.length ? (
         <Badge tone="warn">{t("no reports")}</Badge>
       ) : done < hosts.length || remarks.length || hasSharedName(group) ? (
@@ -184,25 +168,27 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
       ) : (
         <Badge tone="good">{t("up to date")}</Badge>
       )}
-      {mayRequest(group, "halt") && (
-        <button onClick={() => (isStopped ? askToResume : askToHalt)(group)}>
-          {isStopped ? t("Resume") : t("Halt")}
+      {mayRequest(group, "halt") && !own.some(({ remedy }) => remedy?.kind === "resume") && (
+        <button onClick={() => (isHalted ? askToResume : askToHalt)(group)}>
+          {isHalted ? t("Resume") : t("Halt")}
         </button>
       )}
     </>
   );
   return (
     <Section title={t("Rollout of group {name}", { name: group.name })} actions={actions}>
-      <div class="bar">
-        <progress
-          class="grow"
-          aria-label={t("Hosts that are up to date")}
-          value={done}
-          max={hosts.length || 1}
-        />
-        {t("{done} of {total} hosts", { done: count(done), total: count(hosts.length) })}
-      </div>
-      {!isBesideFindings && <Policy group={group} />}
+      {!isHeldBack && (
+        <div class="bar">
+          <progress
+            class="grow"
+            aria-label={t("Hosts that are up to date")}
+            value={done}
+            max={hosts.length || 1}
+          />
+          {t("{done} of {total} hosts have finished", { done: count(done), total: count(hosts.length) })}
+        </div>
+      )}
+      <Policy group={group} />
       {stopped.length > 0 && (
         <p class="note warn">
           {t("These hosts have no running agent, and may have an older version: {hosts}", {
@@ -210,9 +196,16 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
           })}
         </p>
       )}
-      {!isBesideFindings && remarks.map((text) => <p class="note warn">{text}</p>)}
+      {remarks.map((text) => (
+        <p class="note warn">{text}</p>
+      ))}
       {rollouts.map((rollout) => (
-        <Course key={rollout.part} group={group} rollout={rollout} reason={reasonOf(rollout)} />
+        <Course
+          key={rollout.part}
+          group={group}
+          rollout={rollout}
+          situation={own.find((each) => each.rollout === rollout)}
+        />
       ))}
       {canaries.length > 0 && (
         <div class="bar">
@@ -225,18 +218,15 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
           ))}
         </div>
       )}
-      {halt && (
-        <p class="note bad">
-          {t("Halted by {host} {time} ago.", told(halt))} {!isBesideFindings && halt.error}
-        </p>
+      {halt && !own.some(({ kind }) => kind === "halt") && (
+        <p class="note bad">{t("Halted by {host} {time} ago.", told(halt))}</p>
       )}
       {slots.slice(0, SHOWN_INCIDENTS).map((slot) => (
         <p>{t("{host} has been applying revision {revision} of {resource} for {time}.", told(slot))}</p>
       ))}
       {failures.slice(0, SHOWN_INCIDENTS).map((failure, at) => (
         <p>
-          {t("{host} rolled back revision {revision} of {resource} {time} ago.", told(failure))}{" "}
-          {errorAt(at + 1)}
+          {t("{host} rolled back revision {revision} of {resource} {time} ago.", told(failure))} {errorAt(at)}
         </p>
       ))}
     </Section>
@@ -259,7 +249,7 @@ function askToHalt(group: Group) {
   });
 }
 
-function askToResume(group: Group) {
+export function askToResume(group: Group) {
   const success = resumeDeletions(group).map((request_delete_range) => ({ request_delete_range }));
   ask({
     title: t("Resume group {name}?", { name: group.name }),

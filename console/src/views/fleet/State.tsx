@@ -1,5 +1,6 @@
-/** The state of a resource on a host. In English it is written as the agent's commands write it. */
+/** The states of resources on hosts, and of rollouts. In English they are written as the commands write them. */
 
+import type { Progress } from "../../model/rollouts";
 import { t, type Text } from "../../strings";
 import { Badge, type Tone } from "../../ui/parts";
 
@@ -22,3 +23,29 @@ export const stateName = (state: string) => (TONES.has(state as Text) ? t(state 
 export const State = ({ of }: { of: string }) => (
   <Badge tone={TONES.get(of as Text) ?? "warn"}>{stateName(of)}</Badge>
 );
+
+const ROLLOUT_TONES: Record<Progress["state"], Tone> = {
+  halted: "bad",
+  blocked: "bad",
+  paused: "warn",
+  "in progress": "plain",
+  done: "good",
+};
+const DROPPED: Text[] = ["undone", "replaced", "withdrawn", "abandoned"];
+
+/** One word for a rollout or a group. Only a change that the hosts have kept is "done". */
+export function RolloutState({
+  of: { state, result, isUndone },
+}: {
+  of: Partial<Progress> & Pick<Progress, "state">;
+}) {
+  const dropped = DROPPED.find((each) => each === result);
+  if (dropped) return <Badge>{t(dropped)}</Badge>;
+  if (isUndone)
+    return (
+      <Badge tone={ROLLOUT_TONES[state]}>
+        {state === "in progress" || state === "blocked" ? t("being undone") : t("undone")}
+      </Badge>
+    );
+  return <Badge tone={ROLLOUT_TONES[state]}>{t(state)}</Badge>;
+}

@@ -82,6 +82,7 @@ export function OnHosts({ name, stored, hosts }: { name: Bytes; stored?: KeyValu
     stored: <Badge tone="good">{t("the stored value")}</Badge>,
     absent: <Badge tone={stored ? "warn" : "good"}>{t("without this key")}</Badge>,
     changing: <Badge>{t("changing")}</Badge>,
+    held: <Badge tone="warn">{t("the last good value")}</Badge>,
     unknown: <Badge tone="warn">{t("value not known")}</Badge>,
   };
   const rows = Map.groupBy(readers, (reader) => {

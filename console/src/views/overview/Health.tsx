@@ -50,9 +50,12 @@ function Findings({
   return (
     <>
       <p>
-        {!findings.length && !remarks.length && running.length > 0 && (
-          <Badge tone={unchecked.length ? "plain" : "good"}>{t("No findings")}</Badge>
-        )}{" "}
+        {!findings.length &&
+          !remarks.length &&
+          !groups.some(({ held }) => held.length) &&
+          running.length > 0 && (
+            <Badge tone={unchecked.length ? "plain" : "good"}>{t("No findings")}</Badge>
+          )}{" "}
         {t(
           "Voters that answer: {running} of {total}; failures that the cluster survives: {survives}.",
           numbers,

@@ -6,7 +6,7 @@ import type { Change } from "../../api/generated";
 import { latestChanges, MOST_LISTED, planUndo } from "../../api/log";
 import { mayWrite, mustPropose } from "../../api/proposals";
 import { INTERNAL } from "../../model/internalKeys";
-import { below, type Span, without } from "../../model/spans";
+import { below, without } from "../../model/spans";
 import { count, moment } from "../../model/units";
 import { t } from "../../strings";
 import { Dialog, show } from "../../ui/dialogs";
@@ -29,11 +29,13 @@ function mayRevert({ events }: Change): boolean {
   return mayWrite(keys) || mustPropose(keys);
 }
 
+const ordinarySpans = () => [...INTERNAL, ...agentsPrefixes()].map(below).reduce(without, user().readable);
+
 export function LatestChanges() {
-  const spans = [...INTERNAL, ...agentsPrefixes()].map(below).reduce(without, user().readable);
+  const spans = ordinarySpans();
   const changes = useLoad(() => latestChanges(spans, SHOWN_CHANGES), [useCell(keysChanged)]);
   const askToRevert = ({ revision }: Change) =>
-    show((onClose) => <RevertDialog {...{ spans, revision, onClose }} />);
+    show((onClose) => <RevertDialog revisions={[revision]} onClose={onClose} />);
   return (
     <Section title={t("Latest changes")} actions={<button onClick={changes.reload}>{t("Refresh")}</button>}>
       <Wait of={changes}>
@@ -83,9 +85,10 @@ function ChangedKeys({ change: { events } }: { change: Change }) {
   );
 }
 
-function RevertDialog({ spans, revision, onClose }: { spans: Span[]; revision: bigint; onClose(): void }) {
+export function RevertDialog({ revisions, onClose }: { revisions: bigint[]; onClose(): void }) {
+  const revision = revisions.join(", ");
   const planned = useLoad(async () => {
-    const keys = await planUndo(spans, revision);
+    const keys = await planUndo(ordinarySpans(), revisions);
     const parts = await partsOf(keys.filter(({ obstacle }) => !obstacle));
     return { parts, kept: keys.filter(({ obstacle }) => obstacle) };
   }, []);

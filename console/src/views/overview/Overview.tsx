@@ -1,11 +1,12 @@
 /** The first page: what is wrong, the rollouts and proposals that need a person, and the latest changes. */
 
-import { groupsOf, needsAttention } from "../../model/rollouts";
+import { groupsOf } from "../../model/rollouts";
+import { situationsOf } from "../../model/situations";
 import { below } from "../../model/spans";
 import { useFollow } from "../../ui/hooks";
 import { Problem } from "../../ui/parts";
+import { Attention } from "../fleet/Attention";
 import { prefixOf, useHosts } from "../fleet/hosts";
-import { Rollout } from "../fleet/Rollout";
 import { Health } from "./Health";
 import { LatestChanges } from "./LatestChanges";
 import { Proposals } from "./Proposals";
@@ -16,12 +17,8 @@ export function Overview() {
   const groups = groupsOf(prefixOf("rollout"), rollouts.value ?? [], hosts.value ?? []);
   return (
     <>
-      <div class="tiles">
-        <Health hosts={hosts.value} rollouts={rollouts.value} groups={groups} />
-        {groups.filter(needsAttention).map((group) => (
-          <Rollout key={group.top} group={group} isBesideFindings />
-        ))}
-      </div>
+      <Attention situations={situationsOf(groups, hosts.value ?? [])} />
+      <Health hosts={hosts.value} rollouts={rollouts.value} groups={groups} />
       <Problem error={rollouts.error ?? hosts.error} />
       <Proposals />
       <LatestChanges />

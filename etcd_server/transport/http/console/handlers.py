@@ -13,7 +13,7 @@ from etcd_server.transport.connections import Connection
 from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.http import gateway
 from etcd_server.transport.http.access import AccessRules
-from etcd_server.transport.http.console import files, undos
+from etcd_server.transport.http.console import files, restores, undos
 from etcd_server.transport.http.console.imports import Imports
 from etcd_server.transport.http.console.processes import StartThread
 from etcd_server.transport.http.protojson import dump
@@ -54,6 +54,7 @@ class Console:
             Route((client,), "POST", f"{PREFIX}audit", self._audit),
             Route((client,), "POST", f"{PREFIX}import", self._import),
             Route((client,), "POST", f"{PREFIX}undo", self._undo),
+            Route((client,), "POST", f"{PREFIX}restore", self._restore),
             Route((client,), "GET, HEAD", f"{PREFIX}*", self._file),
         )
 
@@ -95,9 +96,31 @@ class Console:
             if isinstance(result, EtcdError):
                 exchange.respond(gateway.failure(result))
             else:
-                self._undos.start(question, result, partial(self._pass_to_loop, exchange))
+                self._undos.start("undo_scope", question, [result], partial(self._pass_to_loop, exchange))
 
         exchange.ask(batch, undos.TXN, undos.reads_for(question), read, request.caller())
+
+    def _restore(self, request: Request, exchange: Exchange, batch: Batch) -> None:
+        question = undos.parse_question(request.body)
+        reads = restores.parse_reads(question, request.body) if question else None
+        if question is None or reads is None:
+            exchange.respond(error_text(400, restores.EXPECTED if question else undos.EXPECTED))
+            return
+        results: dict[int, bytes | EtcdError] = {}
+
+        def collect(index: int, result: bytes | EtcdError) -> None:
+            results[index] = result
+            if len(results) < len(reads):
+                return
+            if isinstance(of_group := results[0], EtcdError):
+                exchange.respond(gateway.failure(of_group))
+            else:
+                data = restores.input_of(reads, [results[each] for each in sorted(results)])
+                self._undos.start("restore_plan", question, data, partial(self._pass_to_loop, exchange))
+
+        # Not in one transaction: the plan goes on after a read that is refused or compacted.
+        for index, read in enumerate(reads):
+            exchange.ask(batch, restores.RANGE, read.request(), partial(collect, index), request.caller())
 
     def _pass_to_loop(self, exchange: Exchange, answer: HttpAnswer) -> None:
         """Respond from any thread."""

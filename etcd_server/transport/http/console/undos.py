@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -58,15 +58,17 @@ class Undos:
         busy = "this member is looking at other rollouts; try again"
         self._threads = Threads(start_thread, "undo", _AT_ONCE, busy)
 
-    def start(self, question: Question, response: bytes, respond: Callable[[HttpAnswer], None]) -> None:
-        """Answer in the background, given the response to ``reads_for``. Any thread calls `respond`, once."""
-        self._threads.start(partial(_answer, question, response), respond)
+    def start(
+        self, module: str, question: Question, data: Sequence[bytes], respond: Callable[[HttpAnswer], None]
+    ) -> None:
+        """Let a module of this folder answer from the data that was read. Any thread calls `respond`."""
+        self._threads.start(partial(_answer, module, question, data), respond)
 
 
-def _answer(question: Question, response: bytes) -> HttpAnswer:
-    stdin = f"{json.dumps(question)}\n".encode() + response
+def _answer(module: str, question: Question, data: Sequence[bytes]) -> HttpAnswer:
+    stdin = b"".join([f"{json.dumps(question)}\n".encode(), *data])
     try:
-        done = run_module("etcd_server.transport.http.console.undo_scope", stdin)
+        done = run_module(f"{__package__}.{module}", stdin)
     except (subprocess.TimeoutExpired, OSError, MemoryError) as error:
         reason = type(error).__name__
     else:
