@@ -5,7 +5,6 @@ No mistake may harm more than one host. The harm must end without a further comm
 client gets on each host, and the exit statuses and output of commands. Each test ends with the right values.
 """
 
-import json
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -15,15 +14,14 @@ from pathlib import Path
 import pytest
 
 from tests.limits import with_agent_limits
+from tests.packages.booted import mistakes
 from tests.packages.booted.computer import LONGEST_PAUSE_S
 from tests.packages.booted.first_hour import PAGE, follow_blocks, prepare
+from tests.packages.booted.mistakes import BLUE, BROKEN, GREEN, INIT, RETIRED, SERVER, SETTINGS
 from tests.waiting import SCENARIO_S, wait_until
 
 HOSTS = ("m1", "m2", "m3")
-PORTS = {"nginx": 80, "shop": 8081}
-SERVER = "/nginx/upstreams/app/servers/1"
-BLUE, GREEN, BROKEN, CLOSED, RETIRED = (f"127.0.0.1:{port}" for port in range(8008, 8013))
-SETTINGS = {"currency": "EUR", "password": "opensesame", "limits": '{"orders": 10}', "cache_mb": 64}
+PORTS = {"nginx": 80, "shop": mistakes.SHOP_PORT}
 RECORDS = "/srv/records"
 AGENT_TOML = "/etc/etcd-py-agent/agent.toml"
 AFTERMATH_S = 20
@@ -31,13 +29,6 @@ AFTERMATH_S = 20
 NOTICE_S = 5
 """The time that a host has to notice a failing service, and to report it."""
 
-SHOP = f"""
-[Service]
-ExecStart=/usr/bin/python3 /srv/shop.py {PORTS["shop"]}
-Restart=on-failure
-[Install]
-WantedBy=multi-user.target
-"""
 TRAFFIC = f"""
 [Unit]
 After=nginx.service shop.service
@@ -47,10 +38,6 @@ ExecStart=/usr/bin/python3 /srv/client.py {RECORDS} nginx={PORTS["nginx"]} shop=
 [Install]
 WantedBy=multi-user.target
 """
-INIT = (
-    "etcd-py-agent init --plugin files --prefix /shop --target /etc/shop/settings.json "
-    f"--reload shop.service --health-url http://127.0.0.1:{PORTS['shop']}/ --start"
-)
 
 
 class Judge:
@@ -147,15 +134,11 @@ class Judge:
 
 
 def add_services(computer):
-    """Give a host more backends, the application with a file written by hand, and the traffic."""
-    backends = f"server {{ listen {BROKEN}; return 500; }}\nserver {{ listen {RETIRED}; return 200 old; }}\n"
-    computer.write("/etc/nginx/conf.d/backends.conf", backends)
-    for program in ("shop.py", "client.py"):
-        computer.write(f"/srv/{program}", Path(__file__).with_name("judge").joinpath(program).read_text())
-    computer.write("/etc/shop/settings.json", json.dumps(SETTINGS))
-    computer.write("/etc/systemd/system/shop.service", SHOP)
+    """Give a host the services of the mistakes, and the traffic."""
+    mistakes.add_services(computer)
+    computer.write("/srv/client.py", Path(__file__).with_name("judge").joinpath("client.py").read_text())
     computer.write("/etc/systemd/system/traffic.service", TRAFFIC)
-    computer.shell(f"mkdir {RECORDS} && systemctl reload nginx && systemctl enable --now nginx shop traffic")
+    computer.shell(f"mkdir {RECORDS} && systemctl enable --now traffic")
 
 
 @pytest.fixture(scope="module")
@@ -199,27 +182,13 @@ def test_a_good_change_of_nginx_harms_nobody(judge, capsys):
         assert judge.answers()[host, "nginx"] == [*before[host, "nginx"], "blue", "green"]
 
 
-@pytest.mark.parametrize(
-    ("command", "harms"),
-    [
-        pytest.param(f"put {SERVER} {CLOSED}", 0, id="wrong port"),
-        pytest.param(f"put {SERVER} {BROKEN}", 1, id="backend with 500"),
-        pytest.param(f"del {SERVER}", 0, id="last server deleted"),
-    ],
-)
+@pytest.mark.parametrize(("command", "harms"), mistakes.IN_NGINX)
 def test_a_mistake_in_nginx(judge, command, harms):
     with judge.mistake(f"put {SERVER} {GREEN}", harms=harms):
         judge.watch(judge.start("ann", command))
 
 
-@pytest.mark.parametrize(
-    ("name", "value"),
-    [
-        pytest.param("password", "typo", id="wrong password"),
-        pytest.param("limits", '{"orders": 10,}', id="invalid JSON"),
-        pytest.param("cache_mb", 6400, id="crash after 10 s"),
-    ],
-)
+@pytest.mark.parametrize(("name", "value"), mistakes.IN_THE_APPLICATION)
 def test_a_mistake_in_the_application(judge, name, value):
     with judge.mistake(f"put /shop/{name} '{SETTINGS[name]}'", harms=1):
         judge.watch(judge.start("ann", f"put /shop/{name} '{value}'"))

@@ -35,6 +35,8 @@ class Deployment:
         self.site, self.hosts = {}, list(MEMBERS)
         self.figures, self._faults = [], []
         self.begun_s = 0.0
+        self.has_held_parts = False
+        """Wrong values stay in the store, so the group is settled as soon as no rollout runs."""
 
     # --- machines -----------------------------------------------------------------------------------------
 
@@ -66,6 +68,8 @@ class Deployment:
 
         def is_settled():
             script = "etcd-pyctl rollout status web --wait --timeout 10s && etcd-pyctl fleet"
+            if self.has_held_parts:
+                script = "! etcd-pyctl rollout status web | grep -q 'in progress'"
             return self.site["m1"].run("sh", "-c", script).returncode == 0
 
         try:
@@ -172,5 +176,5 @@ class Deployment:
     def describe(self):
         """What helps to understand a failure."""
         texts = [self.site["m1"].run("sh", "-c", "etcd-pyctl rollout status; etcd-pyctl fleet").stdout]
-        script = "journalctl -u etcd-py-agent -u traffic -o short-monotonic -n 50; tail -n 4 /srv/records/*"
+        script = "journalctl -u etcd-py-agent -u traffic -o short-monotonic -n 15; tail -n 2 /srv/records/*"
         return "\n".join([*texts, *(self.site[host].run("sh", "-c", script).stdout for host in self.hosts)])
