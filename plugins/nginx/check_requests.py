@@ -49,8 +49,12 @@ def request_count(lines: Sequence[str]) -> int:
     servers = [line for line in lines if "down" not in line.split()]
     if len(servers) <= 1:
         return len(servers)
-    weights = (int(found[1]) if (found := _WEIGHT.search(line)) else 1 for line in servers)
-    return min(_ROUNDS * sum(weights), _MOST_REQUESTS)
+    return min(_ROUNDS * sum(map(weight_of, servers)), _MOST_REQUESTS)
+
+
+def weight_of(line: str) -> int:
+    """Return the weight in the arguments of a ``server`` line."""
+    return int(found[1]) if (found := _WEIGHT.search(line)) else 1
 
 
 def failure(check: UpstreamCheck, count: int, timeout_s: float) -> str:

@@ -89,7 +89,9 @@ def _ask(
 ) -> None:
     """Update what is known about each upstream, and wait briefly for the answers of its servers."""
     resource, services = view.resource, registered.Instances(view, fields.PLUGIN)
-    requests = _requests([check for check, servers in lists.items() if servers.instances], conf, files)
+    requests = requests_to_servers(
+        [check for check, servers in lists.items() if servers.instances], conf, files
+    )
     now_s, asked = time.monotonic(), []
     for check, servers in lists.items():
         name = (resource.name, check)
@@ -111,7 +113,7 @@ def _ask(
         answers.wait(addresses, now_s + _PATIENCE_S)
 
 
-def _requests(
+def requests_to_servers(
     checks: Collection[UpstreamCheck], conf: str, files: Mapping[str, bytes]
 ) -> dict[UpstreamCheck, UpstreamCheck]:
     """Return the checks as nginx passes them on."""

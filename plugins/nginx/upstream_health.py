@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from etcd_agent import Applied, Problem, Resource, UpstreamCheck, idle
 
-from . import inclusion, instance_health
+from . import broken_servers, inclusion, instance_health
 from .check_requests import failure, request_count
 
 _SERVER = re.compile(r"^\s*server ([^;]*);", re.MULTILINE)
@@ -25,6 +25,7 @@ def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
     An upstream without servers passes after a change, since its last instance may have been drained. Before a
     change it fails, so that no rollback leads back to it. One whose site is switched off always passes.
     Registered instances that are broken or gone fail no check, because no rollback would mend that.
+    Neither does a server that was broken before the change, unless it gets more of the requests.
     """
     if not resource.health.upstreams:
         return []
@@ -41,12 +42,23 @@ def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
         for check, reason in _failures(servers, resource.health.timeout_s).items()
         if not instance_health.is_fault_of_instances(resource, check, texts[check])
     }
-    if not applied.changed:
+    broken_servers.note_passed(resource, servers.keys() - failed.keys())
+    suspects = {check: servers[check] for check in failed}
+    with_several = [check for check, lines in suspects.items() if len(lines) > 1]
+    requests = instance_health.requests_to_servers(with_several, conf, files)
+    # The check has the name of its target, so that it does not roll a forced change back.
+    names = {check: f"upstream {check.upstream}" for check in servers}
+    if applied.changed:
+        for check in broken_servers.excuse(resource, suspects, requests, applied):
+            del failed[check]
+    else:
+        # Under another name, because a check that has failed before a change cannot fail the change.
+        for check in broken_servers.note_before_change(resource, suspects, requests):
+            names[check] += ", some servers"
         failed |= {check: "it has no server" for check, lines in servers.items() if not request_count(lines)}
     unread = inclusion.unread_dests(conf, {due[check]: files[due[check]] for check in failed})
     return [
-        # The check has the name of its target, so that it does not roll a forced change back.
-        Problem(f"{check}: {reason}", f"upstream {check.upstream}", check=f"upstream {check.upstream}")
+        Problem(f"{check}: {reason}", f"upstream {check.upstream}", check=names[check])
         for check, reason in failed.items()
         if due[check] not in unread
     ]
