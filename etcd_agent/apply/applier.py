@@ -1,7 +1,7 @@
 """The entry to this folder for ``run``, ``once``, ``plan`` and ``apply``.
 
-It chooses the version of each pass (with the gate of a rollout group), runs it (``one_pass.py``), and
-announces the result. DESIGN.md explains the rest.
+It chooses the version of each pass (with the gate of a rollout group, or in ``alone/``), runs it
+(``one_pass.py``), and announces the result. DESIGN.md explains the rest.
 """
 
 from __future__ import annotations
@@ -14,6 +14,9 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 
+from etcd_agent.apply.alone.held_file import HeldFile
+from etcd_agent.apply.alone.lone_pass import LonePass
+from etcd_agent.apply.alone.part_holds import FindWrites, PartHolds
 from etcd_agent.apply.announcer import Announcer
 from etcd_agent.apply.audit import Audit
 from etcd_agent.apply.context import ApplyContext
@@ -50,6 +53,7 @@ from etcd_agent.model.results import (
     State,
 )
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource
+from etcd_agent.model.version import HostVersion
 from etcd_agent.selinux.denials import Denial, denials
 
 logger = logging.getLogger(__name__)
@@ -70,16 +74,22 @@ class ResourceApplier:
         audit: Audit | None = None,
         limits: RenderLimits | None = None,
         declared: DeclaredSecrets | None = None,
+        find_writes: FindWrites = lambda wanted: {},
     ) -> None:
         """Raises ConfigError for a resource whose plugin settings are refused, and for a broken plugin that
         could have refused a change.
 
-        With ``limits``, values are checked and templates rendered in separate processes.
+        With ``limits``, values are checked and templates rendered in separate processes. ``find_writes``
+        looks up the authors of held keys.
         """
         self._plugins = plugins
         self._context = context
         self._gate = gate if context.has_services else None
         self._declared = declared
+        self._find_writes = find_writes
+        self._state_dir = config.state_dir
+        self._held_files: dict[str, HeldFile] = {}
+        self._other_parts: dict[str, PassOutcome | None] = {}
         self._sensitive = SensitiveKeys(config.resources, context.files, context.manifest)
         self._announcer = Announcer(config.host_id, plugins, audit, context.manifest)
         self._planner = Planner(config, plugins, context)
@@ -226,6 +236,10 @@ class ResourceApplier:
         """Whether a reload is pending that this agent has to do."""
         return self._context.has_services and self.record(resource).is_reload_pending
 
+    def take_other_parts(self, resource: Resource) -> PassOutcome | None:
+        """Return the outcome of the other parts, if the last pass has ended as the failure of held parts."""
+        return self._other_parts.pop(resource.name, None)
+
     def history(self, resource: Resource) -> list[Generation]:
         """The saved generations that a rollback can restore, oldest first."""
         generations = self._context.state(resource).generations
@@ -268,9 +282,12 @@ class ResourceApplier:
             result = self._run_alone(one_pass)
         memory = self._context.memory(resource)
         earlier, memory.newest = memory.newest, version
+        is_urgent = is_written_by_programs(earlier, version)
+        if is_urgent and (others := self._other_parts.get(resource.name)):
+            self._other_parts[resource.name] = replace(others, is_urgent=True)
         if isinstance(result, AgentError):
             raise result
-        return replace(result, is_urgent=True) if is_written_by_programs(earlier, version) else result
+        return replace(result, is_urgent=True) if is_urgent else result
 
     def roll_back(
         self, resource: Resource, number: int | None, snapshot: Snapshot | None = None
@@ -285,6 +302,7 @@ class ResourceApplier:
         self._context.renames.take_over(resource.name)
         resource = self._versions.with_parts(resource)
         held = self._versions.newest(self._versions.with_sources(resource), snapshot)
+        withdrawn = held or self._version_on_disk(resource)
         urgent = self._versions.urgent_keys(resource, held, snapshot)
         one_pass = self._pass(resource, snapshot, Timing.NOW, Override.NONE, urgent)
         with self._concealed(resource, snapshot):
@@ -295,6 +313,7 @@ class ResourceApplier:
             finally:
                 one_pass.end()
                 self._context.end(resource)
+            self._hold_withdrawn_parts(resource, withdrawn)
             outcome = self._without_declared(resource, snapshot, cleaned(outcome))
             self._announcer.announce(resource, outcome, before, None, time.monotonic() - started_s)
         return outcome
@@ -314,22 +333,50 @@ class ResourceApplier:
         )
 
     def _run_alone(self, wanted: Pass) -> PassResult:
-        """Run a pass outside of a group. If its keys are stopped, apply the urgent keys alone."""
-        result, urgent = self._announced(wanted, Pass.apply), wanted.installer.work.urgent
-        if urgent is None or not (isinstance(result, AgentError) or result.kind in (ROLLED_BACK, HELD)):
-            return result
-        version = urgent.brought_up_to_date(self.manifest(wanted.resource).on_disk, takes_listed=False)
-        if version is None or version.equals_except_urgent(urgent.version):
-            return result
-        resource, snapshot = urgent.inputs_for(version)
-        only_urgent = self._versions.urgent_keys(resource, version, urgent.snapshot)
-        second = self._announced(
-            self._pass(resource, snapshot, Timing.NOW, Override.NONE, only_urgent), Pass.apply
-        )
-        wanted.restore_hold()
-        if isinstance(result, PassOutcome) and isinstance(second, PassOutcome):
-            return replace(result, hash=second.hash, reloaded=result.reloaded or second.reloaded)
+        """Run a pass outside of a group. What fails is held back, and the other keys are applied."""
+        resource, keys = wanted.resource, wanted.installer.work.urgent
+        if keys is None:
+            return self._announced(wanted, Pass.apply)
+
+        def make_pass(version: HostVersion, defined: Resource, snapshot: Snapshot, timing: Timing) -> Pass:
+            urgent = self._versions.urgent_keys(defined, version, keys.snapshot)
+            return self._pass(defined, snapshot, timing, Override.NONE, urgent)
+
+        def announce(error: AgentError) -> None:
+            self._announcer.announce(resource, error, self.manifest(resource), keys.snapshot, 0.0)
+
+        result, self._other_parts[resource.name] = LonePass(
+            wanted=wanted,
+            keys=keys,
+            parts=self._part_holds(keys.version),
+            make_pass=make_pass,
+            apply=partial(self._announced, run=Pass.apply),
+            dry_run=partial(self._dry_run, newest=keys.snapshot),
+            announce=announce,
+            find_writes=self._find_writes,
+        ).run()
         return result
+
+    def _part_holds(self, newest: HostVersion) -> PartHolds:
+        """Return the holds that a host without a group has against these keys."""
+        resource = newest.resource
+        if resource.name not in self._held_files:
+            folder = f"{self._state_dir}/resources/{resource.name}"
+            self._held_files[resource.name] = HeldFile(self._context.files, folder)
+        return PartHolds(self._held_files[resource.name], newest, partial(self._version_on_disk, resource))
+
+    def _version_on_disk(self, resource: Resource) -> HostVersion | None:
+        """Return the version of the files on disk, if the resource has parts and the version is known."""
+        return (
+            self._context.versions(resource).of(self.manifest(resource).on_disk) if resource.parts else None
+        )
+
+    def _hold_withdrawn_parts(self, resource: Resource, withdrawn: HostVersion | None) -> None:
+        """Keep what an operator has rolled back from returning with a write to another part."""
+        hold = self.record(resource).hold
+        if withdrawn and hold and resource.parts and not resource.rollout.group:
+            version = self._versions.newest(resource, Snapshot(0, withdrawn.revision, withdrawn.entries))
+            self._part_holds(version or withdrawn).withdraw(hold.error)
 
     def _announced(self, one_pass: Pass, run: Callable[[Pass, Manifest], PassOutcome]) -> PassResult:
         """Run and end the pass. Returns its outcome or error without secrets, and tells plugins and logs."""

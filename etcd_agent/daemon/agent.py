@@ -360,9 +360,17 @@ class Agent:
         self._expecting_slot.discard(resource.name)
         if isinstance(result, PassOutcome) and result.wait_reason in _SHORT_WAITS:
             self._expecting_slot.add(resource.name)
-        self._scheduler.finished(resource, result, now, pending=message.pending, complete=message.complete)
+        self._scheduler.finished(
+            resource,
+            result,
+            now,
+            pending=message.pending,
+            complete=message.complete,
+            other_parts=message.other_parts,
+        )
         if message.key_mark is not None:
-            is_urgent = isinstance(result, PassOutcome) and result.is_urgent
+            outcome = message.other_parts or result
+            is_urgent = isinstance(outcome, PassOutcome) and outcome.is_urgent
             self._services.saw_keys(resource.name, message.key_mark, is_urgent=is_urgent)
         if message.went_back and resource in self._config.resources:
             self._scheduler.changed(resource, now)  # only a pass with the keys can tell whether they are held

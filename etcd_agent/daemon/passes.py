@@ -27,6 +27,7 @@ from etcd_agent.model.results import APPLIED, WAITING, PassOutcome, Snapshot
 from etcd_agent.model.service import LONGEST_START_TIMEOUT_S
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store, declared_secrets
+from etcd_fleet.state.authors import find_writes
 
 logger = logging.getLogger(__name__)
 
@@ -72,7 +73,14 @@ def make_applier(
     audit = Audit(f"{config.state_dir}/audit.jsonl")
     declared = DeclaredSecrets(partial(declared_secrets, store)) if store else None
     return ResourceApplier(
-        config, plugins, context, gate=gate, audit=audit, limits=config.render, declared=declared
+        config,
+        plugins,
+        context,
+        gate=gate,
+        audit=audit,
+        limits=config.render,
+        declared=declared,
+        find_writes=lambda wanted: find_writes(store.client, wanted) if store else {},
     )
 
 
@@ -95,6 +103,8 @@ class Finished:
     went_back: bool = False
     key_mark: tuple[int, int] | None = None
     """The newest revision and the number of its keys: a put raises the one, a deletion lowers the other."""
+    other_parts: PassOutcome | None = None
+    """Their outcome, if ``result`` is the failure of held parts."""
 
 
 def run(
@@ -144,7 +154,8 @@ def run(
         result = AgentError(f"{type(error).__name__}: {error} (a bug of the agent; see its log)")
     took_s = time.monotonic() - started_s
     key_mark = (snapshot.data_revision, len(snapshot.entries)) if snapshot else None
-    report(Finished(resource, result, pending, snapshot is not None, took_s, goes_back, key_mark))
+    others = applier.take_other_parts(resource)
+    report(Finished(resource, result, pending, snapshot is not None, took_s, goes_back, key_mark, others))
     if order is not None:
         order.answer.put(answer_of(result))
 
