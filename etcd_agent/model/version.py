@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
@@ -138,6 +138,14 @@ class HostVersion:
         old, new = KeysAt(self.revision, self.entries), KeysAt(newest.revision, now)
         entries = with_urgent_changes(old, seen, new, patterns, lambda at: read(roots, at), rollout)
         return replace(self, entries=entries, revision=newest.revision, seen=newest.seen)
+
+    def with_keys_of(self, other: Entries, keys: Collection[str]) -> HostVersion:
+        """Return the version with these keys as ``other`` has them, or lacks them."""
+        if not keys:
+            return self
+        entries = {key: entry for key, entry in self.entries.items() if key not in keys}
+        entries.update((key, other[key]) for key in keys if key in other)
+        return replace(self, entries=dict(sorted(entries.items())))
 
     @cached_property
     def _staged_content(self) -> object:

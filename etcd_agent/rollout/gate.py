@@ -30,6 +30,7 @@ from etcd_agent.store.follower import with_remedy
 from etcd_client import Client, Closed, EtcdError, EventKind, Follow, KeyValue, Listing, NotNow, WatchBatch
 from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.codes import HostState, WaitNotice, WaitReason
+from etcd_fleet.protocol.entries import Entries, Entry
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Assignment, Grant
 
@@ -129,6 +130,16 @@ class FleetGate:
         """Tell the group which health checks and targets fail with the files on disk."""
         with self._lock:
             self._member.tracked[resource.name].records.note_failing(names)
+        if names:  # A slow answer comes after the end of the pass.
+            self._tick_needed.set()
+
+    def without_held_parts(
+        self, resource: Resource, entries: Entries, written: Collection[str]
+    ) -> dict[str, Entry]:
+        """Return the keys for the plan of a write: the parts that stay held have their last good keys."""
+        with self._lock:
+            tracked = self._member.tracked.get(resource.name)
+            return tracked.reconciler.parts.without_held(entries, written) if tracked else dict(entries)
 
     def note_repaired(self, resource: Resource, names: Collection[str]) -> None:
         """Tell the group what the running step has made work, before the end of its bake time."""
@@ -149,8 +160,9 @@ class FleetGate:
         """Note the bake time, and which processes run, if that can shorten it."""
         self.granted_bake_s[resource.name] = grant.bake_s
         # A bake time that is repeated may be that of an earlier restart.
-        may_be_shorter = grant.reload_bake_s is not None and not repeats_bake
-        self._processes_before[resource.name] = self._processes(resource) if may_be_shorter else None
+        running = self._processes(resource) if grant.reload_bake_s is not None else None
+        may_have_restarted = repeats_bake and running != self._processes_before.get(resource.name)
+        self._processes_before[resource.name] = None if may_have_restarted else running
 
     def _processes(self, resource: Resource) -> Processes | None:
         """Return the main processes of the resource's services, if they are known. Without the lock."""

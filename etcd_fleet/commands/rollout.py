@@ -7,7 +7,6 @@ import math
 import shlex
 import sys
 import time
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -15,24 +14,23 @@ from functools import partial
 import click
 
 from etcd_client import Client, PermissionDenied
-from etcd_client.changeset import KeyChange
 from etcd_common import durations
 from etcd_common.display.progress import waiting
-from etcd_common.display.questions import is_confirmed, is_interactive
+from etcd_common.display.questions import is_interactive
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 from etcd_fleet.commands.caller import NOT_WELL, Caller, json_option, paths_of, redraws, watch_option
+from etcd_fleet.commands.held import force_held, name_held, retry_held, undo_held
 from etcd_fleet.commands.reviewing import changes_to_review, review, yes_option
+from etcd_fleet.commands.undoing import put_back, refuse_bad_return
 from etcd_fleet.operator import actions
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.groups import readable_groups
+from etcd_fleet.operator.held import held_by
 from etcd_fleet.operator.queries import check_group_exists, read_group, read_history, with_authors
 from etcd_fleet.operator.reach import hosts_by_warning
-from etcd_fleet.operator.restore_keys import plan_restore, restore_keys
+from etcd_fleet.operator.restore_keys import plan_restore
 from etcd_fleet.operator.review import (
-    changes_of,
-    may_revert,
-    objection_to_undo,
     undone_rollouts,
 )
 from etcd_fleet.operator.status import GroupView
@@ -41,18 +39,17 @@ from etcd_fleet.operator.undone import failed_hosts, resume_warnings
 from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.state.group import Group
-from etcd_fleet.state.undo_scope import UndoTargets
 from etcd_fleet.views.hosts import rows, table
 from etcd_fleet.views.rollouts import (
     advice_for,
-    change_line,
     group_document,
     group_lines,
     history_lines,
     rollout_document,
 )
 
-_SHOWN_KEYS = 20
+_NOTICE_S = 10.0
+"""Hosts report a write within this time."""
 _SHOWN_DOUBTS = 3
 _DURATION = durations.Syntax("ms|us|s|m|h|d", number=r"\d+(?:\.\d+)?")
 
@@ -69,7 +66,7 @@ _number = click.option(
     "number",
     type=click.IntRange(1),
     metavar="N",
-    help="with --resource: refuse if a newer rollout has begun",
+    help="with --resource: the latest rollout, or an earlier rollout whose parts are held",
 )
 
 
@@ -170,7 +167,7 @@ def _for_caller(client: Client, caller: Caller, view: GroupView) -> GroupView:
         replace(with_authors(client, rollout), next=advice_for(caller.program, rollout.next))
         for rollout in view.rollouts
     ]
-    return replace(view, rollouts=rollouts)
+    return replace(view, rollouts=rollouts, program=caller.program)
 
 
 def _wait_and_show(
@@ -248,24 +245,38 @@ def rollout_halt(caller: Caller, group: str | None, reason: str) -> None:
 @rollout.command("resume")
 @_group
 @click.option("--retry", is_flag=True, help="hosts that have rolled the change back try it again")
-def rollout_resume(caller: Caller, group: str | None, retry: bool) -> None:
+@_resource
+@_number
+def rollout_resume(
+    caller: Caller, group: str | None, retry: bool, resource: str | None = None, number: int | None = None
+) -> None:
     """End a halt or an undo.
 
     Hosts that rolled back still wait for a new value. Add --retry if the cause lay outside of the change.
+    That also sends out all held parts, unless --resource and --rollout name one change.
 
     \b
     Example:
       PROGRAM rollout resume web
     """
     paths = paths_of(caller, group)
+    if (resource or number) and not (resource and number and retry):
+        raise click.UsageError("expected --resource and --rollout together, and with --retry")
     with caller.connect() as client, waiting("writing to the store"):
         _check_group(client, caller, paths)
+        if resource and number:
+            _retry_one(client, caller, paths, resource, number)
+            return
         for warning in resume_warnings(client, paths):
             echo(warning, err=True)
         with suppress(PermissionDenied):  # It asks no question, because scripts end a halt with it.
-            states = read_group(client, paths).resources.values()
-            going_on = [state.progress for state in states if state.progress.is_open]
+            records = read_group(client, paths)
+            going_on = [state.progress for state in records.resources.values() if state.progress.is_open]
             review(caller, changes_to_review(client, going_on), "Release", is_sure=True)
+            if retry:
+                retry_held(client, caller, records, 0)
+            else:
+                name_held(caller, records, "resume", "--retry")
         if retry:
             actions.resume_and_retry(client, paths, by=caller.signature())
             echo(f"group {paths.group} goes on, and its hosts try again what they have refused")
@@ -276,18 +287,37 @@ def rollout_resume(caller: Caller, group: str | None, retry: bool) -> None:
     echo(f"group {paths.group} goes on" if halted else f"group {paths.group} was not halted")
 
 
+def _retry_one(client: Client, caller: Caller, paths: Paths, resource: str, number: int) -> None:
+    """Try one stopped change again, be it held or still in its rollout."""
+    records = read_group(client, paths, resource)
+    if held_by(records, resource, number):
+        retry_held(client, caller, records, number)
+        return
+    actions.check_is_latest(records, resource, number)
+    actions.retry_rollout(client, read_group(client, paths), resource, by=caller.signature())
+    echo(f"rollout {resource} #{number} goes on, and its hosts try again what they have refused")
+
+
 @rollout.command("promote")
 @_group
 @_resource
 @_number
-@click.option("--all", "to_all", is_flag=True, help="skip all further stages and pauses, for an emergency")
+@click.option("--all", "to_all", is_flag=True, help="skip all further stages and pauses")
+@click.option("--now", is_flag=True, help="in an outage: all hosts change at once, without a bake time")
 @yes_option
 def rollout_promote(
-    caller: Caller, group: str | None, resource: str | None, number: int | None, to_all: bool, yes: bool
+    caller: Caller,
+    group: str | None,
+    resource: str | None,
+    number: int | None,
+    to_all: bool,
+    yes: bool,
+    now: bool = False,
 ) -> None:
     """Let a paused or blocked rollout go on.
 
     With --all, the hosts still change max_concurrent at a time, with checks, health check and bake time.
+    With --now, only probes, checks and health checks remain, and the history records who has run it.
 
     \b
     Example:
@@ -296,20 +326,40 @@ def rollout_promote(
     paths = paths_of(caller, group)
     with caller.connect() as client:
         _check_group(client, caller, paths, is_refused=True)
-        records = read_group(client, paths, resource)
+        to_all = to_all or now
+        records = (
+            _with_newest_write(client, caller, paths, resource)
+            if now
+            else read_group(client, paths, resource)
+        )
         _check_number(records, resource, number)
         chosen = actions.promotable(records, to_all=to_all)
         if review(caller, changes_to_review(client, chosen), "Release", is_sure=yes):
             for each in chosen:  # The coordinator would ignore the request for a replaced rollout.
                 actions.check_is_latest(read_group(client, paths), each.resource, each.number)
-        promoted = actions.promote(client, records, by=caller.signature(), to_all=to_all)
+        promoted = actions.promote(client, records, by=caller.signature(), to_all=to_all, is_now=now)
     if not promoted:
         remark = f"; the group is halted, see `rollout status {paths.group}`" if records.halt else ""
         raise NotApplicable(
             f"no rollout of group {paths.group} is {'in progress, ' * to_all}paused or blocked{remark}"
         )
     for record in promoted:
-        echo(f"rollout {record.resource} #{record.number} goes on" + " to all hosts" * to_all)
+        echo(
+            f"rollout {record.resource} #{record.number} goes on"
+            + " to all hosts" * to_all
+            + " at once" * now
+        )
+
+
+def _with_newest_write(client: Client, caller: Caller, paths: Paths, resource: str | None) -> Group:
+    """Read the group once its rollouts have the stored keys, because `put` returns before that."""
+    observer, ends_at = (
+        GroupObserver(client, paths, caller.report_prefix, resource),
+        time.monotonic() + _NOTICE_S,
+    )
+    while observer.is_rollout_coming(group := observer.look().group) and time.monotonic() < ends_at:
+        time.sleep(0.2)
+    return group
 
 
 @rollout.command("force")
@@ -333,10 +383,18 @@ def rollout_force(
     with caller.connect() as client:
         _check_group(client, caller, paths, is_refused=True)
         records = read_group(client, paths, resource)
-        _check_number(records, resource, number)
-        # The request names the changes in these records, so it releases none that come during the question.
-        review(caller, changes_to_review(client, actions.forcible(records)), "Force", is_sure=yes)
-        forced = actions.force(client, records, by=caller.signature())
+        is_held = (
+            held_by(records, resource, number)
+            if resource and number
+            else not (number or actions.forcible(records))
+        )
+        if is_held:
+            forced = force_held(client, caller, records, number, yes=yes)
+        else:
+            _check_number(records, resource, number)
+            # The request names the changes in these records, so it releases none that come meanwhile.
+            review(caller, changes_to_review(client, actions.forcible(records)), "Force", is_sure=yes)
+            forced = actions.force(client, records, by=caller.signature())
     if not forced:
         raise NotApplicable(f"no change of group {paths.group} waits for a probe")
     for name, reason in forced.items():
@@ -386,13 +444,18 @@ def rollout_undo(
         _check_group(client, caller, paths, is_refused=True)
         is_whole = not resource or bool(to or number)
         records = read_group(client, paths, None if is_whole else resource)
+        if resource and number and not to and held_by(records, resource, number):
+            undo_held(client, caller, records, resource, number, keys=keys, yes=yes)
+            return
+        if not number:
+            name_held(caller, records, "undo", "--keys")
         _check_number(
             records, resource, successor_of(records, resource, number) if resource and number else number
         )
         targets = plan_undo(records, to, resource)
         changes = changes_to_review(client, undone_rollouts(records, targets))
         if not (number or to):
-            _refuse_bad_return(client, caller, records, targets, keys=keys)
+            refuse_bad_return(client, caller, records, targets, keys=keys)
         if review(caller, changes, "Undo", is_sure=yes):
             for name in targets:  # The request would also take back what has come during the question.
                 actions.check_is_latest(
@@ -409,7 +472,9 @@ def rollout_undo(
             )
         is_wanted = keys or (keys is None and is_interactive())
         try:
-            if is_wanted and _put_back(client, records, targets, is_sure=bool(keys)):
+            if is_wanted and put_back(
+                client, records, targets, plan_restore(client, records, targets), is_sure=bool(keys)
+            ):
                 return
         except PermissionDenied as error:
             raise NotApplicable(
@@ -423,48 +488,3 @@ def rollout_undo(
         if value:
             same += f" {option} {shlex.quote(str(value))}"
     echo(f"the keys are still the new ones: {caller.program} rollout undo {same} --keys puts them back")
-
-
-def _refuse_bad_return(
-    client: Client, caller: Caller, group: Group, targets: UndoTargets, *, keys: bool | None
-) -> None:
-    """Raise NotApplicable if an undo of whatever is the latest rollout would bring bad values back."""
-    rollouts = undone_rollouts(group, targets)
-    for resource, to in targets.items():
-        own = changes_of(client, (each for each in rollouts if each.resource == resource))
-        is_doubtful = may_revert(own, caller.user)
-        if objection := objection_to_undo(client, group, {resource: to}, may_be_revert=is_doubtful):
-            break
-    else:
-        return
-    for change in changes_of(client, rollouts):
-        echo(change_line(change), err=True)
-    commands = []
-    for resource in targets:
-        options = ["--resource", resource, "--rollout", str(group.resources[resource].progress.number)]
-        options += ["--keys"] if keys else []
-        commands.append(shlex.join([caller.program, "rollout", "undo", group.paths.group, *options]))
-    raise NotApplicable(
-        f"this undo would return to {objection}, so nothing was done. If you mean it: {' && '.join(commands)}"
-    )
-
-
-def _put_back(client: Client, group: Group, targets: UndoTargets, *, is_sure: bool) -> bool:
-    """Show the keys of an undo and restore them. Returns False if the operator declines."""
-    changes = plan_restore(client, group, targets)
-    if not changes:
-        echo("no key without a lease differs from the last good state")
-        return True
-    revision = restore_keys(client, group, targets, changes, partial(_confirm_keys, changes, is_sure=is_sure))
-    if revision is None:
-        return False
-    echo(f"{counted(len(changes), 'key')} put back at revision {revision}")
-    return True
-
-
-def _confirm_keys(changes: Sequence[KeyChange], *, is_sure: bool) -> bool:
-    """Print the first changes, and ask whether to write them unless ``--keys`` was given."""
-    echo(*map(str, changes[:_SHOWN_KEYS]))
-    if len(changes) > _SHOWN_KEYS:
-        echo(f"and {len(changes) - _SHOWN_KEYS} more")
-    return is_sure or is_confirmed(f"Put {counted(len(changes), 'key')} back?")

@@ -14,6 +14,7 @@ from etcd_fleet.protocol.paths import Paths, host_key
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Force, Halt, RolloutRequest
 from etcd_fleet.state.group import Group
+from etcd_fleet.state.undo_scope import undo_targets
 
 
 def halt_group(client: Client, paths: Paths, *, by: str, reason: str, now: float) -> None:
@@ -40,6 +41,15 @@ def resume_and_retry(client: Client, paths: Paths, *, by: str) -> None:
         client.txn(success=[*deletions, ops.put(paths.retry, dump(RolloutRequest(by=by)))])
 
 
+def retry_rollout(client: Client, group: Group, resource: str, *, by: str) -> None:
+    """As ``resume_and_retry``, but end only the undo, the failures and the halt of one change."""
+    paths, writes = group.paths, []
+    for name in undo_targets(group, [group.resources[resource].progress]):
+        writes += [ops.delete(paths.undo(name)), ops.delete_prefix(f"{paths.key('failed', name)}/")]
+    with needing(f"resume the group, and write {paths.retry}", "--group", paths.group):
+        client.txn(success=[*writes, ops.put(paths.retry, dump(RolloutRequest(by=by)))])
+
+
 def check_is_latest(group: Group, resource: str, number: int) -> None:
     """Raise NotApplicable unless the resource's latest rollout is the one that the operator has seen."""
     latest = group.resources[resource].progress
@@ -59,11 +69,13 @@ def promotable(group: Group, *, to_all: bool) -> list[Progress]:
     ]
 
 
-def promote(client: Client, group: Group, *, by: str, to_all: bool) -> list[Progress]:
+def promote(client: Client, group: Group, *, by: str, to_all: bool, is_now: bool = False) -> list[Progress]:
     """Ask the coordinator to promote each rollout that allows it, and return those rollouts."""
     promoted = promotable(group, to_all=to_all)
     for rollout in promoted:
-        request = RolloutRequest(rollout=rollout.number, stage=rollout.stage, by=by, to_all=to_all)
+        request = RolloutRequest(
+            rollout=rollout.number, stage=rollout.stage, by=by, to_all=to_all, is_now=is_now
+        )
         with needing(f"write {group.paths.folder('promote')}", "--group", group.paths.group):
             client.put(group.paths.promotion(rollout.resource), dump(request))
     return promoted

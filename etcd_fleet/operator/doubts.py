@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 
-from etcd_fleet.operator.status import Reports, hosts_with_guarantees, rollouts_of
+from etcd_fleet.operator.reach import without_other_holds
+from etcd_fleet.operator.status import Reports, all_held, hosts_with_guarantees, rollouts_of
 from etcd_fleet.operator.stored_keys import StoredKeys
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, State
+from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part
 from etcd_fleet.protocol.policy import Rollout
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import HostStatus
+from etcd_fleet.protocol.records import HeldPart, HostStatus
 from etcd_fleet.protocol.reports import ResourceReport, has_applied
-from etcd_fleet.protocol.subtrees import root_of
+from etcd_fleet.protocol.subtrees import any_overlap, root_of, within
 from etcd_fleet.state.group import Group
 
 _MOMENT_S = 20.0
@@ -38,10 +40,21 @@ NO_READER = Doubt(
 )
 
 
-def find_doubts(group: Group, stored: StoredKeys, reports: Reports) -> Iterator[Doubt]:
-    """Yield all doubts. There is none if a host lives, and each living one has applied the stored keys."""
+OwnKeys = Mapping[str, int]
+"""The keys of one change, each with the revision of its write. A subtree that must arrive too has 0."""
+
+
+def find_doubts(
+    group: Group, stored: StoredKeys, reports: Reports, own: OwnKeys | None = None
+) -> Iterator[Doubt]:
+    """Yield all doubts. There is none if a host lives, and each living one has applied the stored keys.
+
+    With ``own``, the troubles of the parts without such keys do not count.
+    """
     rollouts = rollouts_of(group, stored)
     passed = {rollout.resource for rollout in rollouts if _carries_only_later_writes(group, rollout, stored)}
+    arrived = {rollout.resource for rollout in rollouts if own and _has_arrived(group, rollout, stored, own)}
+    passed |= arrived
     unfinished = [
         each for each in rollouts if each.state != RolloutPhase.DONE and each.resource not in passed
     ]
@@ -52,14 +65,61 @@ def find_doubts(group: Group, stored: StoredKeys, reports: Reports) -> Iterator[
         yield Doubt("no host of the group is alive", _MOMENT_S)
     for rollout in unfinished:
         yield Doubt(f"the rollout of {rollout.resource} is {rollout.state}", _patience_s(rollout))
-    for resource in group.resources:
+        if own and rollout.blamed and not any(any_overlap(part.keys, own) for part in rollout.blamed):
+            yield Doubt(f"the change is about to overtake the rollout of {rollout.resource}", _MOMENT_S)
+    for resource, part in held_parts_of(group, own):
+        yield Doubt(f"{resource}: {part}")
+    for resource in (resource for resource in group.resources if resource not in arrived):
+        yield from _doubts_about_health(group, resource, own)
         if resource not in passed:
             yield from _doubts_from_records(group, resource, stored, is_stopped=is_stopped)
         yield from _doubts_from_reports(group, resource, reports, is_stopped=is_stopped)
 
 
-def doubt_about_report(host: str, resource: str, report: ResourceReport, revision: int) -> Doubt | None:
-    """Return why a resource outside of any group may lack the write of this revision."""
+def held_parts_of(group: Group, own: OwnKeys | None) -> Iterator[tuple[str, HeldPart]]:
+    """Yield the held parts that keep any of these keys back, each with its resource; for None, all."""
+    for resource, part in all_held(group):
+        of_part = keys_by_part(part.keys, group.resources[resource].held.patterns).get(part.name, ())
+        held = [key for key in part.keys if key in of_part or (own or {}).get(key, 0) <= part.revision]
+        if own is None or any_overlap(held, own):
+            yield resource, part
+
+
+def _has_arrived(group: Group, rollout: Progress, stored: StoredKeys, own: OwnKeys) -> bool:
+    """Whether the keys are in the last good state and on all hosts, and only other parts are stopped."""
+    state, statuses = group.resources[rollout.resource], group.living(rollout.resource)
+    if not rollout.blamed or not rollout.has_all_keys or any_overlap(rollout.keys, own):
+        return False
+    for member, status in statuses.items():
+        if stored.is_behind(status) or not status.applied or state.is_off_last_good(member):
+            return False
+        if not _own_parts(status, own).isdisjoint(status.unhealthy_parts):
+            return False
+        for root in map(root_of, status.subtrees):
+            if max(within(own, [root]).values(), default=0) > state.good_version(root).revision:
+                return False
+    return bool(statuses)
+
+
+def _own_parts(status: HostStatus, own: OwnKeys | None) -> set[str]:
+    """Return the parts of these keys. A key outside of all parts may affect each failing part."""
+    names = set(keys_by_part(own or (), status.patterns))
+    return set(status.unhealthy_parts) if own is None or OTHER_KEYS in names else names
+
+
+def _doubts_about_health(group: Group, resource: str, own: OwnKeys | None) -> Iterator[Doubt]:
+    """Yield the parts that have the keys, but fail their health checks."""
+    for member, status in group.living(resource).items():
+        if status.unhealthy_parts and (names := _own_parts(status, own).intersection(status.unhealthy_parts)):
+            yield Doubt(f"{group.members[member].host}: {resource}: {', '.join(sorted(names))} is unhealthy")
+
+
+def doubt_about_report(
+    host: str, resource: str, report: ResourceReport, revision: int, own: Collection[str] = ()
+) -> Doubt | None:
+    """Return why a resource outside of any group may lack the write of this revision to the keys ``own``."""
+    if own:
+        report = without_other_holds(report, own)
     if has_applied(report, revision):
         return None
     state, error = report.get("state"), report.get("error")
@@ -104,7 +164,11 @@ def _doubts_from_records(
     is_resumed = (state.progress.is_undo_in_force and state.undo is None) or (
         state.progress.reason_code == Reason.GROUP_HALTED and group.halt is None
     )
-    if is_resumed or state.promotion or (state.undo and not state.progress.is_undone):
+    is_released = state.release or any(
+        status.released or (status.patterns and status.held_revision < state.held_revision)
+        for status in group.living(resource).values()
+    )
+    if is_resumed or is_released or state.promotion or (state.undo and not state.progress.is_undone):
         yield Doubt(f"a request for {resource} has not been carried out yet", _MOMENT_S)
     for member, status in group.living(resource).items():
         if doubt := _doubt_about_member(status, stored, is_stopped=is_stopped):
@@ -136,7 +200,7 @@ def _doubts_from_reports(
     member_hosts, skipped = set(), set()
     for member, status in group.living(resource).items():
         member_hosts.add(group.members[member].host)
-        if status.error:  # Its report would only repeat the doubt that its status raises.
+        if status.error or status.unhealthy_parts:  # Its report would only repeat its status.
             skipped.add(group.members[member].host)
     skipped |= hosts_with_guarantees(group) - member_hosts  # They have the resource outside of the group.
     last_change = max((version.since for version in group.latest_versions(resource).values()), default=0)
@@ -145,7 +209,7 @@ def _doubts_from_reports(
             continue
         report = resources[resource]
         if host in member_hosts:
-            is_fine = report.get("state") in _NOT_FAILED
+            is_fine = report.get("other_parts", report.get("state")) in _NOT_FAILED
         else:
             is_fine = has_applied(report, last_change)
         if not is_fine:

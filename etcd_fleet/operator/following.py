@@ -9,14 +9,15 @@ from shlex import quote
 from typing import NamedTuple
 
 from etcd_client import Client
-from etcd_fleet.operator.doubts import NO_READER, Doubt, doubt_about_report, find_doubts
+from etcd_fleet.operator.doubts import NO_READER, Doubt, doubt_about_report, find_doubts, held_parts_of
+from etcd_fleet.operator.held import advice_about, command_for
 from etcd_fleet.operator.queries import read_group, read_hosts
 from etcd_fleet.operator.reach import FileHashes, Reach, file_hashes, hosts_by_warning, reach_of
 from etcd_fleet.operator.review import changes_of
 from etcd_fleet.operator.status import GroupView, view_of
 from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys, read_entries
 from etcd_fleet.operator.waiting import Patience
-from etcd_fleet.protocol.codes import Reason, RolloutPhase
+from etcd_fleet.protocol.codes import Reason, RolloutPhase, State
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES, Change
@@ -74,6 +75,7 @@ class ChangeFollower:
         self._scope = {*values, *scope}
         entries = read_entries(client, values)
         self._written_at = {key: entry.mod_revision for key, entry in entries.items()}
+        self._own = dict.fromkeys(self._scope, 0) | dict.fromkeys(values, revision) | self._written_at
         may_have_lease = any(key not in entries or entries[key].leased for key in values)
         self._stored = {
             paths: StoredKeys(client, paths, revision, counts_leases=may_have_lease) for paths in groups
@@ -90,7 +92,12 @@ class ChangeFollower:
             # Only after the hosts: if the values still stand, the hosts cannot have had newer ones.
             if lost := overwritten_keys(self._client, self._values):
                 return self._lost(views, lost)
-            if patience.is_settled(doubts):
+            is_settled = patience.is_settled(doubts)
+            if held := self._held(views, is_settled=is_settled):
+                reach = self._completed(held, views, hosts).reach
+                lacking = reach.changed + reach.unaffected + reach.behind
+                return held._replace(reach=Reach(behind=lacking, absent=reach.absent))
+            if is_settled:
                 return self._completed(_outcome(views, doubts), views, hosts)
             if doubts:
                 text = "; ".join(_describe(*pair) for pair in _unfinished(views)) or doubts[0].reason
@@ -98,6 +105,22 @@ class ChangeFollower:
                     return self._completed(Outcome(Result.TIMED_OUT, text), views, hosts)
                 on_progress(text)
             patience.sleep()
+
+    def _held(self, views: Sequence[GroupView], *, is_settled: bool) -> Outcome | None:
+        """Return the outcome of a change whose part is held. A newer write may still be ending the hold."""
+        for group in (view.group for view in views):
+            for resource, part in held_parts_of(group, self._own):
+                if not is_settled and (max(self._own.values()) > part.revision or not self._revision):
+                    continue
+                name = group.paths.group
+                ended = [each for each in group.resources[resource].rollouts() if each.number == part.rollout]
+                result = Result.UNDONE if any(each.is_undone for each in ended) else Result.FAILED
+                reason = f"{name}: {resource}: {part}"
+                if part.state == State.ROLLED_BACK:
+                    retry = command_for("resume", name, resource, part.rollout)
+                    reason += f"; if the cause lay elsewhere, `{retry} --retry` tries it again"
+                return Outcome(result, reason, advice_about(group, resource, part))
+        return None
 
     def _completed(
         self, outcome: Outcome, views: Sequence[GroupView], hosts: Sequence[HostReports]
@@ -139,7 +162,7 @@ class ChangeFollower:
         in_groups: set[tuple[str, str]] = set()
         for view in views:
             group = view.group
-            yield from find_doubts(group, self._stored[group.paths], view.reports)
+            yield from find_doubts(group, self._stored[group.paths], view.reports, self._own)
             for resource in group.resources:
                 in_groups.update((group.members[member].host, resource) for member in group.living(resource))
         has_reader = bool(in_groups)
@@ -149,7 +172,7 @@ class ChangeFollower:
                     has_reader = True
                     keys = keys_read(report, self._values)
                     revision = max((self._written_at.get(key, self._revision) for key in keys), default=0)
-                    if doubt := doubt_about_report(host.name, resource, report, revision):
+                    if doubt := doubt_about_report(host.name, resource, report, revision, self._scope):
                         yield doubt
         if not has_reader:
             yield NO_READER
@@ -192,6 +215,8 @@ def _outcome(views: Sequence[GroupView], doubts: Sequence[Doubt]) -> Outcome:
     group, rollout = unfinished[0]
     reason = "; ".join(_describe(*pair) for pair in unfinished)
     advice, retry = rollout.next, f"`rollout resume {quote(group)} --retry`"
+    if rollout.blamed:  # By the time of a retry, other parts may be held too.
+        retry = f"`{command_for('resume', group, rollout.resource, rollout.number)} --retry`"
     if rollout.is_undone:
         result = Result.UNDONE
         reason += f"; if the stored keys are right after all, {retry} sends them out"

@@ -8,8 +8,8 @@ from typing import NamedTuple
 from etcd_fleet.protocol.codes import HostState, State
 from etcd_fleet.protocol.entries import in_subtree
 from etcd_fleet.protocol.records import HostStatus
-from etcd_fleet.protocol.reports import HostReports, roots_read, warnings_of
-from etcd_fleet.protocol.subtrees import is_urgent, subtree_of
+from etcd_fleet.protocol.reports import HostReports, ResourceReport, held_of, roots_read, warnings_of
+from etcd_fleet.protocol.subtrees import any_overlap, is_urgent, subtree_of
 from etcd_fleet.state.group import Group
 
 FileHashes = Mapping[tuple[str, str], object]
@@ -61,13 +61,23 @@ def reach_of(
         for resource, report in reports.resources.items():
             if is_in_scope(roots_read(report)):
                 (living if reports.is_alive else absent).add(reports.name)
-                if reports.name not in members and report.get("state") != State.APPLIED:
+                if (
+                    reports.name not in members
+                    and without_other_holds(report, keys).get("state") != State.APPLIED
+                ):
                     behind.add(reports.name)
                 elif report.get("hash") != before.get((reports.name, resource)):
                     changed.add(reports.name)
     behind &= living
     changed = (changed & living) - behind
     return Reach(len(changed), len(living - changed - behind), len(behind), tuple(sorted(absent - living)))
+
+
+def without_other_holds(report: ResourceReport, keys: Collection[str]) -> ResourceReport:
+    """Return the report with the state of the parts that go on, unless any of these keys is held."""
+    if "other_parts" not in report or any(any_overlap(part.keys, keys) for part in held_of(report)):
+        return report
+    return {**report, "state": report["other_parts"]}
 
 
 def hosts_by_warning(

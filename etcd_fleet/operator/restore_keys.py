@@ -101,11 +101,14 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     undone = rollouts_after(history, resource, to)
 
     keys = [key for key in keys_with_other_values(good, present) if not is_leased(key, good, present)]
+    held = {key for part in group.resources[resource].held.parts if part.rollout <= to for key in part.keys}
     rolled_out = _rolled_out_keys(undone, good, read, revision)
     if rolled_out is not None:
         rolled_out -= keys_of_other_changes(history, undone)
         keys = [key for key in keys if key in rolled_out]
 
+    if keys_changed_by(undone) is None:
+        keys = [key for key in keys if key not in held]
     if undone and undone[-1].ended_revision:
         covered_revision = undone[-1].ended_revision
     else:
@@ -123,7 +126,7 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     if keys:  # Without a put of its trigger the hosts would not follow.
         triggers = {subtree_of(version.subtree).trigger for version in versions.values()}
         keys += (triggers & good.keys()) - set(keys)
-    return [_write_back(key, good, present) for key in keys]
+    return [write_back(key, good, present) for key in keys]
 
 
 def _versions_to_restore(group: Group, resource: str, to: int) -> dict[str, Version]:
@@ -139,18 +142,23 @@ def _versions_to_restore(group: Group, resource: str, to: int) -> dict[str, Vers
     return versions
 
 
-def _good_entries(store: LastGoodStore, versions: Mapping[str, Version], present: KeysAt) -> Entries:
-    """Read the keys of these versions, with the urgent changes since then. Raises KeysNotRestored."""
+def read_good_entries(store: LastGoodStore, versions: Mapping[str, Version], present: Entries) -> Entries:
+    """Read the keys of these versions, given by root. Raises KeysNotRestored."""
     entries: dict[str, Entry] = {}
-    patterns: list[str] = []
     for root in sorted(versions):
-        values = store.read_entries(versions[root], present.entries)
+        values = store.read_entries(versions[root], present)
         if values is None:
             raise KeysNotRestored(
                 f"{root}: the history is compacted, and this user finds no copy of the keys"
             )
         entries.update(values)
-        patterns += subtree_of(versions[root].subtree).urgent
+    return entries
+
+
+def _good_entries(store: LastGoodStore, versions: Mapping[str, Version], present: KeysAt) -> Entries:
+    """Read the keys of these versions, with the urgent changes since then. Raises KeysNotRestored."""
+    entries = read_good_entries(store, versions, present.entries)
+    patterns = [pattern for version in versions.values() for pattern in subtree_of(version.subtree).urgent]
     old = KeysAt(min((version.revision for version in versions.values()), default=0), entries)
     read = partial(store.history, versions.keys())
     return with_urgent_changes(old, revisions_of(entries), present, tuple(sorted(patterns)), read)
@@ -204,7 +212,7 @@ def _puts_after(entries: Entries, revision: int, keys: Sequence[str]) -> Revisio
     }
 
 
-def _write_back(key: str, good: Entries, present: Entries) -> KeyChange:
+def write_back(key: str, good: Entries, present: Entries) -> KeyChange:
     """Return the put or deletion that restores a key, on condition that it is still as it was read."""
     value = good[key].value if key in good else None
     expected_revision = present[key].mod_revision if key in present else 0

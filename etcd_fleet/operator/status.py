@@ -14,7 +14,7 @@ from etcd_fleet import legacy
 from etcd_fleet.operator.stored_keys import StoredKeys
 from etcd_fleet.protocol.codes import Reason, RolloutPhase
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES, HostFailure
+from etcd_fleet.protocol.records import MOST_NAMES, HeldPart, HostFailure
 from etcd_fleet.protocol.reports import HostReports, ResourceReport
 from etcd_fleet.protocol.template_names import (
     host_of_templates_root,
@@ -49,6 +49,8 @@ class GroupView:
     now: float
     stopped: Sequence[str] = ()
     """The hosts of any group that have reports but no running agent."""
+    program: str = "etcd-py-agent"
+    """The program that advice names."""
 
     @property
     def state(self) -> RolloutPhase:
@@ -68,6 +70,8 @@ class GroupView:
         for phase in (RolloutPhase.HALTED, RolloutPhase.BLOCKED):
             if resources := self._resources_in(phase):
                 return Trouble(phase, f"the rollout of {', '.join(resources)}")
+        if held := [f"{part.name} of {resource}" for resource, part in all_held(self.group)]:
+            return Trouble(RolloutPhase.BLOCKED, f"only the held parts: {', '.join(held[:MOST_NAMES])}")
         is_idle = not self.group.has_coordinator and not self.group.slots
         if is_idle and (host := legacy.long_waiting_host(self.hosts, self.now)):
             return Trouble(RolloutPhase.BLOCKED, f"{host} waits, and no host is changing")
@@ -95,6 +99,13 @@ class GroupView:
     def warnings(self) -> list[str]:
         """The lines about hosts that the guarantees do not hold for."""
         return list(warnings_of(self.group, self.reports, self.stopped))
+
+
+def all_held(group: Group) -> Iterator[tuple[str, HeldPart]]:
+    """Yield each held part with its resource, unless the living members have dropped that resource."""
+    for resource, state in sorted(group.resources.items()):
+        if state.settings is not None or not group.members:
+            yield from ((resource, part) for part in state.held.parts)
 
 
 def view_of(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from itertools import islice
 
 from etcd_client import Client, Compacted, PermissionDenied, ops
@@ -154,8 +155,15 @@ class StoredKeys:
             stored = self._versions.get(subtree_id, Version())
             if not stored.name or version.revision >= self._revision:
                 continue
-            if version.name != stored.name:
+            if (version.in_store or version.name) != stored.name:
                 return True
+            if version.in_store:
+                has_held_urgent_keys = any(
+                    is_urgent(key, subtree_of(subtree_id).urgent) for key in version.earlier_keys or ()
+                )
+                if has_held_urgent_keys:  # Their hash then never is that of the store.
+                    continue
+                stored = replace(stored, name=version.name)
             is_same = (
                 version.has_same_keys(stored) if counts_leases else version.has_same_lasting_keys(stored)
             )

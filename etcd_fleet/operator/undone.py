@@ -122,8 +122,39 @@ def write_warnings(
         for paths in groups_in(client, prefix, _permitted(client, user, Span(*prefix_of(f"{prefix}/")))):
             for rollout in _stopped_rollouts(client, paths, revision):
                 remaining = [key for key in rollout.keys if key not in keys]
-                if (remaining or not rollout.has_all_keys) and rollout.is_touched_by(keys):
+                if (
+                    (remaining or not rollout.has_all_keys)
+                    and rollout.is_touched_by(keys)
+                    and not rollout.blamed
+                ):
                     yield _warning(paths, rollout, remaining)
+            yield from _held_warnings(client, paths, keys, revision)
+
+
+def _held_warnings(client: Client, paths: Paths, keys: Collection[str], revision: int) -> Iterator[str]:
+    """Yield a line for each held part that these keys belong to, unless they replace all its stopped keys."""
+    found = [
+        kv
+        for kind in ("held", "state")
+        for kv in client.get_prefix(paths.folder(kind), revision=revision).kvs
+    ]
+    if not any(b'"pattern"' in kv.value for kv in found):
+        return
+    from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part, with_linked_parts
+    from etcd_fleet.state.group import Group  # Slow to import, and seldom needed.
+
+    for resource, state in Group(paths, found).resources.items():
+        parts = (*state.held.parts, *state.progress.blamed)
+        written = keys_by_part(keys, (*state.held.patterns, *state.progress.patterns))
+        if not state.progress.is_touched_by(written.get(OTHER_KEYS, ())):
+            written.pop(OTHER_KEYS, None)
+        released = with_linked_parts(written, parts)
+        for part in (part for part in parts if part.name in released):
+            if remaining := [key for key in part.keys if key not in keys]:
+                yield (
+                    f"Warning: in group {paths.group}, {resource}: {part}. This write belongs to that part, "
+                    f"and sends its stopped values out again: {', '.join(remaining)}. Correct those too"
+                )
 
 
 def _permitted(client: Client, user: str | None, wanted: Span) -> list[Span]:

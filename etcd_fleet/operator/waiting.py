@@ -71,6 +71,16 @@ class GroupObserver:
         self._stored.read(group)
         return view_of(group, read_hosts(self._client, self._report_prefix), time.time(), self._stored)
 
+    def is_rollout_coming(self, group: Group) -> bool:
+        """Whether the stored keys are neither last good nor in a rollout yet."""
+        for resource, state in group.resources.items():
+            followed = {name for status in group.living(resource).values() for name in status.subtrees}
+            carried = state.progress.targets if state.progress.is_open else {}
+            known = {name: carried.get(name, state.good_version(root_of(name))) for name in followed}
+            if self._stored.is_newer_than(known, counts_urgent=False):
+                return True
+        return False
+
     def wait(self, limit_s: float) -> tuple[GroupView, list[Doubt]]:
         """Poll until no doubt is left that can pass by itself, or until the time is up.
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from functools import lru_cache
 
-from etcd_fleet.protocol.records import HeldPart, PartPattern
+from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
 OTHER_KEYS = "other keys"
 """The part of the keys that no pattern matches."""
+_MOST_HELD_KEYS = 1000
+"""A larger change stops its whole resource, because its record could exceed the size of a request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,3 +41,32 @@ def keys_by_part(keys: Iterable[str], patterns: tuple[PartPattern, ...]) -> dict
     for key in keys:
         parts.setdefault(part_of(key, patterns), []).append(key)
     return parts
+
+
+def stopped_parts(
+    names: Collection[str], changes: Sequence[Change], patterns: tuple[PartPattern, ...], common: HeldPart
+) -> tuple[HeldPart, ...]:
+    """Return a record for each named part that the changes touch; if there is none, for each changed part.
+
+    Each record has the whole transactions of its part, and the other fields of ``common``.
+    """
+    by_part: dict[str, list[Change]] = {}
+    for change in changes:
+        for name in keys_by_part(change.keys, patterns):
+            by_part.setdefault(name, []).append(change)
+    chosen = sorted(by_part.keys() & names or by_part)
+    if sum(len(change.keys) for name in chosen for change in by_part[name]) > _MOST_HELD_KEYS:
+        return ()
+    parts = [replace(common, name=name, changes=tuple(by_part[name])) for name in chosen]
+    return tuple(replace(part, deleted=tuple(sorted({*part.keys} & {*common.deleted}))) for part in parts)
+
+
+def with_linked_parts(names: Collection[str], parts: Sequence[HeldPart]) -> set[str]:
+    """Return these names, and those of the parts that share a transaction with them."""
+    linked = set(names)
+    while True:
+        writes = {write for part in parts if part.name in linked for write in part.revisions.items()}
+        further = {part.name for part in parts if not writes.isdisjoint(part.revisions.items())} - linked
+        if not further:
+            return linked
+        linked |= further

@@ -117,6 +117,10 @@ class Paths:
         """Return the key of a ``LastGood``."""
         return self.key("good", resource, subtree_id)
 
+    def held(self, resource: str) -> str:
+        """Return the key of the ``HeldParts``. It is emptied, never deleted: its revision orders versions."""
+        return self.key("held", resource)
+
     def settings(self, resource: str) -> str:
         """Return the key of the ``SettingsInForce``."""
         return self.key("settings", resource)
@@ -161,3 +165,7 @@ class Paths:
     def force(self, resource: str) -> str:
         """Return the key of a ``Force``. It is in this folder because operators may write there."""
         return self.key("promote", resource, "force")
+
+    def release(self, resource: str) -> str:
+        """Return the key of the ``Request`` that sends out the held parts of a rollout; with 0, of all."""
+        return self.key("promote", resource, "release")

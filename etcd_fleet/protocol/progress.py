@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult
-from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, Version
+from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, HeldPart, PartPattern, Version
 from etcd_fleet.protocol.subtrees import overlap, root_of
 from etcd_fleet.protocol.template_names import text_hash
 
@@ -83,6 +83,8 @@ class Progress:
     """The exposed hosts that are not alive."""
     extra_canary: str = field(default="", kw_only=True)
     """The member that was last given a place beyond the stage's size, for a change that no host had run."""
+    rushed_by: str = field(default="", kw_only=True)
+    """Who has sent it to all hosts at once, by ``promote --now``."""
 
     # --- what an undo takes back, and what tells a newer change from this one ---
 
@@ -102,6 +104,25 @@ class Progress:
     """The revision of the group's keys when it last ended."""
     undo_revision: int = 0
     """The revision of the latest request for an undo that was carried out."""
+
+    # --- what has stopped it ---
+
+    cause: str = field(default="", kw_only=True)
+    """The first error, or else the undo."""
+    blamed: tuple[HeldPart, ...] = field(default=(), kw_only=True)
+    """The parts at fault. They are held as soon as another part changes."""
+    patterns: tuple[PartPattern, ...] = field(default=(), kw_only=True)
+    """With ``blamed``: the patterns of the resource's parts."""
+    overtaken: tuple[str, ...] = field(default=(), kw_only=True)
+    """Those of its keys that are held now. The next rollout carries the other keys."""
+    suspects: tuple[int, ...] = field(default=(), kw_only=True)
+    """The revisions of the changes at fault, if an undo would take back other changes too."""
+    stopped_changes: tuple[int, ...] = field(default=(), kw_only=True)
+    """The revisions of the changes that have stopped an earlier rollout already."""
+    passed_changes: tuple[int, ...] = field(default=(), kw_only=True)
+    """The revisions of the changes that a host has baked in a rollout that this rollout has replaced."""
+    old_value_fails: bool = field(default=False, kw_only=True)
+    """What it changes fails in the last good state too."""
 
     # --- what keeps a steady writer from starving the hosts ---
 
@@ -197,15 +218,20 @@ class Progress:
         If this one is still open, its exposed hosts stay exposed, so the next one keeps its bounds for them.
         """
         replaced = self if self.is_open else Progress(inherited=0)
+        held = {each.revision for each in self.changes if set(each.keys) <= set(self.overtaken)}
+        carried = tuple(each.revision for each in self.changes[-MOST_CHANGES:] if each.revision not in held)
+        is_stopped = self.cause and not self.overtaken
         return Progress(
             resource=resource,
             number=self.number + 1,
             revision=revision,
             has_all_keys=True,
-            changes=replaced.changes,
+            changes=tuple(change for change in replaced.changes if change.revision not in held),
+            stopped_changes=(self.suspects or carried) if is_stopped else replaced.stopped_changes,
+            passed_changes=carried if replaced.is_running and replaced.done else replaced.passed_changes,
             writes=replaced.writes,
             started=now,
-            revisions=(*replaced.revisions, revision)[-MOST_NAMES:],
+            revisions=(*(each for each in replaced.revisions if each not in held), revision)[-MOST_NAMES:],
             stage_hosts=replaced.stage_hosts,
             known_hosts=known_hosts,
             inherited=replaced.inherited,
@@ -290,6 +316,9 @@ class Progress:
             next="",
             waiting=(),
             failed=self.failed if result is RolloutResult.COMPLETED else (),
+            cause="" if result is RolloutResult.COMPLETED else self.cause,
+            blamed=(),
+            patterns=(),
             ended=now,
             ended_revision=revision,
         )
@@ -312,7 +341,7 @@ class Progress:
 
     def resumed(self) -> Progress:
         """Lift the undo, so that the change begins again at the first stage."""
-        return replace(self, is_undone=False, stage=0, extra_canary="")
+        return replace(self, is_undone=False, stage=0, extra_canary="", blamed=(), cause="", rushed_by="")
 
     def for_history(self) -> Progress:
         """Drop what matters only while it is the latest rollout."""

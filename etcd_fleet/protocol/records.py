@@ -48,12 +48,23 @@ class Version:
     """The hash of its urgent keys; "" if the subtree has no urgent patterns."""
     unleased: str = field(default="", kw_only=True)
     """The hash of its urgent keys without a lease; "" as for ``urgent``, and from releases before 0.6.0."""
+    held: int = field(default=0, kw_only=True)
+    """The revision of the ``HeldParts`` by which the host has made the version."""
+    in_store: str = field(default="", kw_only=True)
+    """If held parts have their last good keys in it: the name of the keys as the store had them."""
+    earlier_keys: Mapping[str, int] | None = field(default=None, kw_only=True, compare=False)
+    """With ``in_store``: the revisions of the first of those last good keys; 0 for a key that it lacks."""
     applied: str = field(default="", metadata=stored_as("has"))
     """Only in a host's status: the name of the version that the host runs."""
     subtree: str = ""
     """Only in the last good state: the id of the subtree."""
     rollout: int = 0
     """Only in the last good state: the number of the rollout that tested it."""
+
+    @property
+    def recency(self) -> tuple[int, int, int]:
+        """Orders versions. A host can learn of newer keys before newer held parts, or after them."""
+        return max(self.revision, self.held), self.held, self.revision
 
     def has_same_keys(self, other: Version) -> bool:
         """Whether both the staged and the urgent keys are those of the other version."""
@@ -115,6 +126,12 @@ class HeldPart:
     def keys(self) -> list[str]:
         """The keys that stay back, sorted."""
         return sorted({key for change in self.changes for key in change.keys})
+
+    @property
+    def revisions(self) -> dict[str, int]:
+        """The revision of each key that stays back; 0 for a deleted key."""
+        written = {key: change.revision for change in self.changes for key in change.keys}
+        return written | dict.fromkeys(self.deleted, 0)
 
     @property
     def authors(self) -> list[str]:
@@ -195,6 +212,8 @@ class HostStatus(SparseRecord):
     """It refuses because of a rollback before the agent's start, so this record is newer than the refusal."""
     waits_for: tuple[str, ...] = field(default=(), kw_only=True)
     """It refuses only until the probes of these targets pass. The names are hashes."""
+    is_login_rejected: bool = field(default=False, kw_only=True)
+    """Such a target has refused the login, so tries by further hosts could lock the account."""
     restore_error: str = field(default="", metadata=stored_as("stuck"))
     """Why it cannot return to the last good state."""
 
@@ -203,6 +222,18 @@ class HostStatus(SparseRecord):
     """The health checks and targets that fail without the present version; None if it has not looked."""
     repaired: tuple[str, ...] = field(default=(), kw_only=True)
     """Those that have begun to work with the present version."""
+    unhealthy_parts: tuple[str, ...] = field(default=(), kw_only=True)
+    """The parts that fail their health checks, but are no part of the change."""
+
+    # Its parts
+    patterns: tuple[PartPattern, ...] = field(default=(), kw_only=True)
+    """Empty if the resource is one part, or if the host cannot keep copies of the last good keys."""
+    blamed: tuple[HeldPart, ...] = field(default=(), kw_only=True)
+    """The parts that have caused ``error``."""
+    busy_parts: tuple[str, ...] = field(default=(), kw_only=True)
+    """The parts in which a steady writer has changed one key, and somebody else another key."""
+    released: tuple[str, ...] = field(default=(), kw_only=True)
+    """The held parts that have been written since, or that pass their tests now."""
 
     # Its settings
     is_v2: bool = False
@@ -218,6 +249,11 @@ class HostStatus(SparseRecord):
     # Set by the reader, and never stored
     is_ahead_of_store: bool = False
     """The store was restored, and the host still has the keys from before that."""
+
+    @property
+    def held_revision(self) -> int:
+        """The revision of the ``HeldParts`` that the host has read."""
+        return next(iter(self.subtrees.values()), Version()).held
 
     @property
     def last_effective_write(self) -> int:
@@ -292,6 +328,8 @@ class HostFailure:
     """The service had passed its bake time. The host may then no longer know ``rollout``."""
     old_files_fail: bool = field(default=False, kw_only=True)
     """The service fails with the old value too, so the cause may lie elsewhere."""
+    blamed: tuple[HeldPart, ...] = field(default=(), kw_only=True)
+    """The parts that have caused it, if the host can tell."""
 
 
 # --- written by the coordinator, or by operators ---
@@ -361,6 +399,8 @@ class RolloutRequest:
     """For an undo: all keys that those rollouts have changed, if they are known."""
     is_whole: bool = False
     """For an undo with ``to``: it extends to other resources, as one without ``to`` always does."""
+    is_now: bool = field(default=False, kw_only=True)
+    """For a promotion: all hosts change at once, without a bake time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -383,6 +423,8 @@ class Force:
     """The ``change`` of each host's status at that time."""
     targets: tuple[str, ...] = ()
     """The ``waits_for`` of those that waited."""
+    is_of_held_parts: bool = field(default=False, kw_only=True)
+    """No host had named a version with those parts yet, so ``changes`` does not apply."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -430,7 +472,7 @@ class Grant:
 
 @dataclass(frozen=True, slots=True)
 class Guidance:
-    """Which keys of a resource a member is to read and to report while programs keep writing."""
+    """Which keys of a resource a member is to take, to test and to report."""
 
     up_to: int = 0
     """If not 0, staged keys that were written after this revision wait for the next rollout."""
@@ -438,6 +480,12 @@ class Guidance:
     """With ``up_to``: the ``RolloutPhase`` of the open rollout. An undo counts as halted."""
     refresh: int = 0
     """If not 0, a quiet member is to write its status. Each request has a higher number."""
+    held: int = 0
+    """If not 0, the revision of ``HeldParts`` that the member has yet to read."""
+    blamed: tuple[HeldPart, ...] = ()
+    """The parts that have stopped the open rollout, with their first keys."""
+    tests: tuple[str, ...] = ()
+    """The held parts that this member is to test from time to time."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from etcd_fleet import legacy
 from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.group_policy import GroupPolicy
 from etcd_fleet.protocol.key_lists import completed
+from etcd_fleet.protocol.parts import HeldParts
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import (
@@ -62,6 +63,9 @@ class ResourceState:
     undo: RolloutRequest | None = None
     promotion: RolloutRequest | None = None
     settings: SettingsInForce | None = None
+    held: HeldParts = field(default_factory=HeldParts)
+    held_revision: int = 0
+    release: RolloutRequest | None = None
 
     def rollouts(self) -> list[Progress]:
         """Return all recorded rollouts in order. The latest record wins, since an undo can reopen one."""
@@ -152,7 +156,7 @@ class Group:
             latest.update(state.progress.targets)
         for status in self.living(resource).values():
             for subtree_id, version in status.subtrees.items():
-                is_newer = subtree_id not in latest or version.revision > latest[subtree_id].revision
+                is_newer = subtree_id not in latest or version.recency > latest[subtree_id].recency
                 if version.name and is_newer:
                     latest[subtree_id] = version
         return latest
@@ -209,6 +213,12 @@ class Group:
                 self._touch(resource).undo = _parsed(RolloutRequest, value)
             case ["promote", resource]:
                 self._touch(resource).promotion = _parsed(RolloutRequest, value)
+            case ["promote", resource, "release"]:
+                self._touch(resource).release = _parsed(RolloutRequest, value)
+            case ["held", resource]:
+                state = self._touch(resource)
+                state.held = _parsed(HeldParts, value) or HeldParts()
+                state.held_revision = 0 if value is None else revision
 
     def _touch(self, resource: str) -> ResourceState:
         """Mark a resource for the coordinator's next decision, and return its records."""
@@ -251,7 +261,7 @@ def _parsed_status(value: bytes | None, revision: int) -> HostStatus | None:
     status: HostStatus | None = _parsed(HostStatus, value)
     if status is None:
         return None
-    if not status.is_v2 and any(version.revision > revision for version in status.subtrees.values()):
+    if not status.is_v2 and any(version.recency[0] > revision for version in status.subtrees.values()):
         return HostStatus(
             ticket=status.ticket,
             subtrees=dict.fromkeys(status.subtrees, Version()),

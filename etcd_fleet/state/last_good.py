@@ -19,12 +19,14 @@ from etcd_fleet import legacy
 from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.entries import (
     Entries,
+    Entry,
     entries_of,
     from_rows,
     key_text,
     rows_of,
 )
 from etcd_fleet.protocol.key_lists import completed
+from etcd_fleet.protocol.parts import HeldParts
 from etcd_fleet.protocol.paths import Paths, copies_folder
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Version
@@ -74,6 +76,11 @@ class LastGoodStore:
         found = self._client.get(self._paths.key_list(self._resource, name)) if name else None
         return completed(rollout, {name: found.value} if found else {})
 
+    def read_held(self) -> tuple[HeldParts, int]:
+        """Read the held parts, and the revision of their record."""
+        stored = self._client.get(self._paths.held(self._resource))
+        return (load(HeldParts, stored.value), stored.mod_revision) if stored else (HeldParts(), 0)
+
     def history(self, roots: Collection[str], revision: int) -> Entries | None:
         """Read subtrees as they were at a revision; None if the store does not have that revision."""
         with suppress(OutOfRange):
@@ -83,6 +90,15 @@ class LastGoodStore:
                 answers = read_all(self._client, subtree_reads(roots, with_roots=False, revision=revision))
             return entries_of(answers)
         return None
+
+    def has_value_of(self, key: str, entry: Entry | None, revision: int) -> bool:
+        """Whether a key has the value of that put, as after a pipeline's next run. 0 is a deletion."""
+        if entry is None or not revision:
+            return entry is None and not revision
+        if entry.mod_revision <= revision:
+            return True
+        earlier = (self.history([key], revision) or {}).get(key)
+        return earlier is not None and earlier.value == entry.value
 
     def read_entries(
         self, version: Version, present: Entries, running: Entries | None = None
@@ -115,7 +131,17 @@ class LastGoodStore:
                 entries is not None and subtree.version(entries).has_same_lasting_keys(version)
             ):
                 return entries
-        return None
+        return self._with_earlier_keys(version) if version.in_store else None
+
+    def _with_earlier_keys(self, version: Version) -> Entries | None:
+        """Put a version with held parts together from the history, for a user who may not read the copies."""
+        root = root_of(version.subtree)
+        entries = dict(self.history([root], version.revision) or {})
+        for key, revision in (version.earlier_keys or {}).items():
+            entries.pop(key, None)
+            if revision and (entry := (self.history([key], revision) or {}).get(key)):
+                entries[key] = entry
+        return entries if _is_version(entries, version) else None
 
     def _find_with_trigger(self, version: Version, running: Entries | None) -> Entries | None:
         """Return the keys of a version whose name covers only its trigger.

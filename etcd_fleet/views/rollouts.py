@@ -8,10 +8,11 @@ from dataclasses import asdict
 from typing import Any
 
 from etcd_common.display.streams import Styled, joined, styled
-from etcd_fleet.operator.status import GroupView, hosts_by_version
+from etcd_fleet.operator.held import advice_about
+from etcd_fleet.operator.status import GroupView, all_held, hosts_by_version
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change
+from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, HeldPart
 from etcd_fleet.views.hosts import age, fleet_document, summary, table
 
 _COLOURS: dict[str, str] = {
@@ -45,6 +46,10 @@ def group_lines(view: GroupView) -> Iterator[str | Styled]:
         )
     for warning in view.warnings:
         yield joined("", [styled("warning", fg="yellow"), f"  {warning}"])
+    for resource, part in all_held(view.group):
+        yield ""
+        yield joined("", [styled("held", fg="red"), f"     {resource} #{part.rollout}: {part}"])
+        yield f"next     {advice_for(view.program, advice_about(view.group, resource, part))}"
     for rollout in view.rollouts:
         yield ""
         yield from _rollout_lines(rollout, view)
@@ -73,6 +78,11 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
     if len(rollout.changes) > 1:
         yield from map(change_line, rollout.changes)
     lists: dict[str, Sequence[str]] = {
+        "cause": [rollout.cause]
+        if rollout.is_open and rollout.cause.partition(": ")[2] not in rollout.reason
+        else (),
+        "held": [part.name for part in rollout.blamed],
+        "at once": [f"by {rollout.rushed_by}"] if rollout.rushed_by else (),
         "author": _authors(rollout),
         "note": _notes(rollout) if len(rollout.changes) <= 1 else (),
         "keys": _changed_inputs(rollout),
@@ -163,7 +173,9 @@ def _history_row(rollout: Progress) -> list[str]:
         _first_of(revisions, MOST_CHANGES, ","),
         _first_of(_changed_inputs(rollout), MOST_CHANGES),
         ", ".join(_authors(rollout)),
-        "; ".join(_notes(rollout)),
+        "; ".join(
+            _notes(rollout) + [f"sent to all hosts at once by {rollout.rushed_by}"] * bool(rollout.rushed_by)
+        ),
         ", ".join(rollout.exposed),
     ]
 
@@ -180,12 +192,23 @@ def _fields_of(record: object, names: str) -> dict[str, Any]:
 
 def rollout_document(rollout: Progress) -> dict[str, Any]:
     """Return a rollout for ``--json``, without the coordinator's bookkeeping."""
-    return _fields_of(rollout, _PUBLIC_FIELDS) | {"changes": list(map(asdict, rollout.changes))}
+    remarks = {name: text for name, text in _fields_of(rollout, "cause rushed_by").items() if text}
+    return _fields_of(rollout, _PUBLIC_FIELDS) | remarks | {"changes": list(map(asdict, rollout.changes))}
+
+
+def _held_document(resource: str, part: HeldPart, advice: str) -> dict[str, Any]:
+    """Return a held part for ``--json``."""
+    return {"resource": resource, **_fields_of(part, "name state keys authors cause rollout"), "next": advice}
 
 
 def group_document(view: GroupView) -> dict[str, Any]:
     """Return what ``rollout status --json`` prints."""
     group = view.group
+    held = [
+        _held_document(resource, part, advice_for(view.program, advice_about(group, resource, part)))
+        for resource, part in all_held(group)
+    ]
+    held += [_held_document(each.resource, part, each.next) for each in view.rollouts for part in each.blamed]
     return {
         "group": group.paths.group,
         "state": view.state,
@@ -205,6 +228,7 @@ def group_document(view: GroupView) -> dict[str, Any]:
             rollout_document(rollout) | {"versions": hosts_by_version(group, rollout.resource)}
             for rollout in view.rollouts
         ],
+        **({"held": held} if held else {}),
         "warnings": view.warnings,
         "hosts": fleet_document(view.hosts)["hosts"],
     }

@@ -8,13 +8,14 @@ import math
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from etcd_agent.errors import CheckError, StoreError
+from etcd_agent.errors import CheckError, ProbeError, StoreError
 from etcd_agent.model import settings
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.gate import ApplyKind, HostFiles
 from etcd_agent.model.results import (
     APPLIED,
     HELD,
+    PLANNED,
     ROLLED_BACK,
     UNCHANGED,
     WAITING,
@@ -109,7 +110,16 @@ class Host:
         """As SIGHUP with another resource file."""
         policy = self.world.settings_of(self)
         layers = ("", *self.world.shared_layers(self.name), f"/hosts/{self.name}")
-        app = settings.Resource("app", "", "", self.keys, (), layers=layers, requires=self.world.requires)
+        app = settings.Resource(
+            "app",
+            "",
+            "",
+            self.keys,
+            (),
+            layers=layers,
+            requires=self.world.requires,
+            parts=self.world.parts_in(layers),
+        )
         second = settings.Resource("second", "", "", ("/app",), (), rollout=policy)
         both = (replace(app, rollout=replace(policy, urgent=urgent)), second)
         self.config = settings.AgentConfig(
@@ -289,12 +299,20 @@ class Host:
         self.in_force = self.in_force | {name} if is_in_force else self.in_force - {name}
         if isinstance(result, StoreError) or getattr(result, "kind", "") == WRITTEN:
             self.wake(name)
+        elif isinstance(result, ProbeError):
+            self.due_at[name] = min(self.due_at[name], self.world.now + result.pause_s)
 
     def _apply(self, step):
         name, disk, snapshot = step.resource.name, self.disks[step.resource.name], step.snapshot
         is_gated = step.kind not in (ApplyKind.FIRST_FILES, ApplyKind.URGENT)
         if snapshot is None:
             return PassOutcome(WRITTEN if disk.target else UNCHANGED, 0)
+        if step.is_dry_run:
+            files = render(
+                name, self.name, "", {key: each.value.decode() for key, each in snapshot.entries.items()}
+            )
+            refusal = CheckError("invalid") if has(files, "invalid") else self.world.probe(self, files)
+            return refusal or PassOutcome(PLANNED, snapshot.revision)
         if self.world.now >= disk.crashes_at and disk.target is None:
             return self._roll_back_late(name, snapshot.revision)
         keys = {key: entry.value.decode() for key, entry in snapshot.entries.items()}
@@ -314,11 +332,20 @@ class Host:
             return PassOutcome(HELD, snapshot.revision, error="unhealthy", verdict=Verdict.SUSPECT)
         if has(files, "invalid"):
             return CheckError("invalid")
+        records, failing = self.member.tracked[name].records, self.world.failing(disk.files)
+        if step.kind is ApplyKind.CHANGE:
+            records.note_failing(failing)
+            if (error := self.world.probe(self, files)) and not self._is_forced(name, error.targets):
+                turn = None if records.status.waits_for else (yield from self._acquire(name, 0, claims=False))
+                return turn or error
         if is_gated and (refusal := (yield from self._acquire(name, snapshot.revision))):
             return refusal
         disk.target, disk.files = content, files
         self.world.ran(self, name, files)
         yield
+        if (repaired := failing - self.world.failing(files)) and not has(files, "bad"):
+            records.note_repaired(repaired)
+            self.tick_at = 0.0
         while is_gated and (rest_s := self.member.bake(name, STEP_S)) != 0:
             if rest_s is None or self._has_newer_urgent_keys(step):
                 return PassOutcome(WRITTEN, snapshot.revision)
@@ -333,13 +360,19 @@ class Host:
             if disk.files:
                 self.world.ran(self, name, disk.files)
             verdict = Verdict.SUSPECT if disk.old_files_fail else None
-            return PassOutcome(ROLLED_BACK, snapshot.revision, error="unhealthy", verdict=verdict)
+            return PassOutcome(
+                ROLLED_BACK, snapshot.revision, error="unhealthy", verdict=verdict
+            ).with_findings(failing_checks=self.world.failing_checks(files))
         if not has(files, "late"):
             disk.crashes_at = math.inf
         elif disk.crashes_at == math.inf and disk.current:
             disk.before_crash, disk.crashes_at = disk.current, self.world.now + self.world.crash_after_s
         disk.current, disk.held = content, ()
         return PassOutcome(APPLIED, snapshot.revision).with_findings(service=service)
+
+    def _is_forced(self, name, targets):
+        with suppress(EtcdError):
+            return self.member.is_forced(name, targets)
 
     def _with_urgent_keys(self, resource, old):
         """The files that a rollback writes."""
@@ -365,7 +398,7 @@ class Host:
         self.world.ran(self, name, disk.files)
         return PassOutcome(ROLLED_BACK, revision, error="crashed", is_late=True)
 
-    def _acquire(self, name, revision):
+    def _acquire(self, name, revision, claims=True):
         tracked = self.member.tracked[name]
         tracked.is_pass_waiting = True
         try:
@@ -374,12 +407,12 @@ class Host:
                 if not (tracked.records.attempt or tracked.records.current_grant):
                     yield
             had_slot = self.holds_slot
-            notice = self.member.claim(name, revision)
+            notice = self.member.claim(name, revision) if claims else self.member.notice_for(name)
         except EtcdError as error:
             return StoreError(str(error))
         finally:
             tracked.is_pass_waiting = False
-        if notice is None and not had_slot:
+        if claims and notice is None and not had_slot:
             self.world.began(self)
         return None if notice is None else PassOutcome(WAITING, revision, detail=notice.text)
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 
-STAGED = ("a", "b", "site")
+STAGED = ("a", "b", "c", "site")
 DELAY_S = 25.0
 """A host or a coordinator may act so late on what it has seen."""
 
@@ -32,6 +32,7 @@ def render(resource, host, template, keys):
         "b": keys.get(f"{environment_of(host)}/app/b", keys.get("/app/b")),
         "site": site,
         "leader": keys.get("/app/leader"),
+        "c": keys.get("/app/c"),
         "weight": keys.get("/app/weight"),
         "servers": sorted(key for key in keys if key.startswith(f"/app/servers/{site}/")),
         "services": sorted(key for key in keys if key.startswith("/services/")),

@@ -96,6 +96,19 @@ class World:
         """Whether the service fails for a cause that no staged value has a part in."""
         return False
 
+    def parts_in(self, layers):
+        return ()
+
+    def probe(self, host, files):
+        """The error of the probe of these files, if any."""
+
+    def failing(self, files):
+        """The parts whose servers have died."""
+        return set()
+
+    def failing_checks(self, files):
+        return ()
+
     def unique(self, kind):
         self.count += 1
         return f"{kind} {self.count}"

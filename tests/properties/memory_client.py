@@ -158,8 +158,8 @@ class MemoryClient:
         """Like etcd, it has no log of authors."""
         raise Unsupported("not found")
 
-    def range(self, start, end=None):
-        return self.txn(success=[ops.get(start, end)]).responses[0]
+    def range(self, start, end=None, **options):
+        return self.txn(success=[ops.get(start, end, **options)]).responses[0]
 
     def get(self, key):
         return next(iter(self.range(key).kvs), None)

@@ -8,7 +8,7 @@ import pytest
 
 from etcd_agent.model import definitions, version
 from etcd_agent.rollout.coordinator import driver
-from etcd_agent.rollout.coordinator.rules import extra_canary, failures, undo
+from etcd_agent.rollout.coordinator.rules import advice, extra_canary, failures, held_parts, repairs, undo
 from etcd_agent.rollout.coordinator.rules.admission import Admission
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.slots import assignments_of
@@ -18,7 +18,7 @@ from etcd_agent.rollout.host.quiet import StatusPace
 from etcd_fleet.protocol.subtrees import split_urgent
 from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
-from tests.properties import fleet_host, fleet_programs
+from tests.properties import fleet_host, fleet_parts, fleet_programs
 from tests.properties.fleet_failures import simulate_failures
 from tests.properties.fleet_team import simulate_team
 from tests.properties.fleet_world import simulate
@@ -124,3 +124,27 @@ def test_each_rule_about_programs_is_missed(owner, rule, answer, story, finding,
     with pytest.raises(AssertionError, match=finding):
         for seed in range(10):
             getattr(fleet_programs, story)(seed)
+
+
+@pytest.mark.parametrize("seed", range(SEEDS // 12))
+@pytest.mark.parametrize("story", fleet_parts.STORIES)
+def test_parts_and_repairs(story, seed):
+    story(seed)
+
+
+@pytest.mark.parametrize(
+    ("owner", "rule", "answer", "story", "finding"),
+    [
+        (held_parts, "is_overtaken", False, "only_the_wrong_parts_wait", "waits behind|has returned"),
+        (held_parts, "testers", {}, "only_the_wrong_parts_wait", "hold does not end"),
+        (held_parts, "_just_rolled_back", (), "a_mistake_takes_no_change_along", "harm twice"),
+        (advice, "_suspects", (), "the_advice_spares_other_changes", "takes back another"),
+        (repairs, "repaired_names", set(), "a_repair_does_not_queue", "repair queues"),
+        (repairs, "_next_to_try", [], "the_next_host_tries", "cut off"),
+    ],
+)
+def test_each_rule_about_parts_is_missed(owner, rule, answer, story, finding, monkeypatch):
+    monkeypatch.setattr(owner, rule, lambda *_: answer)
+    with pytest.raises(AssertionError, match=finding):
+        for seed in range(30):
+            getattr(fleet_parts, story)(seed)

@@ -13,8 +13,9 @@ from typing import NamedTuple
 from etcd_agent.model.version import HostVersion
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.entries import Entries, differing_keys, revisions_of
+from etcd_fleet.protocol.parts import keys_by_part
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Guidance
+from etcd_fleet.protocol.records import Guidance, PartPattern
 
 _STEADY_WRITES = 3
 """A key is *steady* after so many writes, each before the former value has reached all hosts."""
@@ -92,12 +93,19 @@ class Intake:
                 return True
             self._has_taken_correction = True
             return False
+        if self.guidance.blamed:  # Those parts stay back, so the other parts need not.
+            return False
         # A steady writer may correct its own failure, but must not send out another writer's again.
         if occasional or (phase != RolloutPhase.PAUSED and set(carried) <= set(written)):
             return False
         rests_at = min(self._writes[key].last_at for key in written) + _REST_S
         self.looks_again_at = rests_at if now < rests_at else math.inf
         return now < rests_at
+
+    def busy_parts(self, keys: Collection[str], patterns: tuple[PartPattern, ...]) -> tuple[str, ...]:
+        """Return the parts with both steady and other keys among these. No hold of them would last."""
+        by_part = keys_by_part(keys, patterns) if patterns else {}
+        return tuple(name for name, own in by_part.items() if 0 < len(self._without_steady(own)) < len(own))
 
     def _without_steady(self, keys: Collection[str]) -> set[str]:
         return {key for key in keys if key not in self._writes or self._writes[key].times < _STEADY_WRITES}

@@ -11,12 +11,14 @@ from etcd_agent.model.gate import HostFiles
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
+from etcd_agent.rollout.host.held import Holds
 from etcd_agent.rollout.host.version_file import VersionFile
 from etcd_agent.store.apis import is_of_v2, is_same_cluster
 from etcd_fleet.protocol.codes import ApplyKind
-from etcd_fleet.protocol.entries import Entries, Entry, in_subtree, revisions_of
+from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, in_subtree, revisions_of
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.subtrees import KeySubtree, overlap, root_of, subtree_of
+from etcd_fleet.protocol.records import MOST_CHANGES, Version
+from etcd_fleet.protocol.subtrees import KeySubtree, overlap, root_of, subtree_of, within
 from etcd_fleet.protocol.template_names import templates_root
 from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
@@ -29,8 +31,11 @@ class KnownVersions:
     # ``begin_pass`` sets these.
     newest: HostVersion
     """The newest keys with the deployed templates."""
+    taken: HostVersion
+    """The store's keys that the host goes by. They are older than ``newest`` while a rollout is pinned."""
+    _taken_with_urgent_keys: HostVersion
     named: HostVersion
-    """The version that the host's status names. It is older than ``newest`` while a rollout is pinned."""
+    """The version that the host's status names: ``taken`` without the changes of held parts."""
     present: HostVersion
     """The named version with the newest urgent keys."""
     saved: VersionFile
@@ -38,6 +43,9 @@ class KnownVersions:
 
     def __init__(self, store: LastGoodStore, open_file: Callable[[Resource], VersionFile]) -> None:
         self.store = store
+        self.holds = Holds(store)
+        self.may_copy = True
+        """The host may copy the last good keys. With a held part, the history does not have those."""
         self.files = HostFiles()
         self.good: HostVersion | None = None
         """The last good version with the present urgent keys; None if there is none, or if it is gone."""
@@ -70,11 +78,11 @@ class KnownVersions:
 
     def take_newest(self) -> None:
         """Make the newest keys the present version."""
-        self.named = self.present = self.newest
+        self.taken = self._taken_with_urgent_keys = self.newest
 
     def take_up_to(self, revision: int) -> None:
         """Take no staged key that was written after this revision, unless the host has named it already."""
-        newest, named, present = self.newest, self.named, self.present
+        newest, named, present = self.newest, self.taken, self._taken_with_urgent_keys
         if revision > named.revision:
             entries = (
                 None if is_of_v2(self._snapshot) else self.store.history(newest.resource.ranges, revision)
@@ -83,8 +91,10 @@ class KnownVersions:
                 self.take_newest()
                 return
             named = present = replace(newest, entries=entries, revision=revision, seen=revisions_of(entries))
-        self.present = self.with_present_urgent_keys(replace(present, resource=newest.resource))
-        self.named = named
+        self._taken_with_urgent_keys = self.with_present_urgent_keys(
+            replace(present, resource=newest.resource)
+        )
+        self.taken = named
 
     def take_pinned(self, rollout: Progress) -> list[str] | None:
         """Name the version of a pinned rollout. Returns the keys that were written at least twice since.
@@ -104,10 +114,37 @@ class KnownVersions:
         )
         if entries is None or between is None:
             return None
-        self.named = self.present = replace(
+        self.taken = self._taken_with_urgent_keys = replace(
             newest, entries=entries, revision=revision, seen=revisions_of(entries)
         )
         return [key for key in later if key in between and between[key].mod_revision > revision]
+
+    @property
+    def has_parts(self) -> bool:
+        """Whether the host can hold back single parts of the resource."""
+        return bool(self.newest.resource.parts) and self.may_copy and not is_of_v2(self._snapshot)
+
+    def leave_out_held_parts(self) -> Mapping[str, Version]:
+        """Make the present version from the keys that were taken. Returns the names for the status."""
+        taken, holds = self.taken, self.holds
+        if self.has_parts:
+            holds.update(taken, self.saved.current)
+        elif holds.revision:
+            holds = self.holds = Holds(self.store)
+        self.named = self.present = holds.applied_to(taken)
+        if self._taken_with_urgent_keys is not taken:
+            self.present = holds.applied_to(self._taken_with_urgent_keys)
+        if not holds.revision:
+            return taken.subtrees
+        in_store = {root_of(subtree_id): version.name for subtree_id, version in taken.subtrees.items()}
+        revisions, names = revisions_of(self.named.entries), {}
+        held = {key: revisions.get(key, 0) for key in differing_keys(revisions, taken.seen)[:MOST_CHANGES]}
+        for subtree_id, version in self.named.subtrees.items():
+            root = root_of(subtree_id)
+            if in_store[root] != version.name:
+                version = replace(version, in_store=in_store[root], earlier_keys=within(held, [root]))
+            names[subtree_id] = replace(version, held=holds.revision)
+        return names
 
     def see_files(self, files: HostFiles) -> None:
         """Note what is on the disk, and which version that is if the files have changed."""
@@ -229,7 +266,9 @@ class KnownVersions:
         keys = self._read_good_keys(resource, state, running)
         if keys is None:
             return None
-        good = HostVersion(resource, template, keys.entries, keys.revision, seen=revisions_of(keys.entries))
+        has_held_parts = self.holds.parts or any(each[0].in_store for each in state.last_good.values())
+        seen = self._stored_at(resource, keys) if has_held_parts else revisions_of(keys.entries)
+        good = HostVersion(resource, template, keys.entries, keys.revision, seen=seen)
         if (
             running
             and running.template == template
@@ -241,6 +280,14 @@ class KnownVersions:
         if rollout.is_open and rollout.is_cut and (good.has_urgent_keys or self.newest.has_urgent_keys):
             rollout = self.store.read_whole_rollout()
         return self.with_present_urgent_keys(good, rollout if rollout.is_open else None)
+
+    def _stored_at(self, resource: Resource, good: KeysAt) -> Revisions:
+        """Return the keys that the store had beside last good keys that lack the changes of held parts."""
+        if (stored := self.store.history(resource.ranges, good.revision)) is not None:
+            return revisions_of(stored)
+        deleted = {key for part in self.holds.parts for key in part.deleted}
+        seen = {key: entry.mod_revision for key, entry in good.entries.items() if key not in deleted}
+        return seen | {key: at for key, at in self.newest.seen.items() if at <= good.revision}
 
     def _read_good_keys(
         self, resource: Resource, state: ResourceState, running: HostVersion | None
@@ -332,7 +379,7 @@ class KnownVersions:
             names.update(self._good_names)  # The same values of other revisions would have other names.
         return names
 
-    def inputs_for(self, version: HostVersion) -> tuple[Resource, Snapshot]:
+    def inputs_for(self, version: HostVersion, *, is_untested: bool = False) -> tuple[Resource, Snapshot]:
         """Return the resource and the keys with which a step applies the version.
 
         Checks, reload and health test are the present ones. Schemas may have changed since an earlier
@@ -343,5 +390,7 @@ class KnownVersions:
             return resource, snapshot
         if version.template != self.present.template:
             resource = self.saved.resource_with(version.template, resource) or version.resource
-        checked = version.entries.keys() - (() if version is self.present else version.staged.keys())
+        checked = version.entries.keys() - (
+            () if is_untested or version is self.present else version.staged.keys()
+        )
         return resource, snapshot.with_entries(version.entries, checked=checked)

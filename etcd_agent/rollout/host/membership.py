@@ -135,6 +135,7 @@ class Membership:
         self._must_write_all = True
         for tracked in self.tracked.values():
             tracked.publisher.forget_copies()
+            tracked.versions.holds.invalidate()
             tracked.reconciler.base_finder.invalidate()
 
     def notice(self, name: str) -> None:
@@ -148,6 +149,7 @@ class Membership:
         """Prepare a pass, and return the reconciler whose ``run_pass`` yields its steps."""
         tracked = self.tracked[resource.name]
         tracked.begin_pass(resource, has_keys=has_keys)
+        tracked.versions.may_copy = self._may_copy and self._may_keep_values(resource)
         tracked.reconciler.unmet_requirements = self._unmet_requirements(resource)
         return tracked.reconciler
 

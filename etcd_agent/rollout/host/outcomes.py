@@ -5,7 +5,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from etcd_agent.errors import AgentError, HealthError, ProbeError, ReloadError, ReplacedStoreError, StoreError
+from etcd_agent.errors import (
+    AgentError,
+    CheckError,
+    GuardError,
+    HealthError,
+    ProbeError,
+    ReloadError,
+    RenderError,
+    ReplacedStoreError,
+    SchemaError,
+    StoreError,
+)
 from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, WRITTEN, OutcomeKind, PassOutcome
 from etcd_agent.model.settings import Resource
@@ -37,6 +48,12 @@ def is_change_blamed(result: PassResult) -> bool:
         return result.kind == ROLLED_BACK and not result.blameless
     # Not their subclasses: after a busy service or a reload without effect, the old files are still in force.
     return type(result) in (ReloadError, HealthError)
+
+
+def is_refusal(result: PassResult) -> bool:
+    """Whether the keys were refused before any file changed, so that a dry run can test them again."""
+    is_of_keys = isinstance(result, RenderError | SchemaError | GuardError | CheckError)
+    return is_of_keys and not isinstance(result, ReplacedStoreError)
 
 
 def has_service_ended(result: PassResult) -> bool:

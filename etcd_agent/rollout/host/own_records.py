@@ -15,6 +15,7 @@ from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, PassOutcome
 from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
+from etcd_agent.rollout.host.blame import puts_of, untouched_parts
 from etcd_agent.rollout.host.outcomes import (
     failure_text,
     has_kind,
@@ -32,11 +33,12 @@ from etcd_fleet.protocol.entries import (
     values_of,
 )
 from etcd_fleet.protocol.records import (
-    Change,
     Exposure,
     Grant,
+    HeldPart,
     HostFailure,
     HostStatus,
+    PartPattern,
     Version,
 )
 from etcd_fleet.protocol.subtrees import KeySubtree, root_of, subtree_of, version_name
@@ -81,6 +83,8 @@ class OwnRecords:
         self._wall = wall
         self._last_rendered: HostVersion | None = None
         self._last_rendered_hash = ""
+        self._present: HostVersion | None = None
+        self._names: Mapping[str, Version] = {}
 
     # --- requests and grants ---
 
@@ -106,7 +110,7 @@ class OwnRecords:
 
     def ask(self, kind: ApplyKind) -> None:
         """Request a grant for a step of this kind. The same request again keeps its ticket."""
-        self.status = replace(self.status, error="")
+        self.status = replace(self.status, error="", blamed=())
         self._move(HostState.READY, kind)
 
     def ask_again(self) -> None:
@@ -135,7 +139,13 @@ class OwnRecords:
         if new_ticket or (is_other_request and self.attempt is None):
             ticket += 1
         self.status = replace(
-            status, state=state, request=request, ticket=ticket, waits_for=(), is_refusal_old=False
+            status,
+            state=state,
+            request=request,
+            ticket=ticket,
+            waits_for=(),
+            is_refusal_old=False,
+            is_login_rejected=False,
         )
 
     # --- attempts ---
@@ -166,7 +176,7 @@ class OwnRecords:
             self.unwritten_failure = self._failure_of(attempt, result, resource)
         if self.exposure is None or attempt.kind is not ApplyKind.CHANGE:
             return
-        if is_healthy(result):
+        if is_healthy(result) or self._unrelated_failures(result, attempt.status):
             self.exposure = replace(self.exposure, is_baking=False, has_baked=True)
         elif isinstance(result, PassOutcome):  # A stopped service, say, leaves the bake to be repeated.
             self.exposure = replace(self.exposure, is_baking=result.kind != ROLLED_BACK)
@@ -178,6 +188,14 @@ class OwnRecords:
         )
         self.unwritten_failure = replace(self._failure_of(attempt, result, resource), is_late=True)
         self._has_tried = True
+
+    def _unrelated_failures(self, result: PassResult, status: HostStatus) -> tuple[str, ...]:
+        """Return the parts that go on failing, if the change touches none of them and all else is well."""
+        if not isinstance(result, PassOutcome) or not result.findings.unhealthy or self._present is None:
+            return ()
+        failing = result.findings.failing_checks
+        is_unrelated = untouched_parts(self._present, status.keys).issuperset(failing)
+        return failing if is_unrelated and is_healthy(result.with_findings(service="")) else ()
 
     def note_old_files_fail(self) -> None:
         """Add to a new failure that the service fails with the old value too, unless no retry is left."""
@@ -217,11 +235,20 @@ class OwnRecords:
 
     # --- the present version ---
 
-    def begin_pass(self, present: HostVersion, *, is_v2: bool, has_deferred: bool = False) -> None:
+    def begin_pass(
+        self,
+        present: HostVersion,
+        names: Mapping[str, Version] | None = None,
+        *,
+        is_v2: bool,
+        has_deferred: bool = False,
+    ) -> None:
         """Become PENDING for the present version if its staged keys, templates or subtrees are new.
 
         A change of urgent keys alone is named only when the pass ends, so the host keeps state and ticket.
+        ``names``: its subtrees, with what tells of held parts.
         """
+        self._present, self._names = present, names or present.subtrees
         status = self.status = replace(self.status, is_v2=is_v2, policy=present.resource.rollout)
         change = version_name(revisions_of(present.staged))
         is_same = (
@@ -231,9 +258,11 @@ class OwnRecords:
         )
         is_store_restored = any(version.revision > present.revision for version in status.subtrees.values())
         if is_same and not is_store_restored:
+            if any(version.held != status.held_revision for version in self._names.values()):
+                self._name_subtrees()  # No grant comes before the coordinator has seen this.
             return
         self.is_retry_due = False
-        self._name_subtrees(present)
+        self._name_subtrees()
         self.status = replace(
             self.status,
             change=change,
@@ -243,17 +272,19 @@ class OwnRecords:
             has_deferred=has_deferred,
             failing=None,
             repaired=(),
+            blamed=(),
         )
         self.withdraw_request(new_ticket=self.attempt is None)
 
-    def _name_subtrees(self, present: HostVersion) -> None:
+    def _name_subtrees(self) -> None:
         """Put the present versions into the status. An unchanged one keeps its revision, to spare a write."""
         subtrees = {}
         # A subtree's id changes with its first and its last leased key.
         earlier = {root_of(subtree_id): version for subtree_id, version in self.status.subtrees.items()}
-        for subtree_id, new in present.subtrees.items():
+        for subtree_id, new in self._names.items():
             old = earlier.get(root_of(subtree_id), Version())
-            if old.has_same_keys(new) and old.revision <= new.revision:
+            has_same_holds = (old.held, old.in_store) == (new.held, new.in_store)
+            if old.has_same_keys(new) and has_same_holds and old.revision <= new.revision:
                 subtrees[subtree_id] = old
             else:
                 subtrees[subtree_id] = replace(
@@ -269,7 +300,7 @@ class OwnRecords:
             shadowed = _shadowed_roots(present, keys)
             keys = _without_overridden_writes(keys, baseline, present)
         self.status = replace(
-            self.status, keys=tuple(keys), changes=_puts_of(present, keys), shadowed=shadowed
+            self.status, keys=tuple(keys), changes=puts_of(present, keys), shadowed=shadowed
         )
 
     def note_rendered(self, present: HostVersion, files_hash: str) -> None:
@@ -292,7 +323,7 @@ class OwnRecords:
 
     def conclude(self, present: HostVersion, kind: ApplyKind, result: PassResult) -> None:
         """Set the state in which a pass leaves the present version. While that waits, the state stays."""
-        self._name_subtrees(present)
+        self._name_subtrees()
         error = failure_text(result, present.resource)
         if isinstance(result, StoreError):  # That says nothing about the version.
             self.withdraw_request()
@@ -300,11 +331,14 @@ class OwnRecords:
             self._move(HostState.REFUSED, kind)
             self.status = replace(self.status, is_refusal_old=has_kind(result, HELD) and not self._has_tried)
             if isinstance(result, ProbeError):
-                self.status = replace(self.status, waits_for=result.targets)
+                self.status = replace(
+                    self.status, waits_for=result.targets, is_login_rejected=result.is_rejected
+                )
         elif isinstance(result, PassOutcome) and result.kind != WAITING:
-            error = result.findings.service
+            unrelated = self._unrelated_failures(result, self.status)
+            error = "" if unrelated else result.findings.service
             self._move(HostState.DONE)
-            self.status = replace(self.status, is_down=bool(error))
+            self.status = replace(self.status, is_down=bool(error), unhealthy_parts=unrelated)
         if self.status.state in (HostState.DONE, HostState.REFUSED):
             self.is_retry_due = False
         self.status = legacy.with_applied_in_subtrees(replace(self.status, error=error))
@@ -321,8 +355,23 @@ class OwnRecords:
         self.status = replace(self.status, applied=names, applied_revision=revision)
 
     def note_failing(self, names: Collection[str]) -> None:
-        """Say which health checks and targets fail without the present version."""
-        self.status = replace(self.status, failing=tuple(sorted(names)))
+        """Say which health checks and targets fail without the present version, and may be cured by it."""
+        untouched = untouched_parts(self._present, self.status.keys) if names and self._present else set()
+        self.status = replace(self.status, failing=tuple(sorted(set(names) - untouched)))
+
+    def note_parts(self, patterns: tuple[PartPattern, ...], released: Collection[str]) -> None:
+        """Say which parts the resource has, and which holds are to end."""
+        if (patterns, set(released)) != (self.status.patterns, set(self.status.released)):
+            self.status = replace(self.status, patterns=patterns, released=tuple(sorted(released)))
+
+    def note_busy_parts(self, names: tuple[str, ...]) -> None:
+        """Say which changed parts also have a steady writer."""
+        if names != self.status.busy_parts:
+            self.status = replace(self.status, busy_parts=names)
+
+    def note_blamed(self, parts: tuple[HeldPart, ...]) -> None:
+        """Say for which parts the host refuses the present version."""
+        self.status = replace(self.status, blamed=parts)
 
     def note_repaired(self, names: Collection[str]) -> None:
         """Say what the running attempt has made work, unless newer keys have come since its start."""
@@ -345,15 +394,6 @@ class OwnRecords:
         """Say that later statuses may come late."""
         self.status = replace(self.status, is_quiet=True)
         self.note_stale(self.status.is_stale)
-
-
-def _puts_of(present: HostVersion, changed_keys: Sequence[str]) -> tuple[Change, ...]:
-    """Return the writes that gave these keys their values, oldest first."""
-    by_revision: dict[int, list[str]] = {}
-    for key in changed_keys:
-        if key in present.entries:
-            by_revision.setdefault(present.entries[key].mod_revision, []).append(key)
-    return tuple(Change(revision, tuple(keys)) for revision, keys in sorted(by_revision.items()))
 
 
 def _shadowed_roots(present: HostVersion, changed_keys: Sequence[str]) -> tuple[str, ...]:

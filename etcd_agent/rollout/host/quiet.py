@@ -31,7 +31,7 @@ class News(enum.Enum):
 
 def news_in(status: HostStatus, written: HostStatus, *, has_other_files: bool, is_in_pass: bool) -> News:
     """Compare a status with the written status."""
-    if status.subtrees.keys() != written.subtrees.keys():
+    if status.subtrees.keys() != written.subtrees.keys() or _holds(status) != _holds(written):
         return News.IMPORTANT
     pairs = [(version, written.subtrees[name]) for name, version in status.subtrees.items()]
     if has_other_files and any(new.unleased != old.unleased for new, old in pairs):
@@ -41,13 +41,20 @@ def news_in(status: HostStatus, written: HostStatus, *, has_other_files: bool, i
             new.since != old.since for new, old in pairs
         ):
             return News.IMPORTANT
-        is_routine = has_other_files or any(new.unleased != old.unleased for new, old in pairs)
+        is_routine = has_other_files or any(
+            (new.unleased, new.in_store) != (old.unleased, old.in_store) for new, old in pairs
+        )
         return News.ROUTINE if is_routine else News.NONE
     if written.state != HostState.DONE or status.is_v2 or _condition(status) != _condition(written):
         return News.IMPORTANT
     if status.state == HostState.PENDING and is_in_pass:
         return News.UNDECIDED
     return News.ROUTINE if status.state == HostState.DONE else News.IMPORTANT
+
+
+def _holds(status: HostStatus) -> tuple[object, ...]:
+    """Return what the status says about held and failing parts."""
+    return status.held_revision, status.released, status.unhealthy_parts
 
 
 def _condition(status: HostStatus) -> tuple[object, ...]:

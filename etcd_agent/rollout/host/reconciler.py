@@ -26,6 +26,8 @@ from etcd_agent.rollout.host.outcomes import (
     store_error,
 )
 from etcd_agent.rollout.host.own_records import OwnRecords
+from etcd_agent.rollout.host.parts import HostParts
+from etcd_agent.rollout.host.present import choose_present
 from etcd_agent.rollout.host.steps import StepRunner, Steps
 from etcd_agent.store.apis import is_of_v2
 from etcd_client import EtcdError
@@ -46,6 +48,7 @@ class Reconciler:
         self.runner = StepRunner(records, versions, clock)
         self.base_finder = BaseFinder(records, versions)
         self.intake = Intake()
+        self.parts = HostParts(records, versions, self.intake, clock)
         self._clock = clock
         self.unmet_requirements: dict[str, bool] = {}
         """The required resources that lack their present version, each with its ``is_at_base``."""
@@ -72,8 +75,12 @@ class Reconciler:
             return (yield from self.runner.finish_pending_work(resource))
         try:
             self._versions.begin_pass(resource, snapshot, observe())
-            self._choose_present(is_v2=is_of_v2(snapshot))
+            choose_present(
+                self._records, self._versions, self.intake, self._clock(), is_v2=is_of_v2(snapshot)
+            )
+            before = self._records.status
             result = yield from self._reconcile(force)
+            result = yield from self.parts.end_pass(result, before)
         except EtcdError as error:
             result = store_error(error, resource)
         except AgentError as error:
@@ -84,34 +91,6 @@ class Reconciler:
             return result
         yield from self.runner.finish_pending_work(resource)
         return result
-
-    def _choose_present(self, *, is_v2: bool) -> None:
-        """Make the newest keys the present version, or those of a pinned rollout, and name that version."""
-        records, versions, intake = self._records, self._versions, self.intake
-        is_open = intake.guidance.up_to or records.status.state != HostState.DONE
-        intake.count_writes(versions.newest, records.status.keys if is_open else (), self._clock())
-        has_named = records.status.state != HostState.STARTING
-        had_deferred = has_named and versions.named is not versions.present
-        carried = records.status.keys if has_named else self._resume_pinned_rollout()
-        if carried is not None and intake.defers(versions.named, versions.newest, carried, self._clock()):
-            versions.take_up_to(intake.guidance.up_to)
-        else:
-            versions.take_newest()
-        records.begin_pass(versions.named, is_v2=is_v2, has_deferred=had_deferred)
-
-    def _resume_pinned_rollout(self) -> tuple[str, ...] | None:
-        """Return the keys of a pinned rollout that has stopped, if any, and take up its version.
-
-        A starting agent would otherwise name a steady writer's keys, and so send a failed value out again.
-        """
-        rollout = self._versions.store.read_whole_rollout()
-        if not rollout.defers_writes or (rollout.is_running and not rollout.is_undone):
-            return None
-        steady = self._versions.take_pinned(rollout)
-        if steady is None:
-            return None
-        self.intake.resume(rollout, self._versions.named, steady, self._clock())
-        return rollout.keys
 
     def _reconcile(self, force: bool) -> Steps:
         """Finish an interrupted attempt, go to the base, and try the present version.
@@ -130,6 +109,7 @@ class Reconciler:
 
         base = self.base_finder.find(is_sent_back=is_sent_back)
         needs_stage = base.version is None or not base.version.equals(versions.present)
+        records.note_busy_parts(self.intake.busy_parts(records.status.keys, records.status.patterns))
         records.note_needs_stage(needs_stage or self._must_repeat_bake)
 
         self._update_manual_hold(is_overruled=is_forced or is_sent_back)
@@ -283,7 +263,9 @@ class Reconciler:
         if has_kind(result, ROLLED_BACK) or (had_grant and failure_text(result, present.resource)):
             yield from self._apply_plan(self._plan_urgent_keys())
         if not has_kind(result, WRITTEN) and records.attempt is None:
+            blamed = yield from self.parts.blamed_for(result, kind)
             records.conclude(self._versions.named, kind, result)
+            records.note_blamed(blamed if records.status.error else ())
             self.is_at_base = kind is ApplyKind.CHANGE and records.status.state != HostState.DONE
         return result
 

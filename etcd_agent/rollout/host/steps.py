@@ -15,12 +15,13 @@ from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
 from etcd_agent.model.results import PassOutcome
 from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
+from etcd_agent.rollout.host.blame import changed_parts, names_in, stopped_by
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.outcomes import failure_text, is_change_blamed, is_postponed
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import revisions_of
-from etcd_fleet.protocol.records import Force
+from etcd_fleet.protocol.records import Force, HeldPart
 from etcd_fleet.protocol.subtrees import is_urgent, version_name
 
 _RESTORE_RETRY_S = 30.0
@@ -113,7 +114,8 @@ class StepRunner:
         versions = filter(None, (self._version, self._versions.saved.current))
         entries = (entry for version in versions for entry in version.staged.values())
         is_written_since = any(entry.mod_revision > revision and not entry.leased for entry in entries)
-        return not is_written_since and version_name(revisions_of(self._version.staged)) in force.changes
+        is_named = force.is_of_held_parts or version_name(revisions_of(self._version.staged)) in force.changes
+        return is_named and not is_written_since
 
     def _restores_stopped_service(self, kind: ApplyKind) -> bool:
         """Whether the step brings the last good state to a stopped service, as at a boot.
@@ -145,7 +147,11 @@ class StepRunner:
             self._clear_restore_error()  # An undo of this change is another way back.
         if version is versions.present and kind in (ApplyKind.REPAIR, ApplyKind.URGENT):
             self._record_late_rollback(result)
+        is_attempt = records.attempt is not None and kind is ApplyKind.CHANGE
         records.end_attempt(result, version.resource)
+        if is_attempt and records.unwritten_failure is not None:
+            blamed = self._rolled_back_parts(version, result)
+            records.unwritten_failure = replace(records.unwritten_failure, blamed=blamed)
         if versions.files.old_files_fail:
             records.note_old_files_fail()
         if not error and versions.is_good(saved.current):
@@ -155,6 +161,18 @@ class StepRunner:
             saved.target = None
         saved.save()
         records.note_applied(versions.applied_names(records.member), saved.current)
+
+    def _rolled_back_parts(self, version: HostVersion, result: PassResult) -> tuple[HeldPart, ...]:
+        """Return the parts whose checks have failed; else those that the attempt has brought to the host."""
+        good, before = self._versions.good, self._versions.saved.current
+        patterns = self._records.status.patterns
+        if not patterns or good is None or good.template != version.template:
+            return ()
+        changed = changed_parts(good, version, patterns)
+        brought = {part.name for part in changed_parts(before or good, version, patterns)}
+        named = [part for part in changed if part.name in names_in(result)]
+        suspects = named or [part for part in changed if part.name in brought] or changed
+        return tuple(stopped_by(result, part, version) for part in suspects)
 
     def _record_late_rollback(self, result: PassResult) -> None:
         """Record a failure if a host that ran the present version has gone back by more than urgent keys."""

@@ -74,6 +74,13 @@ class TrackedResource:
         self.publisher.refresh = guidance.refresh
         if previous.up_to and (guidance.up_to, guidance.phase) != (previous.up_to, previous.phase):
             self.wake()
+        if guidance.held not in (0, previous.held):
+            self.versions.holds.invalidate()
+            self.wake()
+        # A host that refuses the change shows its own error, and a pass would only repeat its probe.
+        shows_blame = guidance.blamed != previous.blamed and not self.records.status.waits_for
+        if shows_blame or (guidance.tests and guidance.tests != previous.tests):
+            self.wake()
 
     def plan_status(self, *, repeats: bool) -> None:
         """Have the publisher decide whether the status is written now."""
@@ -132,6 +139,9 @@ class TrackedResource:
         if now >= self.reconciler.intake.looks_again_at:
             self.reconciler.intake.looks_again_at = _NEVER
             self.wake()
+        if now >= self.reconciler.parts.tests_at:
+            self.reconciler.parts.tests_at = _NEVER
+            self.wake()
         if now < self._repeat_at:
             return False
         self.restart_repeat_timer()
@@ -145,6 +155,7 @@ class TrackedResource:
             self.reconciler.runner.retry_restore_at,
             self.publisher.status_due_at,
             self.reconciler.intake.looks_again_at,
+            self.reconciler.parts.tests_at,
         ]
         if self.records.is_waiting:
             times.append(self._repeat_at)

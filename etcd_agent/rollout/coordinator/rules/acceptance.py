@@ -29,7 +29,7 @@ class RunningVersions(NamedTuple):
 def versions_run_by(decision: Decision, members: Iterable[str]) -> RunningVersions:
     """Return what these members run. They must be done with their present versions."""
     newest: dict[str, Version] = {}
-    ranks: dict[str, tuple[bool, bool, int]] = {}
+    ranks: dict[str, tuple[int, ...]] = {}
     proven = set()
     for member in sorted(members):
         status = decision.observed.statuses[member]
@@ -44,10 +44,10 @@ def versions_run_by(decision: Decision, members: Iterable[str]) -> RunningVersio
     return RunningVersions(newest, unproven=changed - proven)
 
 
-def _rank(version: Version, member: Member) -> tuple[bool, bool, int]:
+def _rank(version: Version, member: Member) -> tuple[int, ...]:
     """Order the versions of one root: first what older agents can read, then named urgent keys, then time."""
     is_of_older_agent = legacy.stages_leased_keys(member) and not legacy.is_old(member)
-    return is_of_older_agent, bool(version.urgent), version.revision
+    return is_of_older_agent, bool(version.urgent), *version.recency
 
 
 def can_finish(decision: Decision, tally: Tally) -> bool:
@@ -140,8 +140,10 @@ def accept(decision: Decision, version: Version, rollout: int = 0) -> None:
     root = root_of(version.subtree)
     good, recorded = decision.stored.good_version(root), decision.stored.last_good.get(root, ())
     is_same = version.has_same_lasting_keys(good) if version.urgent else version.name == good.name
-    if version.subtree == good.subtree and is_same:
+    if version.subtree == good.subtree and is_same and version.in_store == good.in_store:
         return
-    is_of_new_rollout = rollout not in (0, good.rollout)
+    is_of_new_rollout = rollout not in (0, good.rollout) and not (is_same and version.subtree == good.subtree)
     earlier = recorded if is_of_new_rollout else recorded[1:]
-    decision.put_last_good((replace(version, applied="", rollout=rollout or good.rollout), *earlier))
+    decision.put_last_good(
+        (replace(version, applied="", rollout=rollout if is_of_new_rollout else good.rollout), *earlier)
+    )

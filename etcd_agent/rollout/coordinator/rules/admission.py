@@ -127,7 +127,7 @@ class Admission:
         )
 
     def in_order(self, members: Iterable[str]) -> list[str]:
-        """Sort members: named canaries first, then the zones in turn, and stopped services last.
+        """Sort members: named canaries, hosts that fail, the zones in turn, and stopped services last.
 
         Within a zone a hash of the id decides, so each rollout and each coordinator has the same order.
         """
@@ -135,8 +135,15 @@ class Admission:
         ranks = {}
         for member in sorted(members, key=lambda member: zlib.crc32(member.encode())):
             record = self._members[member]
-            is_down = self._observed.statuses[member].is_down
+            status = self._observed.statuses[member]
+            is_down = status.is_down and not status.failing
             is_canary = record.host in self._observed.policy.canary
-            ranks[member] = (is_down, not is_canary, seen_in_zone[record.zone], record.zone)
+            ranks[member] = (
+                is_down,
+                not is_canary,
+                not status.failing,
+                seen_in_zone[record.zone],
+                record.zone,
+            )
             seen_in_zone[record.zone] += 1
         return sorted(ranks, key=lambda member: ranks[member])

@@ -9,7 +9,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import NamedTuple
 
-from etcd_agent.rollout.coordinator.rules import abandonment, acceptance, extra_canary, failures, undo
+from etcd_agent.rollout.coordinator.rules import (
+    abandonment,
+    acceptance,
+    extra_canary,
+    failures,
+    repairs,
+    undo,
+)
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.obstacles import Obstacle, find_obstacle
@@ -61,6 +68,8 @@ def advance(decision: Decision) -> None:
         return
     if decision.halt is not None:
         failures.obey_halt(decision, decision.halt)
+        repairs.admit(decision, tally)
+        _finish_repair(decision, tally)
         return
     if failures.await_service(decision):
         return
@@ -68,6 +77,14 @@ def advance(decision: Decision) -> None:
         _promote(decision, tally, request)
     if decision.progress.is_open:
         _run_stage(decision, _enter_due_stage(decision, tally))
+        repairs.admit(decision, tally)
+
+
+def _finish_repair(decision: Decision, tally: Tally) -> None:
+    """End a repair that has reached all hosts although another resource has halted the group."""
+    is_everywhere = not (tally.unfinished or tally.refusing or tally.failed or decision.is_halted_by_operator)
+    if is_everywhere and repairs.repaired_names(decision, tally) and acceptance.can_finish(decision, tally):
+        acceptance.finish(decision, tally)
 
 
 def _left_with_untested_files(observed: ObservedState, tally: Tally) -> set[str]:
@@ -105,6 +122,8 @@ def _promote(decision: Decision, tally: Tally, request: RolloutRequest) -> None:
     decision.progress = before.promoted(
         to_all=request.to_all, living_hosts=observed.living_count, followers=tally.followers
     )
+    if request.is_now:
+        decision.progress = replace(decision.progress, rushed_by=request.by or "an operator")
     is_stuck = before.state == RolloutPhase.BLOCKED and not tally.ready and not tally.changing
     can_later_stage_help = before.stage < before.last_stage and bool(tally.pending)
     if is_stuck and not can_later_stage_help and acceptance.can_finish(decision, tally):

@@ -60,7 +60,7 @@ def _withdrawals(decision: Decision) -> list[Change]:
     replaced, progress = decision.stored.progress, decision.progress
     if not (decision.has_begun_rollout and replaced.is_open):
         return []
-    wanted = [(key, progress.revision) for key in set(replaced.keys) - set(progress.keys)]
+    wanted = [(key, progress.revision) for key in set(replaced.keys) - {*progress.keys, *replaced.overtaken}]
     return [
         write for write in decision.context.find_writes(wanted).values() if write.revision > replaced.revision
     ]

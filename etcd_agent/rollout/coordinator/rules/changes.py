@@ -33,7 +33,9 @@ def follow(decision: Decision) -> None:
         if not _is_rollout_needed(decision, asking):
             return
         _begin(decision, asking)
-    elif _is_replaced(decision, asking):
+    elif previous.overtaken and not asking and not any(map(observed.is_done, observed.exposed_living)):
+        return  # The members have yet to leave the held parts out.
+    elif previous.overtaken or _is_replaced(decision, asking):
         _begin(decision, asking)
     elif not _is_effect_known(observed, asking):
         return
@@ -163,7 +165,7 @@ def _begin(decision: Decision, asking: Sequence[str]) -> None:
     # The asking members name the changed keys of their roots anew. Those of other roots must not get lost.
     other_roots = set(map(root_of, previous.targets)) - decision.observed.roots(asking)
     if previous.is_open and other_roots:
-        keys = within(dict.fromkeys(previous.keys), other_roots)
+        keys = within(dict.fromkeys(set(previous.keys) - set(previous.overtaken)), other_roots)
         decision.progress = decision.progress.carrying(keys, {}, (), are_all_keys=previous.has_all_keys)
 
 

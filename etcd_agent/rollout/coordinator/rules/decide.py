@@ -9,11 +9,14 @@ from __future__ import annotations
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules import (
+    advice,
+    blame,
     changes,
     cleanup,
     failures,
     grants,
     guidance,
+    held_parts,
     silent_changes,
     undo,
 )
@@ -29,13 +32,15 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     decision = Decision(group, resource, context)
     _complete_records(decision)
     _record_settings(decision)
-    # Both change the last good state or the exposed hosts, which the other rules must first see in the store.
-    has_undo_changed = undo.begin_if_requested(decision) or undo.end_if_over(decision)
-    if not has_undo_changed:
+    # Each changes the versions or the exposed hosts, which the other rules must first see in the store.
+    first = (held_parts.release, held_parts.hold_if_overtaken, undo.begin_if_requested, undo.end_if_over)
+    if not any(rule(decision) for rule in first):
         changes.follow(decision)
         failures.update_failures_and_halt(decision)
         if decision.progress.is_open:
             advance(decision)
+            blame.record(decision)
+            advice.refine(decision)
         elif decision.observed.statuses:
             failures.undo_after_late_failures(decision)
         if not decision.has_ended_rollout:

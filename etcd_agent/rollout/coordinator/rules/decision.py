@@ -83,6 +83,10 @@ class Decision:
         """The members that may take the change as soon as a slot is free."""
         self.wait_notice: WaitNotice | None = None
         """What the other members that ask for the change are told."""
+        self.hurried: set[str] = set()
+        """The admitted members that wait neither for a free slot nor for another resource's halt."""
+        self.without_bake: set[str] = set()
+        """Those of them that have no bake time."""
         self.sent_back: set[str] = set()
         """The members that must return to the last good state, even if they are exposed."""
 

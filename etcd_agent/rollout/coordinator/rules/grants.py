@@ -64,6 +64,9 @@ def _go_or_wait(decision: Decision, member: str, grant: Grant, *, is_admitted: b
         if _may_retry(decision, member, failure):
             return _go(decision, grant, request, in_spite_of_halt=True)
         return grant.deferred(WaitNotice(WaitReason.HALTED, describe_rollback(failure)))
+    if request == ApplyKind.CHANGE and member in decision.hurried:
+        go = _go(decision, grant, request, in_spite_of_halt=True)
+        return replace(go, bake_s=0.0, reload_bake_s=None) if member in decision.without_bake else go
     if request == ApplyKind.CHANGE:
         return _go(decision, grant, request) if is_admitted else grant.deferred(decision.wait_notice)
     # A repair, or catching up with the last good state: that needs no stage, but waits during a halt.

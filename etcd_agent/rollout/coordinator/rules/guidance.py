@@ -11,9 +11,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_agent.rollout.coordinator.rules.held_parts import testers
 from etcd_fleet.protocol.codes import HostState, RolloutPhase, RolloutResult
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Guidance
+from etcd_fleet.protocol.records import MOST_NAMES, Guidance, HeldPart
 
 _MOST_REPLACEMENTS = 3
 """After so many replacements without an exposed host, writes come faster than a canary can get its grant."""
@@ -22,7 +23,9 @@ _MOST_REPLACEMENTS = 3
 def note_predecessor(decision: Decision, previous: Progress, asking: Sequence[str]) -> None:
     """Record in a new rollout whether its changes have been delayed already."""
     observed = decision.observed
-    if previous.is_running:
+    if previous.overtaken:
+        decision.progress = replace(decision.progress, is_pinned=previous.is_pinned)
+    elif previous.is_running:
         decision.progress = replace(
             decision.progress,
             replacements=previous.replacements + 1,
@@ -43,6 +46,8 @@ def guide_members(decision: Decision) -> None:
     if _pin_if_due(decision):
         phase = RolloutPhase.HALTED if decision.progress.is_undone else decision.progress.state
         for_all = Guidance(up_to=_pinned_revision(decision), phase=phase)
+    for_all = replace(for_all, blamed=tuple(map(_abridged, decision.progress.blamed[:MOST_NAMES])))
+    tests = testers(decision)
     requested = group.revision_of(group.paths.refresh)
     needs_names = (
         decision.progress.is_open
@@ -56,8 +61,17 @@ def guide_members(decision: Decision) -> None:
                 refresh = requested
             elif needs_names and status.state == HostState.DONE and member not in observed.up_to_date:
                 refresh = newest
-        if refresh or for_all.up_to:
-            decision.guidance[member] = replace(for_all, refresh=refresh)
+        held = 0 if status is None or observed.has_read_held_parts(status) else decision.stored.held_revision
+        if refresh or held or member in tests or for_all.up_to or for_all.blamed:
+            decision.guidance[member] = replace(
+                for_all, refresh=refresh, held=held, tests=tests.get(member, ())
+            )
+
+
+def _abridged(part: HeldPart) -> HeldPart:
+    """Return what a host's report needs of a part. Each member gets a copy."""
+    changes = tuple(replace(change, keys=change.keys[:MOST_NAMES]) for change in part.changes[-MOST_NAMES:])
+    return HeldPart(part.name, part.state, part.cause, changes)
 
 
 def _pin_if_due(decision: Decision) -> bool:

@@ -53,7 +53,11 @@ class ObservedState:
         for subtree_id, version in status.subtrees.items():
             if not version.name or version.name != self.latest[subtree_id].name:
                 return False
-        return status.state != HostState.STARTING
+        return status.state != HostState.STARTING and self.has_read_held_parts(status)
+
+    def has_read_held_parts(self, status: HostStatus) -> bool:
+        """Whether a member goes by the newest record of the held parts, or needs no such record."""
+        return not status.patterns or self._stored.held_revision in (0, status.held_revision)
 
     def _changed_versions(self) -> dict[str, Version]:
         """Return the newest versions whose staged keys are not those of the last good state."""
@@ -139,6 +143,12 @@ class ObservedState:
             status = self.statuses[member]
             statuses[status.key_list or member, status.last_effective_write] = status
         return list(statuses.values())
+
+    def changed_keys(self, members: Iterable[str]) -> dict[str, int]:
+        """Return the revision of each key that is not last good on these members; 0 for a deleted key."""
+        statuses = self.one_for_each_key_list(members)
+        puts = {key: change.revision for each in statuses for change in each.changes for key in change.keys}
+        return {key: puts.get(key, 0) for each in statuses for key in each.keys}
 
     def subtree_ids(self, members: Iterable[str]) -> set[str]:
         """Return the ids of the subtrees that any of these living members follows."""

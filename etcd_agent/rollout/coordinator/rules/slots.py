@@ -49,7 +49,9 @@ def assignments_of(
     )
     grants: defaultdict[str, dict[str, Grant]] = defaultdict(dict)
     for member, resource, grant in queue:
-        if grant.has_slot and (notice := pool.reserve(member, decisions[resource].max_slots)):
+        if grant.has_slot and member in decisions[resource].hurried:
+            pool.give(member)
+        elif grant.has_slot and (notice := pool.reserve(member, decisions[resource].max_slots)):
             grant = grant.deferred(notice)
         grants[member][resource] = grant
     guidance: defaultdict[str, dict[str, Guidance]] = defaultdict(dict)
@@ -94,13 +96,18 @@ class _SlotPool:
             zone = self._members[member].zone
             if zone and self._busy_in_zone[zone] >= max(1, self._zone_sizes[zone] - 1):
                 return WaitNotice(WaitReason.SLOT, f"slot: all other hosts of {zone} are changing")
-            self._owned[member] = self._take_lowest_free()
-            self._busy_in_zone[zone] += 1
-        self.given[member] = self._owned[member]
+        self.give(member)
         return None
 
+    def give(self, member: str) -> None:
+        """Give the member a slot, however many are taken."""
+        if member not in self._owned:
+            self._owned[member] = self._take_lowest_free()
+            self._busy_in_zone[self._members[member].zone] += 1
+        self.given[member] = self._owned[member]
+
     def _take_lowest_free(self) -> int:
-        """Take the lowest free index. It is below the limit, where agents without grants compete too."""
+        """Take the lowest free index. Below the limit, agents without grants compete too."""
         while self._lowest_free in self._taken:
             self._lowest_free += 1
         self._taken.add(self._lowest_free)

@@ -1,7 +1,8 @@
 """The coordinator's side of an undo: it moves the last good state back, and keeps all hosts there.
 
 The store still has the undone keys, so the rollout stays open. The undo is over when the keys and templates
-are *put back*, or are *revised* to something new, or when an operator resumes the group.
+are *put back*, or are *revised* to something new, when an operator resumes the group, or when another
+part changes: the undone parts are then held.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import replace
 
+from etcd_agent.rollout.coordinator.rules import blame, held_parts
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_fleet import legacy
@@ -38,7 +40,9 @@ def begin_if_requested(decision: Decision) -> bool:
     dropped = _move_last_good_back(decision, to)
     if not dropped and not progress.is_open:
         return False
-    decision.progress = _reopened(decision, dropped, request_revision)
+    if dropped and decision.stored.held.parts:
+        held_parts.put(decision, decision.stored.held.parts)
+    decision.progress = replace(_reopened(decision, dropped, request_revision), overtaken=())
     for rollout in decision.stored.rollouts():
         if rollout.number > to and is_undoable(decision.group, rollout):
             decision.progress = decision.progress.with_changes(rollout.changes)
@@ -210,8 +214,14 @@ def end_if_over(decision: Decision) -> bool:
     # A member that cannot go back is done with its present version, because that is still the undone one.
     is_still_run = any(map(observed.is_done, away))
     is_put_back = not is_still_run and all(_is_put_back(decision, member) for member in observed.statuses)
-    if not is_put_back and not _is_revised(decision):
+    blamed = () if is_put_back else blame.of_undo(decision)
+    if held_parts.is_overtaken(decision, blamed):
+        extend_to_other_resources(decision)
+        held_parts.hold(decision, blamed)
+    elif not is_put_back and not _is_revised(decision):
         return False
+    elif blamed and not any(map(observed.wants_change, observed.statuses)):
+        return False  # No member has shown yet which parts the newer write changes.
     decision.clear_exposures(observed.exposures)
     decision.progress = replace(
         decision.progress, done=len(away), dead=observed.some_hosts(observed.exposed_dead)

@@ -1,0 +1,43 @@
+"""Makes the advice of a stopped rollout end the situation, and spare the changes that are not at fault."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import MOST_NAMES
+
+
+def refine(decision: Decision) -> None:
+    """Replace the advice to undo, if that would leave the keys, restore a dead value, or take too much."""
+    progress, undo = decision.progress, decision.command("undo")
+    if not progress.next.startswith(undo) or not progress.keys or not progress.cause:
+        decision.progress = replace(progress, suspects=()) if progress.suspects else progress
+        return
+    is_by_person = decision.stored.undo is not None and decision.stored.undo.by != "on_failure"
+    suspects = () if is_by_person or progress.templates else _suspects(progress)
+    if progress.old_value_fails and not progress.is_undone:
+        advice = (
+            f"write a value that works to {', '.join(progress.keys[:MOST_NAMES])}: the old value fails too"
+        )
+    elif suspects:
+        advice = " && ".join(f"etcd-pyctl revert --change {each} --yes" for each in reversed(suspects))
+    else:
+        advice = f"{undo} --keys"
+    decision.progress = replace(progress, next=advice, suspects=suspects)
+
+
+def _suspects(progress: Progress) -> tuple[int, ...]:
+    """Return the revisions at fault, if the rollout has other changes too.
+
+    Those are the writes to keys that have stopped a rollout before, or else those that no host has baked.
+    """
+    changes = [change for change in progress.changes if not set(change.keys).isdisjoint(progress.keys)]
+    last_writes = {key: change.revision for change in changes for key in change.keys}
+    in_force = set(last_writes.values())
+    at_fault = in_force.intersection(progress.stopped_changes) or in_force.difference(progress.passed_changes)
+    keys = {key for key, revision in last_writes.items() if revision in at_fault}
+    writes = {change.revision for change in changes if not keys.isdisjoint(change.keys)}
+    writes = at_fault | writes.difference(progress.passed_changes)
+    return tuple(sorted(writes)) if in_force - writes and len(writes) <= MOST_NAMES else ()

@@ -1,0 +1,81 @@
+"""Dry runs of single parts: which part is refused, and whether a held part passes by now."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Generator, Sequence
+from dataclasses import replace
+
+from etcd_agent.errors import AgentError, ProbeError
+from etcd_agent.model.gate import ApplyStep, PassResult
+from etcd_agent.model.version import HostVersion
+from etcd_agent.rollout.host.blame import names_in, stopped_by
+from etcd_agent.rollout.host.held import held_keys
+from etcd_agent.rollout.host.known_versions import KnownVersions
+from etcd_agent.rollout.host.outcomes import is_refusal
+from etcd_fleet.protocol.codes import ApplyKind
+from etcd_fleet.protocol.parts import with_linked_parts
+from etcd_fleet.protocol.records import HeldPart
+
+_MOST_PARTS = 20
+"""If more parts have changed, all are blamed. The tests of the held parts then release the good parts."""
+_RETEST_S = 30.0
+"""A rendering or a check can depend on the host, such as on a file that is still to be deployed."""
+
+
+class PartTester:
+    """Tests parts of one resource on this host."""
+
+    def __init__(self, versions: KnownVersions, clock: Callable[[], float]) -> None:
+        self._versions = versions
+        self._clock = clock
+        self._due_at: dict[tuple[str, int], float] = {}
+
+    def refused(
+        self, changed: Sequence[HeldPart], error: PassResult, good: HostVersion
+    ) -> Generator[ApplyStep, PassResult, tuple[HeldPart, ...]]:
+        """Return those of the changed parts for which the present version is refused, each with its cause."""
+        present, names = self._versions.present, names_in(error)
+        named = [part for part in changed if part.name in names]
+        errors = dict.fromkeys(named or changed, error)
+        if not named and is_refusal(error) and 1 < len(changed) <= _MOST_PARTS:
+            accepted = good
+            for part in (*changed, *changed):  # Twice, because a site may need a new upstream.
+                if part in errors and len(errors) > 1:
+                    candidate = accepted.with_keys_of(present.entries, part.revisions)
+                    errors[part] = yield self._step(candidate, probes=isinstance(error, ProbeError))
+                    if not isinstance(errors[part], AgentError):
+                        accepted = candidate
+                        del errors[part]
+        return tuple(stopped_by(result, part, present) for part, result in errors.items())
+
+    def test_held(self, names: Collection[str]) -> Generator[ApplyStep, PassResult, None]:
+        """Test the held parts of these names that are due, and note each part that passes as released."""
+        versions, holds = self._versions, self._versions.holds
+        for part in self._to_test(names):
+            if self._clock() < self._due_at.get((part.name, part.rollout), 0.0):
+                continue
+            linked = with_linked_parts([part.name], holds.parts)
+            together = [each for each in holds.parts if each.name in linked]
+            keys = {key for each in together for key in held_keys(each, versions.newest)}
+            base = versions.running() or versions.present
+            result = yield self._step(base.with_keys_of(versions.newest.entries, keys), probes=True)
+            pause_s = result.pause_s if isinstance(result, ProbeError) else _RETEST_S
+            self._due_at |= {(each.name, each.rollout): self._clock() + pause_s for each in together}
+            if not isinstance(result, AgentError):
+                holds.released |= linked
+
+    def next_test_at(self, names: Collection[str]) -> float:
+        """Return when the next of these held parts is due; infinity if there is none."""
+        wanted = [(part.name, part.rollout) for part in self._to_test(names)]
+        self._due_at = {each: self._due_at.get(each, self._clock()) for each in wanted}
+        return min(self._due_at.values(), default=math.inf)
+
+    def _to_test(self, names: Collection[str]) -> list[HeldPart]:
+        holds = self._versions.holds
+        return [part for part in holds.parts if part.name in names and part.name not in holds.released]
+
+    def _step(self, version: HostVersion, *, probes: bool) -> ApplyStep:
+        resource, snapshot = self._versions.inputs_for(version, is_untested=True)
+        resource = resource if probes else replace(resource, probe=None)
+        return ApplyStep(resource, snapshot, ApplyKind.CHANGE, version=version, is_dry_run=True)

@@ -1,0 +1,93 @@
+"""What a pass does about single parts: it blames, tests and reports them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Generator
+
+from etcd_agent.model.gate import ApplyStep, PassResult
+from etcd_agent.model.results import PassOutcome
+from etcd_agent.rollout.host.blame import changed_parts, names_in
+from etcd_agent.rollout.host.dry_runs import PartTester
+from etcd_agent.rollout.host.held import held_keys
+from etcd_agent.rollout.host.intake import Intake
+from etcd_agent.rollout.host.known_versions import KnownVersions
+from etcd_agent.rollout.host.outcomes import is_refusal
+from etcd_agent.rollout.host.own_records import OwnRecords
+from etcd_agent.rollout.host.steps import Steps
+from etcd_fleet.protocol.codes import ApplyKind, HostState
+from etcd_fleet.protocol.entries import Entries, Entry
+from etcd_fleet.protocol.parts import keys_by_part, with_linked_parts
+from etcd_fleet.protocol.records import HeldPart, HostStatus
+
+_AT_REST = (HostState.DONE, HostState.REFUSED)
+
+
+class HostParts:
+    """The parts of one resource on this host."""
+
+    def __init__(
+        self, records: OwnRecords, versions: KnownVersions, intake: Intake, clock: Callable[[], float]
+    ) -> None:
+        self.tests_at = math.inf
+        """When a pass is to test a held part."""
+        self._records = records
+        self._versions = versions
+        self._intake = intake
+        self._tester = PartTester(versions, clock)
+
+    def blamed_for(
+        self, result: PassResult, kind: ApplyKind
+    ) -> Generator[ApplyStep, PassResult, tuple[HeldPart, ...]]:
+        """Return the parts for which the present version is refused, or keeps the service unwell."""
+        status, good, present = self._records.status, self._versions.good, self._versions.present
+        if not status.patterns or good is None or good.template != present.template:
+            return ()
+        if not (names_in(result) or (kind is ApplyKind.CHANGE and is_refusal(result))):
+            return ()
+        if status.blamed and not names_in(result):
+            return status.blamed  # The version is the same, so the dry runs would be too.
+        return (yield from self._tester.refused(changed_parts(good, present, status.patterns), result, good))
+
+    def end_pass(self, result: PassResult, before: HostStatus) -> Steps:
+        """Test the held parts that are due, and return the result with all held parts.
+
+        Only a pass without news tests, because a slow probe would keep the news from the group.
+        """
+        records, holds, guidance = self._records, self._versions.holds, self._intake.guidance
+        is_at_rest = records.status.state in _AT_REST and records.attempt is None
+        if (
+            guidance.tests
+            and is_at_rest
+            and before.state in _AT_REST
+            and not getattr(result, "reloaded", False)
+        ):
+            yield from self._tester.test_held(guidance.tests)
+            records.note_parts(records.status.patterns, holds.released)
+        self.tests_at = self._tester.next_test_at(guidance.tests) if is_at_rest else math.inf
+        held = {part.name: part for part in (*self._blamed(), *holds.parts)}
+        return (
+            result.with_findings(held_parts=tuple(held.values()))
+            if held and isinstance(result, PassOutcome)
+            else result
+        )
+
+    def _blamed(self) -> tuple[HeldPart, ...]:
+        """Return the parts that have stopped the open rollout, unless this host has the present keys."""
+        return () if self._records.status.state == HostState.DONE else self._intake.guidance.blamed
+
+    def without_held(self, entries: Entries, written: Collection[str]) -> dict[str, Entry]:
+        """Return the keys as hosts would take them after a write: the parts that stay held are last good."""
+        versions, patterns = self._versions, self._records.status.patterns
+        if not patterns or versions.good is None:
+            return dict(entries)
+        blamed = {part.name for part in self._blamed()}
+        changed = changed_parts(versions.good, versions.present, patterns) if blamed else ()
+        parts = [*versions.holds.parts, *(part for part in changed if part.name in blamed)]
+        released = with_linked_parts(keys_by_part(written, patterns), parts)
+        keys = {
+            key for part in parts if part.name not in released for key in held_keys(part, versions.newest)
+        }
+        keys -= set(written)
+        kept = {key: entry for key, entry in entries.items() if key not in keys}
+        return kept | {key: entry for key, entry in versions.good.entries.items() if key in keys}

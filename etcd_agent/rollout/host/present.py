@@ -1,0 +1,42 @@
+"""Chooses a host's present version: the newest keys, without deferred writes and held parts."""
+
+from __future__ import annotations
+
+from etcd_agent.rollout.host.intake import Intake
+from etcd_agent.rollout.host.known_versions import KnownVersions
+from etcd_agent.rollout.host.own_records import OwnRecords
+from etcd_fleet.protocol.codes import HostState
+
+
+def choose_present(
+    records: OwnRecords, versions: KnownVersions, intake: Intake, now: float, *, is_v2: bool
+) -> None:
+    """Set the present version, and name it in the status. Raises EtcdError."""
+    is_open = intake.guidance.up_to or records.status.state != HostState.DONE
+    intake.count_writes(versions.newest, records.status.keys if is_open else (), now)
+    has_named = records.status.state != HostState.STARTING
+    had_deferred = has_named and versions.named is not versions.present
+    carried = records.status.keys if has_named else _resume_pinned_rollout(versions, intake, now)
+    if carried is not None and intake.defers(versions.taken, versions.newest, carried, now):
+        versions.take_up_to(intake.guidance.up_to)
+    else:
+        versions.take_newest()
+    names = versions.leave_out_held_parts()
+    records.begin_pass(versions.named, names, is_v2=is_v2, has_deferred=had_deferred)
+    can_hold = versions.has_parts and not versions.is_good_gone
+    records.note_parts(versions.newest.resource.parts if can_hold else (), versions.holds.released)
+
+
+def _resume_pinned_rollout(versions: KnownVersions, intake: Intake, now: float) -> tuple[str, ...] | None:
+    """Return the keys of a pinned rollout that has stopped, if any, and take up its version.
+
+    A starting agent would otherwise name a steady writer's keys, and so send a failed value out again.
+    """
+    rollout = versions.store.read_whole_rollout()
+    if not rollout.defers_writes or (rollout.is_running and not rollout.is_undone):
+        return None
+    steady = versions.take_pinned(rollout)
+    if steady is None:
+        return None
+    intake.resume(rollout, versions.taken, steady, now)
+    return rollout.keys

@@ -1,0 +1,77 @@
+"""What an operator can do about held parts: put their keys back, or send them out after all.
+
+Functions with a client raise EtcdError.
+"""
+
+from __future__ import annotations
+
+import shlex
+
+from etcd_client import Client, ops
+from etcd_client.changeset import KeyChange
+from etcd_fleet.operator.errors import needing
+from etcd_fleet.operator.queries import read_revision
+from etcd_fleet.operator.restore_keys import read_good_entries, write_back
+from etcd_fleet.protocol.codec import dump
+from etcd_fleet.protocol.entries import is_leased, keys_with_other_values
+from etcd_fleet.protocol.records import MOST_NAMES, Force, HeldPart, RolloutRequest
+from etcd_fleet.protocol.subtrees import within
+from etcd_fleet.state.group import Group
+from etcd_fleet.state.last_good import LastGoodStore
+
+
+def held_by(group: Group, resource: str, number: int) -> list[HeldPart]:
+    """Return the parts that are held since the rollout of this number."""
+    return [part for part in group.resources[resource].held.parts if part.rollout == number]
+
+
+def command_for(verb: str, group: str, resource: str, number: int) -> str:
+    """Return a subcommand of ``rollout`` that acts on the parts of one rollout."""
+    return shlex.join(["rollout", verb, group, "--resource", resource, "--rollout", str(number)])
+
+
+def advice_about(group: Group, resource: str, part: HeldPart) -> str:
+    """Return what ends a hold, and takes back no other change."""
+    if part.old_value_fails:
+        return f"write a value that works to {', '.join(part.keys[:MOST_NAMES])}: the old value fails too"
+    others = [each for each in held_by(group, resource, part.rollout) if each.changes != part.changes]
+    if others and all(change.revision for change in part.changes):
+        return " && ".join(
+            f"etcd-pyctl revert --change {each.revision} --yes" for each in reversed(part.changes)
+        )
+    return f"etcd-py-agent {command_for('undo', group.paths.group, resource, part.rollout)} --keys"
+
+
+def plan_held_restore(client: Client, group: Group, resource: str, number: int) -> list[KeyChange]:
+    """Return the writes that give a rollout's held keys their last good values. Raises KeysNotRestored.
+
+    A key that has got another value since belongs to that later change.
+    """
+    state = group.resources[resource]
+    stopped = {key: at for part in held_by(group, resource, number) for key, at in part.revisions.items()}
+    versions = {root: each[0] for root, each in state.last_good.items() if within(stopped, [root])}
+    store = LastGoodStore(client, group.paths, resource, state.progress.copies)
+    with needing(f"read and write {', '.join(f'{root}/' for root in versions)}"):
+        present = store.history(versions.keys(), read_revision(client, group.paths)) or {}
+        good = read_good_entries(store, versions, present)
+    return [
+        write_back(key, good, present)
+        for key in keys_with_other_values(good, present)
+        if key in stopped
+        and not is_leased(key, good, present)
+        and store.has_value_of(key, present.get(key), stopped[key])
+    ]
+
+
+def release(
+    client: Client, group: Group, resource: str, number: int, *, by: str, is_forced: bool = False
+) -> None:
+    """Send the held parts of a rollout out again; with 0, all parts. ``is_forced``: without their probes."""
+    paths = group.paths
+    puts = [ops.put(paths.release(resource), dump(RolloutRequest(rollout=number, by=by)))]
+    if is_forced:
+        targets = {target for part in held_by(group, resource, number) for target in part.waits_for}
+        force = Force(by=by, targets=tuple(sorted(targets)), is_of_held_parts=True)
+        puts.append(ops.put(paths.force(resource), dump(force)))
+    with needing(f"write {paths.folder('promote')}", "--group", paths.group):
+        client.txn(success=puts)
