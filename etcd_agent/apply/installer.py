@@ -12,11 +12,10 @@ from etcd_agent.apply.carry_out import replace as replacing
 from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
-from etcd_agent.apply.rules import steps
+from etcd_agent.apply.rules import steps, transitions
 from etcd_agent.apply.rules.decide import Situation, next_step
 from etcd_agent.apply.rules.seen import Seen
 from etcd_agent.disk.manifest import Content, Phase
-from etcd_agent.disk.record import Hold
 from etcd_agent.model.results import (
     HELD,
     RESUMED,
@@ -63,13 +62,13 @@ class Installer:
         """
         work, state = self.work, self.work.state
         current = state.manifest().current
-        hold = Hold.by_hand(present or state.record().hold or state.manifest().on_disk, number)
+        held = present or state.record().hold or state.manifest().on_disk
         if plan.actions:
             replacing.check_and_lock(work, plan, Snapshot(plan.target.cluster_id, plan.target.revision, {}))
         work.service.record_baseline(is_urgent=True)
         if gone := plan.target.keys.keys() - current.keys.keys():
             state.save_leased(state.leased() | gone)
-        replacing.swap(work, plan, hold, then=Phase.RELOADING)
+        replacing.swap(work, plan, transitions.withdrawn(state.record(), held, number))
         outcome = self._run(Seen(has_slot=True, has_replaced=True))
         assert outcome is not None
         return outcome
@@ -100,7 +99,7 @@ class Installer:
         raise AssertionError(f"the rules have not ended the pass after {_MOST_STEPS} steps")
 
     def _next_step(self, seen: Seen) -> steps.Step:
-        """Ask the rules, with the stored state and the time as they are now."""
+        """Copy the present flags of the memory into ``seen``, and ask the rules with the stored state."""
         work = self.work
         seen.is_retry_requested = work.memory.is_retry_requested
         seen.was_unwatched = not work.memory.has_watched

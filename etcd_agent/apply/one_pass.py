@@ -12,6 +12,7 @@ from etcd_agent.apply.files.plan import Plan, awaits_trigger
 from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.planner import Planner
+from etcd_agent.apply.rules import transitions
 from etcd_agent.disk.manifest import Content, Manifest, Phase
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import AgentError, CheckError, ConfigError, HealthError, ReloadError, RenderError
@@ -196,7 +197,7 @@ class Pass:
         if self._planned is not None:
             with contextlib.suppress(RenderError):  # a template was edited meanwhile; the next pass sees that
                 hold = self.planner.hold(self.resource, self._planned)
-                self._state.save_record(self._state.record().holding(hold))
+                self._state.save_record(transitions.hold_moved(self._state.record(), hold))
 
     def _finish_pending(self) -> PassOutcome:
         """Finish an earlier apply without looking at the keys."""
@@ -221,7 +222,10 @@ class Pass:
         )
 
     def _followed_up(self, outcome: PassOutcome) -> PassOutcome:
-        """Give the services what they are still owed, and return the outcome with their state."""
+        """Give the services what they are still owed, and return the outcome with their state.
+
+        After a rollback or with held keys, an error of the follow-up is dropped.
+        """
         try:
             return self.installer.follow_up(outcome)
         except AgentError:

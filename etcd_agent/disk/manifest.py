@@ -118,10 +118,6 @@ class Manifest:
             self, phase=Phase.SWAPPING, target=target, generation=generation, changed=changed, removed=removed
         )
 
-    def in_phase(self, phase: Phase) -> Manifest:
-        """Return the manifest of the same unfinished apply in another phase."""
-        return replace(self, phase=phase)
-
     def idle(self) -> Manifest:
         """Return the manifest after the end of an apply, with ``current`` on disk."""
         return replace(self, phase=Phase.IDLE, target=None, removed=())

@@ -1,7 +1,7 @@
 """The record of a resource's service: what it has loaded, what it is owed, and what has failed. Pure.
 
-Each method that returns a record is a transition. etcd_agent/apply/DESIGN.md lists the states, and
-``record_file.py`` stores them.
+etcd_agent/apply/DESIGN.md lists the states, and ``record_file.py`` stores them. What is owed, and the hold,
+change only in ``apply/rules/transitions.py``.
 """
 
 from __future__ import annotations
@@ -146,11 +146,11 @@ class ServiceRecord:
         attempts = self.attempts_with_keys_of(content)
         return attempts is not None and attempts.old_files_fail
 
-    # What is owed.
+    def stays_held_with(self, content: Content) -> bool:
+        """Whether an operator has rolled back to these files, from other files."""
+        return self.hold is not None and self.hold.is_by_hand and not self.hold.is_of(content)
 
-    def owing(self, owed: Owed) -> ServiceRecord:
-        """Return the record of a service that is owed this, and nothing else."""
-        return replace(self, owed=owed)
+    # What was observed.
 
     def with_baseline(self, baseline: Baseline) -> ServiceRecord:
         """Return the record with the state of the services before a change."""
@@ -159,10 +159,6 @@ class ServiceRecord:
     def after_check(self, checked_by: str) -> ServiceRecord:
         """Return the record after these checks have accepted the files on disk; "" stands for no check."""
         return replace(self, checked_by=checked_by or self.checked_by)
-
-    def after_load(self, owed: Owed, loaded_by: frozenset[str] | None) -> ServiceRecord:
-        """Return the record after a reload has covered ``loaded_by``. None: no file called for one."""
-        return replace(self, owed=owed, loaded_by=self.loaded_by if loaded_by is None else loaded_by)
 
     def also_loaded_by(self, loaded_by: frozenset[str]) -> ServiceRecord:
         """Return the record after these were found to have the files, or to get them at their start."""
@@ -186,26 +182,17 @@ class ServiceRecord:
         probation = replace(self.probations[content.hash], until=until)
         return replace(self, probations={**self.probations, content.hash: probation})
 
-    def after_crash(self, content: Content, owed: Owed) -> ServiceRecord:
+    def with_crash(self, content: Content) -> ServiceRecord:
         """Return the record after a crash with these files. Their probation begins anew at the next start."""
         before = self.probations[content.hash]
         probation = replace(before, until=None, crashes=before.crashes + 1)
-        return replace(self, owed=owed, probations={**self.probations, content.hash: probation})
+        return replace(self, probations={**self.probations, content.hash: probation})
 
     def without_probations(self) -> ServiceRecord:
         """Return the record after the service has proved its files. Earlier ones no longer matter."""
         return replace(self, probations={})
 
-    def after_reopening(self, content: Content) -> ServiceRecord:
-        """Return the record after files on probation have become an unfinished apply again."""
-        others = {name: each for name, each in self.probations.items() if name != content.hash}
-        return replace(self, owed=Owed.RELOAD, probations=others)
-
     # Failures.
-
-    def holding(self, hold: Hold | None) -> ServiceRecord:
-        """Return the record with this hold; None ends it."""
-        return replace(self, hold=hold)
 
     def with_attempts(self, content: Content, attempts: FailedAttempts) -> ServiceRecord:
         """Return the record with these as the failures of the content's keys, and as the newest ones."""
@@ -213,14 +200,6 @@ class ServiceRecord:
         others = [entry for entry in self.attempts.items() if entry[0] != name]
         latest = (name, attempts)
         return replace(self, attempts=dict([*others, latest][-_MOST_FAILED_CONTENTS:]))
-
-    def after_old_files_failed(self) -> ServiceRecord:
-        """Return the record after the restored files have failed too, which clears the held ones of blame."""
-        for name, attempts in self.attempts.items():
-            if self.hold is not None and not self.hold.is_by_hand and attempts.hash == self.hold.hash:
-                cleared = replace(attempts, old_files_fail=True)
-                return replace(self, hold=None, attempts={**self.attempts, name: cleared})
-        return self
 
     def after_failed_reload(self, failure: FailedReload) -> ServiceRecord:
         """Return the record after the files on disk could not be loaded. Restarts in a row add up."""
@@ -240,14 +219,6 @@ class ServiceRecord:
     def without_failed_reload(self) -> ServiceRecord:
         """Return the record after the service has loaded the files on disk, or these were replaced."""
         return replace(self, failed_reload=None)
-
-    def after_acceptance(self, content: Content) -> ServiceRecord:
-        """Return the record after these files have become the current ones.
-
-        Only an operator's rollback leaves the keys held, and only if it has gone to other files.
-        """
-        is_held = self.hold is not None and self.hold.is_by_hand and not self.hold.is_of(content)
-        return self.without_failures().holding(self.hold if is_held else None)
 
     def without_failures(self) -> ServiceRecord:
         """Return the record after new keys were accepted. A hold stays."""

@@ -10,9 +10,8 @@ from random import Random
 
 import pytest
 
-from etcd_agent.apply.rules import decide, probation, retries
+from etcd_agent.apply.rules import decide, probation, retries, transitions
 from etcd_agent.apply.service import health, observer
-from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.model.blame import Baseline
 from etcd_agent.model.results import State
 from etcd_agent.model.service import ServiceState
@@ -235,7 +234,7 @@ PLANTED = {
     "an old failure counts": (Baseline, "new_failures", lambda self, failing: failing),
     "a crash without an agent is missed": (probation, "has_crashed_in_time", lambda *arguments: False),
     "one kill is rolled back": (ServiceState, "stays_broken", True),
-    "the old files are always better": (ServiceRecord, "after_old_files_failed", lambda self: self),
+    "the old files are always better": (transitions, "cleared_of_blame", lambda record: record),
     "retries do not wait": (decide, "next_try", _at_once_unless_held),
 }
 

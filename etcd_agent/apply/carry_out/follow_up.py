@@ -6,11 +6,11 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import replace
 
-from etcd_agent.apply.carry_out.load import load_current_files, load_new_files, use_permit
+from etcd_agent.apply.carry_out.load import load_current_files, load_new_files
 from etcd_agent.apply.carry_out.roll_back import reopen, way_back
 from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.files.plan import sha256
-from etcd_agent.apply.rules import parts
+from etcd_agent.apply.rules import parts, transitions
 from etcd_agent.apply.rules.loaded import loaded_by
 from etcd_agent.apply.rules.retries import Now
 from etcd_agent.apply.rules.seen import AtRest, Failure, Seen
@@ -19,7 +19,6 @@ from etcd_agent.apply.service.health import unhealthy
 from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import CheckError, FilesError, HealthError, ReloadError
 from etcd_agent.model.results import RESUMED, UNCHANGED, PassOutcome
-from etcd_agent.model.service import Owed
 
 
 def observe_at_rest(work: Work, seen: Seen) -> None:
@@ -30,8 +29,7 @@ def observe_at_rest(work: Work, seen: Seen) -> None:
     try:
         services = inspector.look(current)
     except CheckError:
-        # It may load a configuration without these files.
-        state.save_record(state.record().owing(Owed.RELOAD_AFTER_START))
+        state.save_record(transitions.files_not_read(state.record()))
         raise
     files = inspector.at_rest(current).files
     is_news = not loaded_by(work.resource, services).issubset(state.record().loaded_by or ())
@@ -61,7 +59,7 @@ def _are_from_last_apply(work: Work) -> bool:
 
 def do_pending_reload(work: Work, seen: Seen, permit: Now) -> None:
     """Reload with the current files. Raises CheckError, ReloadError or HealthError."""
-    work.state.save_record(use_permit(work.state.record(), permit))
+    work.state.save_record(transitions.reload_permitted(work.state.record(), permit))
     _note_reloaded(seen, load_current_files(work))
 
 
@@ -75,7 +73,7 @@ def do_missed_reload(work: Work, seen: Seen, permit: Now) -> PassOutcome | None:
     if not reopen(work):
         manifest = state.manifest()
         unloaded = work.inspector.at_rest(manifest.current).files
-        state.save(manifest.with_changed(unloaded), state.record().owing(Owed.RELOAD))
+        state.save(*transitions.files_missed(manifest, state.record(), unloaded))
         do_pending_reload(work, seen, permit)
         return None
     outcome = load_new_files(work, seen, RESUMED, permit, applied_at)
@@ -119,9 +117,8 @@ def check_health(work: Work, seen: Seen) -> PassOutcome | None:
         return watch(work, seen, step).with_findings(
             unhealthy=str(unhealthy(failing)), failing_checks=parts.names_of(failing)
         )
-    record = state.record().owing(Owed.NOTHING)
-    # Only a unit can still crash within a time to start.
-    state.save_record(record if any(each.is_unit for each in services) else record.without_probations())
+    is_unit = any(each.is_unit for each in services)
+    state.save_record(transitions.health_passed(state.record(), is_unit=is_unit))
     return outcome
 
 

@@ -3,26 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-from dataclasses import replace
 
 from etcd_agent.apply.carry_out.work import Work
-from etcd_agent.apply.rules import probation, siblings
+from etcd_agent.apply.rules import probation, siblings, transitions
 from etcd_agent.apply.rules.retries import Now
 from etcd_agent.apply.rules.seen import Failure, Seen
 from etcd_agent.apply.service.loading import BakeInterruptedError, Loaded
-from etcd_agent.disk.manifest import Content, Manifest, Phase
+from etcd_agent.disk.manifest import Content, Manifest
 from etcd_agent.disk.record import FailedReload, ReloadFailureKind, ServiceRecord
 from etcd_agent.errors import AgentError, FilesError, HealthError, ReloadError
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.results import RESUMED, WRITTEN, OutcomeKind, PassOutcome
 from etcd_agent.model.service import Owed
-
-
-def use_permit(record: ServiceRecord, permit: Now) -> ServiceRecord:
-    """Return the record for an allowed retry: without the reload if it is needless, or with no retry left."""
-    if permit.is_loaded:
-        return record.owing(Owed.RESULT)
-    return record.with_attempts_used_up() if permit.is_last else record
 
 
 def load_new_files(
@@ -34,8 +26,8 @@ def load_new_files(
     were applied, if that was before this reload.
     """
     state = work.state
-    manifest = state.manifest().in_phase(Phase.RELOADING)
-    state.save(manifest, use_permit(state.record(), permit))
+    manifest, record = transitions.load_begun(state.manifest(), state.record(), permit)
+    state.save(manifest, record)
     target = manifest.on_disk
     seen.forget_services()
     # A host that has waited for its turn has seen the old value work, and may return to it.
@@ -45,12 +37,11 @@ def load_new_files(
         detail = work.service.load_new_files(manifest, is_urgent=is_urgent)
     except BakeInterruptedError:
         work.memory.interruptions += 1
-        # Newer files may now replace these, and a rollback still returns to those before both.
-        state.save(manifest.in_phase(Phase.WRITTEN), state.record())
+        state.save(*transitions.bake_interrupted(manifest, state.record()))
         detail = "the bake time goes on with newer keys"
         return PassOutcome(WRITTEN, target.revision, detail=detail, reloaded=True, hash=target.hash)
     except (ReloadError, HealthError) as error:
-        state.save_record(state.record().owing(Owed.RELOAD))
+        state.save_record(transitions.load_failed(state.record()))
         seen.failure = Failure(error, is_of_urgent_keys=is_urgent)
         return None
     hold = _accept(work, manifest, applied_at, is_restore=seen.is_restore).hold
@@ -71,7 +62,7 @@ def _accept(work: Work, manifest: Manifest, applied_at: float | None, *, is_rest
         is_undo=is_restore or _is_put_back(work, manifest.on_disk),
         siblings_until=_end_of_siblings_probations(work),
     )
-    return _end_apply(work, manifest, record.after_acceptance(manifest.on_disk), applied_at or now)
+    return _end_apply(work, manifest, record, applied_at or now)
 
 
 def _is_put_back(work: Work, content: Content) -> bool:
@@ -101,23 +92,21 @@ def _is_by_programs(work: Work, manifest: Manifest) -> bool:
 
 def _end_apply(work: Work, manifest: Manifest, record: ServiceRecord, applied_at: float) -> ServiceRecord:
     """Make the new files the current ones. Keys of programs never go back, and leave no generation."""
-    accepted = manifest.accepted(applied_at)
+    accepted, record = transitions.accepted(manifest, record, applied_at)
     if not _is_by_programs(work, manifest):
         return _end_reload(work, accepted, record)
-    return _end_reload(
-        work, replace(accepted, generation=manifest.generation - 1), record, dropped=manifest.generation
-    )
+    return _end_reload(work, *transitions.generation_dropped(accepted, record), dropped=manifest.generation)
 
 
 def keep_failed_files(work: Work, error: AgentError) -> None:
     """End an apply with which the service has failed: its files become the current ones, with no way back."""
     is_loaded = isinstance(error, HealthError)
-    record = _after_load(work) if is_loaded else work.state.record().owing(Owed.RELOAD)
+    record = _after_load(work) if is_loaded else transitions.load_failed(work.state.record())
     manifest = work.state.manifest()
     work.memory.old_files_fail |= record.do_old_files_fail(manifest.on_disk)
-    _end_apply(work, manifest, record.after_acceptance(manifest.on_disk).without_probations(), work.clock())
+    _end_apply(work, manifest, record.without_probations(), work.clock())
     if not is_loaded:
-        note_failed_reload(work, error, ReloadFailureKind.RESTART, 1, owed=Owed.RELOAD)
+        note_failed_reload(work, work.state.record(), error, ReloadFailureKind.RESTART, 1)
 
 
 def load_current_files(work: Work, attempt: int = 1) -> PassOutcome:
@@ -136,7 +125,8 @@ def load_current_files(work: Work, attempt: int = 1) -> PassOutcome:
         _end_reload(work, manifest, _after_load(work))
         raise
     except ReloadError as error:
-        note_failed_reload(work, error, ReloadFailureKind.RESTART, attempt, owed=Owed.RELOAD)
+        record = transitions.load_failed(state.record())
+        note_failed_reload(work, record, error, ReloadFailureKind.RESTART, attempt)
         raise
     until = _end_of_probation(work.service.loaded, work.clock())
     _end_reload(work, manifest, probation.after_same_files(_after_load(work), current, until))
@@ -146,30 +136,27 @@ def load_current_files(work: Work, attempt: int = 1) -> PassOutcome:
 def fail_reload(work: Work, error: AgentError, kind: ReloadFailureKind, count: int) -> None:
     """Record that the service lacks the files on disk. A unit that has crashed is owed a start with them."""
     state = work.state
-    note_failed_reload(work, error, kind, count, owed=state.record().owed)
+    note_failed_reload(work, state.record(), error, kind, count)
     if kind is ReloadFailureKind.CRASH:
-        manifest = state.manifest()
-        record = state.record().after_crash(manifest.current, Owed.RELOAD)
-        state.save(manifest.with_changed(tuple(manifest.current.files)), record)
+        state.save(*transitions.left_down(state.manifest(), state.record()))
 
 
 def note_failed_reload(
-    work: Work, error: AgentError, kind: ReloadFailureKind, count: int, *, owed: Owed
+    work: Work, record: ServiceRecord, error: AgentError, kind: ReloadFailureKind, count: int
 ) -> None:
-    """Store a failed reload. If it is seen to have restarted nothing, that becomes its kind."""
-    record = work.state.record()
+    """Store the record with a failed reload. If that is seen to have restarted nothing, its kind says so."""
     was_down = record.baseline.has_one_failed(work.inspector.states(work.state.manifest().current))
     if work.service.was_merely_reloaded():
         kind = ReloadFailureKind.RELOAD
     failure = FailedReload(kind, count, masked(str(error)), work.clock(), was_down)
     work.memory.is_retry_requested = False
-    work.state.save_record(record.owing(owed).after_failed_reload(failure))
+    work.state.save_record(record.after_failed_reload(failure))
 
 
 def _after_load(work: Work) -> ServiceRecord:
     """Return the record with what the latest reload has covered, and what it has left owed."""
     loaded = work.service.loaded
-    return work.state.record().after_load(loaded.owed, loaded.by)
+    return transitions.load_ended(work.state.record(), loaded.owed, loaded.by)
 
 
 def _end_of_probation(loaded: Loaded, now: float) -> float | None:

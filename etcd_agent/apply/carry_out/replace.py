@@ -11,12 +11,13 @@ from etcd_agent.apply.carry_out import urgent
 from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
+from etcd_agent.apply.rules import transitions
 from etcd_agent.apply.rules.seen import Seen
 from etcd_agent.apply.rules.steps import Replace
 from etcd_agent.apply.service.evidence import Evidence
 from etcd_agent.apply.service.prober import Comparison
 from etcd_agent.disk.manifest import Manifest, Phase
-from etcd_agent.disk.record import Hold, ServiceRecord
+from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.errors import FilesError, ProbeError
 from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, PassOutcome, Snapshot
 from etcd_agent.model.service import Owed
@@ -69,15 +70,13 @@ def replace_files(
             is_old_value_broken=partial(_is_old_value_broken, work, plan),
             evidence=evidence,
         )
-    hold = work.state.record().hold
-    if hold is not None and (hold.is_by_hand or hold.is_of(plan.target)):
-        hold = None
+    record = transitions.admitted(work.state.record(), plan.target)
     if seen.timing is Timing.LATER:
-        swap(work, plan, hold, then=Phase.WRITTEN)
+        swap(work, plan, record, is_delayed=True)
         return PassOutcome(WRITTEN, revision, plan.changed, hash=plan.target.hash)
-    swap(work, plan, hold, then=Phase.RELOADING)
+    swap(work, plan, record)
     if seen.override is Override.BAKE and not plan.actions:
-        work.state.save_record(work.state.record().owing(Owed.RESULT))
+        work.state.save_record(transitions.reloaded(work.state.record()))
     seen.plan, seen.has_slot, seen.has_replaced = None, True, True
     return None
 
@@ -189,15 +188,15 @@ def ask_for_slot(work: Work, revision: int, *, is_repair: bool) -> PassOutcome |
     return PassOutcome(WAITING, revision, detail=notice.text, wait_reason=notice.reason)
 
 
-def swap(work: Work, plan: Plan, hold: Hold | None, *, then: Phase) -> None:
-    """Save the old files, replace them, and enter the phase ``then``.
+def swap(work: Work, plan: Plan, record: ServiceRecord, *, is_delayed: bool = False) -> None:
+    """Save the old files and replace them. After a FilesError the old files are back.
 
-    ``hold`` is the one that goes on during this apply. After a FilesError the old files are back.
+    ``record`` has the hold that goes on during this apply. ``is_delayed``: the reload waits for its time.
     """
     state = work.state
     work.on_swap()
     work.memory.forget_survey()
-    before, record = state.manifest(), state.record().holding(hold)
+    before = state.manifest()
     generation = work.swap.save_generation(before, plan)
     if (
         work.urgent
@@ -209,25 +208,23 @@ def swap(work: Work, plan: Plan, hold: Hold | None, *, then: Phase) -> None:
     if record.owed is Owed.RELOAD_AFTER_START:
         # This reload must also cover the files that the start may have missed.
         changed += work.inspector.at_rest(plan.target).files
-    swapping = before.swapping(plan.target, generation, changed, plan.removed)
-    owing = _with_new_files(work, record)
+    owed = work.service.owed_after_swap(record)
+    swapping, owing = transitions.swap_begun(before, record, plan, generation, changed, owed)
     state.save(swapping, owing)
     if before.phase is Phase.WRITTEN:
         state.generations.remove(before.generation)  # the new one has taken over its files
     try:
         work.swap.run(plan, swapping)
     except FilesError:
-        state.save(swapping.in_phase(Phase.RESTORING), owing)
+        state.save(*transitions.swap_failed(swapping, owing))
         work.swap.restore(swapping)
-        # No new file was loaded, so a reload is pending exactly if it was before.
-        owed = Owed.RELOAD if record.is_reload_pending else record.owed
         if before.phase is Phase.WRITTEN:
-            state.save(replace(before.idle(), generation=generation), record.owing(owed))
+            state.save(*transitions.swap_undone(before, record, generation))
         else:  # each try would save the same files again, and push out the earlier generations
-            state.save(before.idle(), record.owing(owed))
+            state.save(*transitions.swap_undone(before, record, before.generation))
             state.generations.remove(generation)
         raise
-    state.save(swapping.in_phase(then), owing)
+    state.save(*transitions.swap_ended(swapping, owing, owed, is_delayed=is_delayed))
 
 
 def put_back(work: Work, destinations: tuple[str, ...]) -> None:
@@ -242,7 +239,7 @@ def put_back(work: Work, destinations: tuple[str, ...]) -> None:
     owed = record.owed if record.owed is Owed.WITHHELD_RELOAD else work.service.owed_after_swap(record)
     if owed is Owed.RELOAD:
         changed = tuple(dict.fromkeys((*manifest.changed, *states)))
-        state.save(manifest.with_changed(changed), record.owing(owed))
+        state.save(*transitions.files_missed(manifest, record, changed))
     work.swap.write(manifest, states)
     logger.warning("%s: wrote the missing %s again", work.resource.name, ", ".join(states))
 
@@ -252,15 +249,10 @@ def complete_swap(work: Work, manifest: Manifest) -> None:
     record = work.state.record()
     if work.swap.resume(manifest):
         logger.info("%s: %s; completing", work.resource.name, INTERRUPTED)
-        work.state.save(manifest.in_phase(Phase.RELOADING), _with_new_files(work, record))
+        work.state.save(*transitions.swap_ended(manifest, record, work.service.owed_after_swap(record)))
     else:
         logger.warning("%s: %s; restoring the old ones", work.resource.name, INTERRUPTED)
-        work.state.save(manifest.in_phase(Phase.RESTORING), record.owing(Owed.RELOAD))
-
-
-def _with_new_files(work: Work, record: ServiceRecord) -> ServiceRecord:
-    """Return the record for files that are being replaced: they have not failed, and are owed a reload."""
-    return record.without_failed_reload().owing(work.service.owed_after_swap(record))
+        work.state.save(*transitions.rollback_begun(manifest, record))
 
 
 def keep_files(work: Work, plan: Plan, snapshot: Snapshot) -> PassOutcome:
@@ -274,11 +266,11 @@ def keep_files(work: Work, plan: Plan, snapshot: Snapshot) -> PassOutcome:
         work.tidy()
     if manifest.phase is Phase.WRITTEN:
         if manifest.on_disk.data_revision != target.data_revision:
-            state.save(replace(manifest, target=target), record)
+            state.save(*transitions.files_kept(manifest, record, target))
         return PassOutcome(WRITTEN, target.revision, hash=target.hash)
     # The store's own revision also rises with keys of others, which is not worth a write.
     is_known = replace(manifest.current, revision=target.revision, hash=target.hash) == target
     if not is_known or record.hold is not None:
-        state.save(replace(manifest, current=target), record.holding(None))
+        state.save(*transitions.files_kept(manifest, record, target))
         state.acls.note(target.files)
     return PassOutcome(UNCHANGED, target.revision, hash=target.hash)

@@ -3,24 +3,22 @@
 from __future__ import annotations
 
 import contextlib
-from dataclasses import replace
 
 from etcd_agent.apply.carry_out.load import load_current_files
 from etcd_agent.apply.carry_out.replace import INTERRUPTED
 from etcd_agent.apply.carry_out.urgent import with_present_urgent_keys
 from etcd_agent.apply.carry_out.work import Work
-from etcd_agent.apply.rules import parts
+from etcd_agent.apply.rules import parts, transitions
 from etcd_agent.apply.rules.retries import earlier_attempts
 from etcd_agent.apply.rules.seen import Failure
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content, Manifest, Phase
-from etcd_agent.disk.record import FailedAttempts, Hold
+from etcd_agent.disk.record import FailedAttempts
 from etcd_agent.errors import CheckError, FilesError, HealthError, NoEffectError, ReloadError
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.blame import RollbackFacts, Verdict, judge
 from etcd_agent.model.probe import Probe
 from etcd_agent.model.results import ROLLED_BACK, PassOutcome
-from etcd_agent.model.service import Owed
 
 
 def way_back(work: Work) -> Generation | None:
@@ -53,10 +51,7 @@ def _renew_way_back(work: Work) -> None:
         renewed = with_present_urgent_keys(work, saved, manifest.on_disk)
         if renewed is not saved:
             state.generations.save(renewed)
-            changed = tuple(
-                dict.fromkeys((*manifest.changed, *renewed.content.files.keys() - manifest.owned.keys()))
-            )
-            state.save(replace(manifest, current=renewed.content, changed=changed), state.record())
+            state.save(*transitions.way_back_renewed(manifest, state.record(), renewed.content))
 
 
 def reopen(work: Work) -> bool:
@@ -69,10 +64,15 @@ def reopen(work: Work) -> bool:
     for number in state.generations.numbers():
         if number > previous.number:
             state.generations.remove(number)
-    reopened = manifest.reopened(
-        previous.number, previous.content, previous.applied_at, tuple(previous.states)
+    reopened = transitions.reopened(
+        manifest,
+        state.record(),
+        previous.number,
+        previous.content,
+        previous.applied_at,
+        tuple(previous.states),
     )
-    state.save(reopened, state.record().after_reopening(manifest.current))
+    state.save(*reopened)
     work.on_swap()
     return True
 
@@ -95,7 +95,7 @@ def roll_back(work: Work, failure: Failure) -> PassOutcome:
     has_crashed = failure.is_late or (reloading is not None and bool(reloading.crash(states)))
     work.reloads.note_failure(work.resource)
     _note_attempt(work, failed.on_disk, attempt, str(error))  # also if the agent is killed now
-    state.save(failed.in_phase(Phase.RESTORING), state.record().owing(Owed.RELOAD))
+    state.save(*transitions.rollback_begun(failed, state.record()))
     old_files_work, message = _restore(work, failed, str(error), attempt)
     _note_attempt(work, failed.on_disk, attempt, message, old_files_fail=old_files_work is False)
     work.memory.old_files_fail = old_files_work is False
@@ -151,13 +151,10 @@ def _restore(work: Work, failed: Manifest, error: str, attempt: int) -> tuple[bo
     """
     state = work.state
     work.swap.restore(failed, keeps_stricter_modes=True)
+    state.save(*transitions.restored(failed, state.record(), may_reload=work.resource.rollback.reload))
     if not work.resource.rollback.reload:
-        state.save(
-            failed.idle(), state.record().owing(Owed.WITHHELD_RELOAD if failed.changed else Owed.NOTHING)
-        )
         work.tidy()
         return None, error
-    state.save(failed.idle(), state.record().owing(Owed.RELOAD))
     try:
         _load_restored_files(work, attempt)
     except (ReloadError, HealthError, CheckError, FilesError) as again:
@@ -173,7 +170,7 @@ def _load_restored_files(work: Work, attempt: int) -> None:
     except (ReloadError, HealthError, CheckError):
         if not work.swap.restore_modes(restored):
             raise
-        work.state.save(restored, work.state.record().owing(Owed.RELOAD))
+        work.state.save(*transitions.restored(restored, work.state.record()))
         load_current_files(work, attempt)
 
 
@@ -183,18 +180,12 @@ def _record_verdict(
     """Hold the files of the failed apply, or prepare their retry. Returns the outcome of the pass."""
     state, target, cause = work.state, failed.on_disk, masked(str(failure.error))
     manifest, record = state.manifest(), state.record()
-    if record.hold is not None and record.hold.is_by_hand:
+    if record.is_held_by_hand:
         verdict = Verdict.CONTENT  # an operator's rollback is not repeated, and what it holds stays held
-        error = f"the rollback by hand has failed, and was undone: {cause}"
-        state.save_record(record.holding(replace(record.hold, error=error)))
-    elif verdict is Verdict.CONTENT:
-        # Newer files may have been rolled back to these, which then failed too.
-        is_newer_held = record.hold is not None and record.hold.data_revision > target.data_revision
-        if not (failure.is_late and is_newer_held):
-            state.save_record(record.holding(Hold(target.data_revision, target.hash, cause)))
-    else:
-        # Each attempt saves the same old files again, which would push out the earlier generations.
-        state.save(replace(manifest, generation=manifest.generation - 1), record)
+    if verdict is Verdict.CONTENT:
+        state.save_record(transitions.blamed(record, target, cause, is_late=failure.is_late))
+    else:  # each attempt saves the same old files again
+        state.save(*transitions.generation_dropped(manifest, record))
         state.generations.remove(manifest.generation)
     return PassOutcome(
         ROLLED_BACK,

@@ -12,7 +12,7 @@ from functools import partial
 
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Timing
-from etcd_agent.apply.rules import loaded, probation, siblings, steps
+from etcd_agent.apply.rules import loaded, probation, siblings, steps, transitions
 from etcd_agent.apply.rules.retries import (
     Later,
     Never,
@@ -97,7 +97,7 @@ def _for_plan(situation: Situation, plan: Plan) -> Step:
 def _clear_of_blame(situation: Situation, plan: Plan) -> Step | None:
     """Give held keys their retry if the crash has come again, and was laid to another resource's change."""
     record, seen = situation.record, situation.seen
-    if not record.probations or (cleared := record.after_old_files_failed()) == record:
+    if not record.probations or (cleared := transitions.cleared_of_blame(record)) == record:
         return None
     if seen.siblings is None:
         return steps.ObserveSiblings()
@@ -119,7 +119,7 @@ def _for_same_files(situation: Situation, plan: Plan) -> Step:
     """Decide about keys whose files are on disk already."""
     manifest, record = situation.manifest, situation.record
     if record.owed is Owed.WITHHELD_RELOAD:
-        return steps.Save(record.owing(Owed.RELOAD))  # the keys have returned to the restored files
+        return steps.Save(transitions.keys_returned(record))
     if plan.target.keys != manifest.on_disk.keys and record != record.without_failures():
         return steps.Save(record.without_failures())
     if _awaits_reload_now(situation):
@@ -294,7 +294,7 @@ def _after_crash(situation: Situation, at_rest: AtRest) -> Step | None:
         failure = Failure(_crash_error(broken[0]), is_late=True)
         return _roll_back(situation, failure, partial(_stay_with_crash, broken[0], situation.now))
     if not on_probation.crashes:
-        return steps.Save(record.after_crash(current, Owed.HEALTH_CHECK))  # systemd gives it another start
+        return steps.Save(transitions.crashed_once(record, current))
     return None
 
 
@@ -321,7 +321,7 @@ def _after_crash_without_way_back(
     is_repeated = any(unit.restarts > 1 for unit in crashed) or any(
         unit.restarts or on_probation.crashes for unit in down
     )
-    if is_repeated and (cleared := record.after_old_files_failed()) != record:
+    if is_repeated and (cleared := transitions.cleared_of_blame(record)) != record:
         return steps.Save(cleared)
     return steps.FailReload(_crash_error(down[0]), ReloadFailureKind.CRASH) if down else None
 
@@ -383,9 +383,7 @@ def _for_health(situation: Situation, at_rest: AtRest) -> Step:
     if record.owed is Owed.NOTHING or owed_after(services) is Owed.RELOAD_AFTER_START:
         return steps.Watch()
     if record.owed is Owed.RELOAD_AFTER_START:
-        return steps.Save(
-            record.owing(Owed.HEALTH_CHECK)
-        )  # it has stopped, so its next start reads the files
+        return steps.Save(transitions.stopped_while_starting(record))
     if owed_after(services) is Owed.HEALTH_CHECK:
         return steps.Watch()
     if at_rest.rest_of_start_s:

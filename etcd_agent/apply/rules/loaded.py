@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import shlex
 from collections.abc import Iterable
+from dataclasses import replace
 
 from etcd_agent.apply.rules.seen import AtRest
 from etcd_agent.disk.manifest import Content
@@ -37,7 +38,7 @@ def after_finding(record: ServiceRecord, applied: Content, found: Content) -> Se
     """Return the record after files were ``found`` on disk. No reload has covered other than the applied."""
     both = applied.files.keys() & found.files.keys() if applied.hash != found.hash else ()
     is_same = all(applied.files[dest].sha256 == found.files[dest].sha256 for dest in both)
-    return record if is_same else record.after_load(record.owed, frozenset())
+    return record if is_same else replace(record, loaded_by=frozenset())
 
 
 def _reloads(resource: Resource) -> frozenset[str]:

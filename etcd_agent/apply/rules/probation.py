@@ -32,7 +32,7 @@ def after_new_files(
     other resources have with the same process.
     """
     target, earlier = manifest.on_disk, record.probations.get(manifest.current.hash)
-    if record.after_acceptance(target).is_held_by_hand or not policy.resource.rollback.enabled:
+    if record.stays_held_with(target) or not policy.resource.rollback.enabled:
         return record.without_probations()
     was_stopped_meanwhile = record.owed is Owed.HEALTH_CHECK and bool(record.baseline.running)
     if until is not None or was_stopped_meanwhile or record.owed is Owed.RELOAD_AFTER_START:

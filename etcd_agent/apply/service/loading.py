@@ -10,6 +10,7 @@ import contextlib
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
+from etcd_agent.apply.rules import transitions
 from etcd_agent.apply.rules.loaded import loaded_by
 from etcd_agent.apply.service.evidence import Evidence
 from etcd_agent.apply.service.hardening import with_remedy
@@ -314,7 +315,7 @@ class Load:
 
     def _note_reloaded(self) -> None:
         """Store that only the result is missing, so that a restarted agent does not reload again."""
-        self._state.save_record(self._state.record().owing(Owed.RESULT))
+        self._state.save_record(transitions.reloaded(self._state.record()))
 
 
 def _has_new_start(state: ServiceState, old_pids: set[int]) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.files.plan import Plan
+from etcd_agent.apply.rules import transitions
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.record import ServiceRecord
@@ -114,7 +115,9 @@ class UrgentKeys:
         if not version.has_same_staged_writes(self.version):
             return record
         if hold is not None:
-            record = record.holding(replace(hold, data_revision=target.data_revision, hash=target.hash))
+            record = transitions.hold_moved(
+                record, replace(hold, data_revision=target.data_revision, hash=target.hash)
+            )
         return record.with_attempts(target, replace(attempts, hash=target.hash)) if attempts else record
 
     def note_failure(self, record: ServiceRecord, target: Content, current: Content) -> None:
