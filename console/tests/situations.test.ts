@@ -49,10 +49,26 @@ test("a resource without parts is one part", () => {
 });
 
 test("the parts of one transaction are one situation", () => {
-  const group = groupOf({ "held/nginx": { parts: [held("wiki"), held("blog")] } });
+  const changes = [{ revision: 5, keys: [server("wiki"), server("blog")] }];
+  const group = groupOf({
+    "held/nginx": { parts: ["wiki", "blog"].map((name) => ({ ...held(name), changes })) },
+  });
   expect(situationsOf([group], [])).toMatchObject([
     { parts: ["upstream wiki", "upstream blog"], remedy: { kind: "restore", number: 2 } },
   ]);
+});
+
+test("separate writes of one rollout are restored separately", () => {
+  const group = groupOf({ "held/nginx": { parts: [held("wiki"), held("blog")] } });
+  expect(situationsOf([group], [])).toMatchObject(
+    ["wiki", "blog"].map((name) => ({ remedy: { only: [server(name)] }, next: "" })),
+  );
+});
+
+test("a resource that all members have dropped has no held parts", () => {
+  const records = { "held/nginx": { parts: [held("wiki")] }, coordinator: {} };
+  expect(groupOf(records).held).toEqual([]);
+  expect(groupOf({ ...records, "settings/nginx": {} }).held).toHaveLength(1);
 });
 
 test("a host's failure is shown unless its rollout tells it", () => {

@@ -235,7 +235,11 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
     if (kind === "coordinator") group(part).hasCoordinator = true;
   }
   for (const found of groups.values()) {
-    found.held = recordsOf(found, "held/").flatMap(([part, { parts }]) => heldPartsOf(part, parts));
+    // The record outlasts a resource that all members have dropped.
+    const isInUse = (part: string) => found.records.has(`settings/${part}`) || !found.hasCoordinator;
+    found.held = recordsOf(found, "held/")
+      .filter(([part]) => isInUse(part))
+      .flatMap(([part, { parts }]) => heldPartsOf(part, parts));
     found.rollouts = recordsOf(found, "state/").map(([part, record]) =>
       asObserved(rolloutOf(found, part, record), found.hasCoordinator),
     );

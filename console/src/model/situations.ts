@@ -2,13 +2,21 @@
 
 import { quoted } from "./findings";
 import { type Host, type Resource } from "./fleet";
-import { type Change, type Group, type HeldPart, isStopped, type Progress, withoutErrors } from "./rollouts";
+import {
+  type Change,
+  type Group,
+  type HeldPart,
+  isStopped,
+  keysOf,
+  type Progress,
+  withoutErrors,
+} from "./rollouts";
 
-/** What ends a situation. "restore" puts the keys of a rollout back. */
+/** What ends a situation. "restore" puts the keys of a rollout back, or `only` some of them. */
 export type Remedy =
   | { kind: "edit"; key: string }
   | { kind: "revert"; revisions: number[] }
-  | { kind: "restore"; group: Group; resource: string; number: number }
+  | { kind: "restore"; group: Group; resource: string; number: number; only?: string[] }
   | { kind: "promote" | "undo"; group: Group; latest: Progress }
   | { kind: "resume"; group: Group };
 
@@ -83,20 +91,20 @@ function ofRollout(group: Group, rollout: Progress): Situation {
   };
 }
 
-/** `parts`: those that one rollout has left behind. Their keys go back together. */
+/** `parts`: those that the same writes have changed. Their keys go back together. */
 function ofHeldParts(group: Group, parts: HeldPart[]): Situation {
-  const { resource, rollout: number, cause, host } = parts[0] as HeldPart;
-  const changes = [
-    ...new Map(parts.flatMap(({ changes }) => changes.map((each) => [each.revision, each]))).values(),
-  ];
-  const failing = parts.find(({ oldValueFails }) => oldValueFails);
+  const { resource, rollout: number, cause, host, changes } = parts[0] as HeldPart;
+  const oldValueFails = parts.some((each) => each.oldValueFails);
+  const ofRollout = group.held.filter((each) => each.resource === resource && each.rollout === number);
+  // The command would take back the rollout's other held parts too.
+  const only = ofRollout.length > parts.length ? parts.flatMap(keysOf) : undefined;
   return {
     ...{ ...EMPTY, kind: "held", group, resource, cause, changes },
     parts: parts.map(({ name }) => name),
     hosts: host ? [host] : [],
-    oldValueFails: !!failing,
-    remedy: failing ? editing(failing.changes) : { kind: "restore", group, resource, number },
-    next: failing ? "" : restoreCommand(group, resource, number),
+    oldValueFails,
+    remedy: oldValueFails ? editing(changes) : { kind: "restore", group, resource, number, only },
+    next: oldValueFails || only ? "" : restoreCommand(group, resource, number),
   };
 }
 
@@ -120,8 +128,10 @@ function ofGroup(group: Group): Situation[] {
         remedy: { kind: "resume", group },
       });
   }
-  const byRollout = grouped(held, ({ resource, rollout }) => `${rollout} ${resource}`);
-  return [...found, ...byRollout.map((parts) => ofHeldParts(group, parts))];
+  const byWrites = grouped(held, ({ resource, rollout, changes }) =>
+    JSON.stringify([resource, rollout, changes]),
+  );
+  return [...found, ...byWrites.map((parts) => ofHeldParts(group, parts))];
 }
 
 const isFailing = ({ state, error }: Resource) =>

@@ -5,11 +5,12 @@ import { write } from "../../api/changeSet";
 import { call } from "../../api/gateway";
 import { user } from "../../api/identity";
 import { checkIsLatest, planRestore, undoScope, withAuthors } from "../../api/rollouts";
+import { fromText } from "../../model/bytes";
 import { quoted } from "../../model/findings";
 import { partOf } from "../../model/fleet";
 import { promoteRequest, undoRequest, undoSinceRequest } from "../../model/rolloutActions";
 import type { Group, Progress } from "../../model/rollouts";
-import { restoreCommand } from "../../model/situations";
+import { type Remedy, restoreCommand } from "../../model/situations";
 import { t } from "../../strings";
 import { Dialog } from "../../ui/dialogs";
 import { useLoad } from "../../ui/hooks";
@@ -121,10 +122,11 @@ export function UndoDialog({ group, latest, first, onClose }: Props & { first: n
 }
 
 /** `number`: of a rollout that is stopped, or whose parts are held. */
-export function RestoreDialog(props: { group: Group; resource: string; number: number; onClose(): void }) {
-  const { group, resource, number, onClose } = props;
+export function RestoreDialog(props: Extract<Remedy, { kind: "restore" }> & { onClose(): void }) {
+  const { group, resource, number, only, onClose } = props;
   const planned = useLoad(() => planRestore(group, partOf(resource), number), []);
-  const changes = planned.value ?? [];
+  const chosen = only && new Set(only.map(fromText));
+  const changes = (planned.value ?? []).filter(({ key }) => !chosen || chosen.has(key));
   async function run(field: (name: string) => string) {
     notifySaved(await write(changes, field("note")), changes);
     keysChanged.value++;
@@ -145,7 +147,7 @@ export function RestoreDialog(props: { group: Group; resource: string; number: n
           )
         }
       </Wait>
-      {planned.error && <p class="literal">{restoreCommand(group, resource, number)}</p>}
+      {planned.error && !only && <p class="literal">{restoreCommand(group, resource, number)}</p>}
       <NoteField suggestion={`undo of rollout ${resource} #${number}`} />
     </Dialog>
   );

@@ -36,7 +36,7 @@ function leftOf({ host, atS }: Incident, { bakeS, reloadBakeS }: Stage, nowS: nu
 
 export function Stages({ group, rollout }: { group: Group; rollout: Progress }) {
   const nowS = useNowS();
-  if (rollout.state === "done" || rollout.isUndone) return null;
+  if (rollout.state === "done" || rollout.isUndone || rollout.rushedBy) return null;
   const stages = stagesOf(group, rollout.part);
   const present = stages[rollout.stage];
   if (!present) return null;

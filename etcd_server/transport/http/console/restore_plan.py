@@ -15,6 +15,7 @@ from urllib.parse import unquote
 from etcd_client import Client, EtcdError
 from etcd_client.changeset import KeyChange
 from etcd_fleet.operator.errors import FleetError, NotApplicable
+from etcd_fleet.operator.held import held_by, plan_held_restore
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.restore_keys import plan_restore
 from etcd_fleet.operator.undo import plan_undo
@@ -46,6 +47,8 @@ def _plan(client: Client, question: Question) -> list[KeyChange]:
     """Return the writes that put the rollout's keys back. Raises FleetError and EtcdError."""
     prefix, _, name = question.group.rpartition("/")
     group, resource = read_group(client, Paths(prefix, unquote(name))), unquote(question.resource)
+    if held_by(group, resource, question.rollout):
+        return plan_held_restore(client, group, resource, question.rollout)
     latest = group.resources[resource].progress
     if not latest.is_open or latest.number != question.rollout:
         raise NotApplicable(f"rollout {resource} #{question.rollout} holds no keys back any more")
