@@ -22,13 +22,20 @@ Messages name the key but never contain a value from the store, which may be a s
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from etcd_common.display import printable as printable
+
+if TYPE_CHECKING:
+    from etcd_fleet.protocol.records import HeldPart
 
 
 class AgentError(Exception):
     """The root of the tree; ``exit_status`` is the exit status of ``etcd-py-agent once`` after this error."""
 
     exit_status = 1
+    held_parts: tuple[HeldPart, ...] | None = None
+    """The parts that the rollout group holds, if the error ends a pass that knows them."""
 
     def __init__(self, message: str = "") -> None:
         super().__init__(printable(message))

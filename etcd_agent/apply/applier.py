@@ -10,7 +10,7 @@ import contextlib
 import logging
 import os
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 
@@ -57,6 +57,9 @@ from etcd_agent.model.version import HostVersion
 from etcd_agent.selinux.denials import Denial, denials
 
 logger = logging.getLogger(__name__)
+
+GroupHolds = Callable[[Resource, Mapping[str, Entry], Collection[str]], Mapping[str, Entry]]
+"""Returns the entries with the last good keys of the parts that stay held when some keys are written."""
 
 
 class ResourceApplier:
@@ -159,6 +162,21 @@ class ResourceApplier:
             return self._planner.plan(
                 resource, snapshot, Override.ALL if force else Override.NONE, accepts_store=accepts_store
             )
+
+    def without_held_parts(
+        self, resource: Resource, snapshot: Snapshot, written: Collection[str], in_group: GroupHolds | None
+    ) -> Mapping[str, Entry]:
+        """Return the keys that a write would be applied with. ``snapshot`` has the write already."""
+        resource = self._versions.with_parts(resource)
+        if not resource.parts:
+            return snapshot.entries
+        if resource.rollout.group:
+            return in_group(resource, snapshot.entries, written) if in_group else snapshot.entries
+        version = self._versions.newest(resource, snapshot)
+        assert version is not None
+        holds = self._part_holds(version)
+        own = [batch for batch in holds.batches if not set(batch.keys).isdisjoint(written)]
+        return holds.version_with([*holds.free(), *own]).entries
 
     def check(self, resource: Resource, plan: Plan, snapshot: Snapshot, directory: str) -> None:
         """Run the checks of an apply for a preview, staged in ``directory``. Raises CheckError."""

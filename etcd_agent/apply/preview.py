@@ -6,7 +6,7 @@ import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from etcd_agent.apply.applier import ResourceApplier, snapshot_with
+from etcd_agent.apply.applier import GroupHolds, ResourceApplier, snapshot_with
 from etcd_agent.apply.files.plan import Plan, diff
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.apply.service.probes import Decision, describe_wait
@@ -19,6 +19,7 @@ from etcd_agent.selinux.denials import Denial
 from etcd_agent.store.keyspace import in_subtree
 from etcd_client._tools.secrets import Secrets
 from etcd_client.types import to_bytes
+from etcd_fleet.protocol.entries import keys_with_other_values
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,17 +84,18 @@ def preview_of(
     probe: bool = True,
     declared: Secrets | None = None,
     through_store: ProbeMemory | None = None,
+    group_holds: GroupHolds | None = None,
 ) -> Preview:
     """``read`` returns the keys of a resource. ``declared``: what to mask. All errors are in the result.
 
     ``probe`` is false for made-up values, whose addresses may be anyone's. ``through_store``: as
-    for ``ResourceApplier.probe``.
+    for ``ResourceApplier.probe``. A change is planned without the held parts that it leaves alone.
     """
     preview = Preview(resource)
     try:
         stored = read(resource)
         preview = replace(preview, snapshot=stored)
-        snapshot = snapshot_with(stored, change.values, change.deleted)
+        snapshot, notes = _keys_after(change, stored, applier, resource, group_holds)
         manifest = applier.manifest(resource)
         if declared is not None and declared.declared:
             preview = _with_secrets(preview, declared, (stored, snapshot), manifest.on_disk)
@@ -102,6 +104,7 @@ def preview_of(
         except ReplacedStoreError as refusal:  # whoever is to accept the store wants to see what follows
             preview = replace(preview, error=refusal)
             made = applier.plan(resource, snapshot, accepts_store=True)
+        made = replace(made, warnings=(*made.warnings, *notes))
         if hidden := preview.hidden:
             made = replace(made, warnings=tuple(map(hidden.masked, made.warnings)))
         preview = replace(preview, plan=made)
@@ -123,6 +126,22 @@ def preview_of(
             preview, error=type(known)(preview.hidden.masked(str(known))) if preview.hidden else known
         )
     return preview
+
+
+def _keys_after(
+    change: Change, stored: Snapshot, applier: ResourceApplier, resource: Resource, holds: GroupHolds | None
+) -> tuple[Snapshot, list[str]]:
+    """Return the keys that a pass would apply after the change, and a warning if held keys are left out."""
+    snapshot = snapshot_with(stored, change.values, change.deleted)
+    if not change.keys:  # A plain `plan` shows what is wrong with the keys in the store.
+        return snapshot, []
+    entries = applier.without_held_parts(resource, snapshot, change.keys, holds)
+    held = sorted(keys_with_other_values(snapshot.entries, entries))
+    if not held:
+        return snapshot, []
+    more = f" and {len(held) - 1} more" if held[1:] else ""
+    warning = f"held keys are left out: {held[0]}{more}"
+    return snapshot.with_entries(entries, checked=change.keys), [warning]
 
 
 def _with_probes(preview: Preview, plan: Plan, decision: Decision) -> Preview:

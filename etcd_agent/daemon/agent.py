@@ -239,9 +239,10 @@ class Agent:
         """Answer requests for plans as the present configuration says, instead of as the former one."""
         if self._planner is not None:
             self._planner.close()
-        config = self._config
-        new_applier = partial(passes.applier_of, config)
-        self._planner = PlanResponder(config, self._store, new_applier) if config.plan.is_answering else None
+        config, gate, self._planner = self._config, self._services.gate, None
+        if config.plan.is_answering:
+            holds = gate.without_held_parts if gate else None
+            self._planner = PlanResponder(config, self._store, partial(passes.applier_of, config), holds)
 
     def _expect_applied(self) -> None:
         """Refuse keys from the store that are older than those applied here."""

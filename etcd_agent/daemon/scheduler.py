@@ -458,6 +458,8 @@ class Scheduler:
             pacer.failed(now, pending=pending)
             pacer.in_force = False
             status = replace(status, state=State.FAILED, error=str(result))
+            if result.held_parts is not None:
+                status = replace(status, held=tuple(map(HeldReport.of, result.held_parts)))
             if isinstance(result, ProbeError):  # It is no failure, so no setting ends its attempts.
                 pacer.retry_at = now + result.pause_s
                 status = replace(status, state=State.WAITING_PROBE)

@@ -24,7 +24,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from etcd_agent.apply.applier import ResourceApplier
+from etcd_agent.apply.applier import GroupHolds, ResourceApplier
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.model.settings import AgentConfig
@@ -129,11 +129,18 @@ class PlanResponder:
     has been handled.
     """
 
-    def __init__(self, config: AgentConfig, store: Store, new_applier: Callable[[], ResourceApplier]) -> None:
+    def __init__(
+        self,
+        config: AgentConfig,
+        store: Store,
+        new_applier: Callable[[], ResourceApplier],
+        group_holds: GroupHolds | None = None,
+    ) -> None:
         self.denial = ""
         self._config = config
         self._store = store
         self._new_applier = new_applier
+        self._group_holds = group_holds
         self._probes: defaultdict[str, ProbeMemory] = defaultdict(ProbeMemory)
         self._closing = threading.Event()
         self._follow = Follow(store.client, requests_prefix(config))
@@ -221,6 +228,7 @@ class PlanResponder:
                         change,
                         declared=declared,
                         through_store=self._probes[resource.name],
+                        group_holds=self._group_holds,
                     ),
                     has_secrets=applier.has_secrets(resource),
                 )

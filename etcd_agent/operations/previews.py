@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
+from functools import partial
 
 from etcd_agent.apply.preview import Change, Preview, preview_of
 from etcd_agent.daemon.passes import applier_of
@@ -16,6 +17,7 @@ from etcd_agent.errors import (
 )
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.operations.held_keys import without_held_parts
 from etcd_agent.store.follower import Store, declared_secrets
 from etcd_agent.store.layers import read_keys
 
@@ -46,10 +48,20 @@ def preview_all(
         with step(f"reading the keys of {resource.name} from the store"):
             return read_keys(config, store, resource)
 
+    holds = partial(without_held_parts, config.state_dir)
     previews = []
     for number, resource in enumerate(resources, start=1):
         with step(f"rendering and checking {resource.name} ({number} of {len(resources)})"):
-            preview = preview_of(applier, resource, read, change, check=check, probe=probe, declared=declared)
+            preview = preview_of(
+                applier,
+                resource,
+                read,
+                change,
+                check=check,
+                probe=probe,
+                declared=declared,
+                group_holds=holds,
+            )
         previews.append(replace(preview, error=None) if _is_accepted(config, preview) else preview)
     return previews
 
