@@ -472,7 +472,7 @@ class ResourceApplier:
         if urgent is not None and kind is ApplyKind.URGENT:
             urgent.take_turn = partial(gate.acquire, step.resource, urgent.snapshot.revision)
         one_pass = self._pass(resource, step.snapshot, timing, _override_of(step), urgent)
-        one_pass.is_restore = kind in (ApplyKind.FIRST_FILES, ApplyKind.RESTORE)
+        one_pass.is_restore = kind in (ApplyKind.FIRST_FILES, ApplyKind.RESTORE) and not step.is_catching_up
         return self._announced(
             replace(one_pass, on_rendered=partial(gate.rendered, step.resource)), Pass.apply
         )

@@ -35,6 +35,8 @@ class ApplyStep:
     """The version that ``resource`` and ``snapshot`` come from."""
     is_dry_run: bool = False
     """Only render, check and probe. The result is PLANNED, or the error that an apply would have."""
+    is_catching_up: bool = False
+    """The last good state is newer than the host's files, so those were not undone, and are a way back."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,15 @@ import pytest
 
 from etcd_agent.model import definitions, version
 from etcd_agent.rollout.coordinator import driver
-from etcd_agent.rollout.coordinator.rules import advice, extra_canary, failures, held_parts, repairs, undo
+from etcd_agent.rollout.coordinator.rules import (
+    advice,
+    extra_canary,
+    failures,
+    guidance,
+    held_parts,
+    repairs,
+    undo,
+)
 from etcd_agent.rollout.coordinator.rules.admission import Admission
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.slots import assignments_of
@@ -129,14 +137,14 @@ def test_each_rule_about_programs_is_missed(owner, rule, answer, story, finding,
 @pytest.mark.parametrize("seed", range(SEEDS // 12))
 @pytest.mark.parametrize("story", fleet_parts.STORIES)
 def test_parts_and_repairs(story, seed):
-    story(seed)
+    story(3 * seed)
 
 
 @pytest.mark.parametrize(
     ("owner", "rule", "answer", "story", "finding"),
     [
         (held_parts, "is_overtaken", False, "only_the_wrong_parts_wait", "waits behind|has returned"),
-        (held_parts, "testers", {}, "only_the_wrong_parts_wait", "hold does not end"),
+        (guidance, "testers", {}, "only_the_wrong_parts_wait", "hold does not end"),
         (held_parts, "_just_rolled_back", (), "a_mistake_takes_no_change_along", "harm twice"),
         (advice, "_suspects", (), "the_advice_spares_other_changes", "takes back another"),
         (repairs, "repaired_names", set(), "a_repair_does_not_queue", "repair queues"),

@@ -20,10 +20,12 @@ SETTINGS = replace(
 class Group:
     """A gate that applies the present keys as a step of `kind`."""
 
-    kind = ApplyKind.CHANGE
+    kind, is_catching_up = ApplyKind.CHANGE, False
 
     def reconcile(self, resource, snapshot, observe, apply, force):
-        return apply(ApplyStep(resource, snapshot, self.kind, is_present=True))
+        return apply(
+            ApplyStep(resource, snapshot, self.kind, is_present=True, is_catching_up=self.is_catching_up)
+        )
 
     def rendered(self, resource, files_hash): ...
 
@@ -175,3 +177,15 @@ def test_if_the_older_change_is_the_cause_the_newer_change_comes_back(shop):
     shop.put_cache("large")
     shop.run(1000.0)
     assert (shop.application.answer, shop.cache) == (before, "large")
+
+
+def test_a_host_that_catches_up_keeps_its_way_back(shop):
+    shop.application.restarts_itself = False
+    before = shop.text
+    shop.gate.kind, shop.gate.is_catching_up = ApplyKind.RESTORE, True
+    change(shop)
+    shop.gate.kind = ApplyKind.REPAIR
+    assert shop.text != before
+    shop.application.exits_at = shop.now + 2.0
+    shop.run(8.0)
+    assert shop.values[-1] == before

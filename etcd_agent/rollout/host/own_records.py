@@ -5,7 +5,7 @@ Each change of the host's status is a method here. ``publisher.py`` writes the r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import combinations
 
@@ -77,6 +77,7 @@ class OwnRecords:
         """An operator wants another attempt with the present version, although it was rolled back."""
         self.on_failure = ""
         """That setting of the group, as of the latest attempt."""
+        self._has_released_part = False
         self._rollout_of_files = 0
         self._has_tried = False
         """Since its start, the agent has made an attempt, rolled back late, or been told to retry."""
@@ -127,6 +128,11 @@ class OwnRecords:
             self.is_retry_due = self._has_tried = True
             self.withdraw_request(new_ticket=True)
 
+    def retry_released(self, parts: Iterable[HeldPart]) -> None:
+        """Stop refusing the files of parts that an operator has released, until the next attempt."""
+        self._has_released_part |= any(parts)
+        self.is_retry_due |= self._has_released_part
+
     def _move(self, state: HostState, request: str = "", *, new_ticket: bool = False) -> None:
         """Set state and request, and take a new ticket, which voids all earlier grants, if that is due.
 
@@ -154,6 +160,7 @@ class OwnRecords:
         """Note that a step has taken the slot with this grant."""
         self.attempt = GrantInUse(grant, kind, self.status, revision, bake_left_s=grant.bake_s)
         self.on_failure = grant.on_failure or self.on_failure
+        self._has_released_part &= kind is not ApplyKind.CHANGE
         self._has_tried = True
 
     def drop_attempt(self) -> None:
@@ -375,7 +382,8 @@ class OwnRecords:
 
     def note_repaired(self, names: Collection[str]) -> None:
         """Say what the running attempt has made work, unless newer keys have come since its start."""
-        if self.attempt is not None and self.attempt.status.change == self.status.change:
+        attempt = self.attempt
+        if attempt and attempt.kind is ApplyKind.CHANGE and attempt.status.change == self.status.change:
             self.status = replace(self.status, repaired=tuple(sorted(names)))
 
     def note_restore_error(self, error: str) -> None:

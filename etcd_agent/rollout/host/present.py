@@ -5,7 +5,7 @@ from __future__ import annotations
 from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
-from etcd_fleet.protocol.codes import HostState
+from etcd_fleet.protocol.codes import HostState, State
 
 
 def choose_present(
@@ -21,8 +21,11 @@ def choose_present(
         versions.take_up_to(intake.guidance.up_to)
     else:
         versions.take_newest()
+    rolled_back = [part for part in versions.holds.parts if part.state == State.ROLLED_BACK]
     names = versions.leave_out_held_parts()
     records.begin_pass(versions.named, names, is_v2=is_v2, has_deferred=had_deferred)
+    still_recorded = {part.name for part in versions.holds.parts} | versions.holds.released
+    records.retry_released(part for part in rolled_back if part.name not in still_recorded)
     can_hold = versions.has_parts and not versions.is_good_gone
     records.note_parts(versions.newest.resource.parts if can_hold else (), versions.holds.released)
 

@@ -20,7 +20,7 @@ from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.outcomes import failure_text, is_change_blamed, is_postponed
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_fleet.protocol.codes import ApplyKind, HostState
-from etcd_fleet.protocol.entries import revisions_of
+from etcd_fleet.protocol.entries import newest_put, revisions_of
 from etcd_fleet.protocol.records import Force, HeldPart
 from etcd_fleet.protocol.subtrees import is_urgent, version_name
 
@@ -76,6 +76,7 @@ class StepRunner:
             force=force,
             only_bakes=only_bakes,
             version=version,
+            is_catching_up=kind in (ApplyKind.RESTORE, ApplyKind.FIRST_FILES) and self._has_missed_rollout(),
         )
         self._versions.see_files(self.observe())
         if not is_postponed(result):
@@ -116,6 +117,13 @@ class StepRunner:
         is_written_since = any(entry.mod_revision > revision and not entry.leased for entry in entries)
         is_named = force.is_of_held_parts or version_name(revisions_of(self._version.staged)) in force.changes
         return is_named and not is_written_since
+
+    def _has_missed_rollout(self) -> bool:
+        """Whether the host runs no untested version, and the last good state has a newer staged key."""
+        good, current, grant = self._versions.good, self._versions.saved.current, self._records.grant
+        if good is None or current is None or self._records.exposure or (grant and grant.is_undo):
+            return False
+        return newest_put(good.staged) > newest_put(current.staged)
 
     def _restores_stopped_service(self, kind: ApplyKind) -> bool:
         """Whether the step brings the last good state to a stopped service, as at a boot.
