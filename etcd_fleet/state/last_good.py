@@ -131,17 +131,32 @@ class LastGoodStore:
                 entries is not None and subtree.version(entries).has_same_lasting_keys(version)
             ):
                 return entries
-        return self._with_earlier_keys(version) if version.in_store else None
+        return self._piece_together(version)
 
-    def _with_earlier_keys(self, version: Version) -> Entries | None:
-        """Put a version with held parts together from the history, for a user who may not read the copies."""
-        root = root_of(version.subtree)
-        entries = dict(self.history([root], version.revision) or {})
+    def _piece_together(self, version: Version) -> Entries | None:
+        """Find a version just before the writes that have replaced it, for a user who may not read copies."""
+        subtree = subtree_of(version.subtree)
+        stored = self.history([subtree.root], version.revision)
+        if stored is None and (changes := self.read_whole_rollout().changes):
+            stored = self.history([subtree.root], changes[0].revision - 1)
+        entries = dict(stored or {})
         for key, revision in (version.earlier_keys or {}).items():
-            entries.pop(key, None)
-            if revision and (entry := (self.history([key], revision) or {}).get(key)):
+            stopped = entries.pop(key, None)
+            if revision and (entry := self._earlier_entry(key, revision, stopped)):
                 entries[key] = entry
-        return entries if _is_version(entries, version) else None
+        is_found = _is_version(entries, version) or subtree.version(entries).has_same_lasting_keys(version)
+        return entries if is_found else None
+
+    def _earlier_entry(self, key: str, revision: int, later: Entry | None) -> Entry | None:
+        """Read a held key's put of this revision. If that is compacted, go back from the stopped write."""
+        if (found := self.history([key], revision)) is not None:
+            return found.get(key)
+        if later is None:
+            held = (change for part in self.read_held()[0].parts for change in part.changes)
+            later = next((Entry(b"", change.revision) for change in held if key in change.keys), None)
+        while later is not None and later.mod_revision > revision:
+            later = (self.history([key], later.mod_revision - 1) or {}).get(key)
+        return later
 
     def _find_with_trigger(self, version: Version, running: Entries | None) -> Entries | None:
         """Return the keys of a version whose name covers only its trigger.

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -14,58 +13,16 @@ from playwright.sync_api import Browser, expect
 
 from tests.console.invited import Invited, invited
 from tests.console.site import assert_accessible, confirm
-from tests.plugin_load import NGINX, TEMPORARY
-from tests.plugin_support import ended
-from tests.servers import free_ports
-from tests.waiting import wait_until
-from tests.web_origin import Origin
+from tests.integration.three_sites import BLOG, KEYS, SHOP, WIKI, start_nginx, started_servers
+from tests.plugin_load import NGINX
 
 pytestmark = pytest.mark.skipif(not os.path.exists(NGINX), reason="needs nginx")
-SITES = ("shop", "wiki", "blog")
-SHOP, WIKI, BLOG = KEYS = [f"/app/upstreams/{site}/servers/1" for site in SITES]
-MAIN = "daemon off; pid {host}/pid; error_log stderr; events {{}} http {{ access_log off; {http} }}"
-SITE = """upstream {site} {{ include {host}/{site}.conf; }}
-server {{ listen 127.0.0.1:{port}; location / {{ proxy_pass http://{site}; }} }}
-"""
-RESOURCE = """[resource]
-prefix = "/app"
-keys = ["/upstreams"]
-[probe]
-[plugins.nginx]
-conf = "{host}/main.conf"
-pid = "{host}/pid"
-[health]
-interval = "100ms"
-"""
-UPSTREAM = """[health.upstreams.{site}]
-http = "http://127.0.0.1:{port}/health"
-[[template]]
-contents = '{{% set upstream = "/upstreams/{site}" %}}{{% include "nginx:servers.inc" %}}'
-dest = "{host}/{site}.conf"
-"""
 
 
 @pytest.fixture
 def servers() -> Iterator[dict[str, str]]:
-    """The addresses of two servers that work, of one that answers 500, and of a closed port."""
-    with ExitStack() as stack:
-        origins = {name: stack.enter_context(closing(Origin(name))) for name in ("old", "new", "bad")}
-        origins["bad"].health = 500
-        addresses = {name: origin.address for name, origin in origins.items()}
-        yield addresses | {"closed": f"127.0.0.1:{free_ports(1)[0]}"}
-
-
-def start_nginx(stack: ExitStack, host: Path, server: str) -> None:
-    http = "".join(f"{name}_temp_path {host}/temp;\n" for name in TEMPORARY)
-    resource = RESOURCE.format(host=host)
-    for site, port in zip(SITES, free_ports(len(SITES)), strict=True):
-        http += SITE.format(host=host, site=site, port=port)
-        resource += UPSTREAM.format(host=host, site=site, port=port)
-        (host / f"{site}.conf").write_text(f"server {server};\n")
-    (host / "main.conf").write_text(MAIN.format(host=host, http=http))
-    (host / "conf.d/nginx.toml").write_text(resource)
-    stack.callback(ended, [subprocess.Popen([NGINX, "-c", host / "main.conf", "-e", "stderr"])])
-    wait_until((host / "pid").exists, "nginx runs")
+    with started_servers() as addresses:
+        yield addresses
 
 
 @pytest.fixture
@@ -87,12 +44,16 @@ def test_each_button_takes_back_only_its_part(
         names = {address.encode(): name for name, address in servers.items()}
         return [names[world.site.values(key)[key.encode()]] for key in KEYS]
 
+    def compact() -> None:
+        revision = json.loads(world.admin(f"get {SHOP} -w json").stdout)["header"]["revision"]
+        assert world.admin(f"compaction {revision}").returncode == 0
+
+    compact()
     for person, key, server in (("bob", WIKI, "closed"), ("bob", BLOG, "bad"), ("ann", SHOP, "new")):
         done = world.run(person, f"put {key} {servers[server]} --wait")
         assert (done.returncode == 0) == (server == "new"), done.stdout + done.stderr
     if is_compacted:
-        revision = json.loads(world.admin(f"get {SHOP} -w json").stdout)["header"]["revision"]
-        assert world.admin(f"compaction {revision}").returncode == 0
+        compact()
         # The copies of the last good keys are closed to invited people.
         assert world.admin("user grant-role ann root").returncode == 0
 

@@ -17,7 +17,7 @@ def refine(decision: Decision) -> None:
         return
     is_by_person = decision.stored.undo is not None and decision.stored.undo.by != "on_failure"
     suspects = () if is_by_person or progress.templates else _suspects(progress)
-    if progress.old_value_fails and not progress.is_undone:
+    if progress.old_value_fails:
         advice = (
             f"write a value that works to {', '.join(progress.keys[:MOST_NAMES])}: the old value fails too"
         )

@@ -1,0 +1,110 @@
+"""What the commands say and do about held parts, with two real agents and an nginx for each."""
+
+import json
+import os
+import re
+import shlex
+from contextlib import ExitStack
+
+import pytest
+
+from tests.ctl import run_ctl
+from tests.integration.fleet_support import AgentFleet
+from tests.integration.three_sites import BLOG, KEYS, SHOP, WIKI, start_nginx, started_servers
+from tests.plugin_load import NGINX
+from tests.servers import start_server
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.skipif(not os.path.exists(NGINX), reason="needs nginx")
+
+
+class Group:
+    def __init__(self, stack, folder):
+        (folder / "hosts").mkdir()
+        self.servers = stack.enter_context(started_servers())
+        self.url = stack.enter_context(start_server("etcd-py", folder)).url
+        self.fleet = stack.enter_context(AgentFleet(folder / "hosts", 2, [self.url]))
+        self.ctl("group set web --on-failure undo --max-failures 1")
+        for key in KEYS:
+            self.put(key, "old", "")
+        for name in self.fleet.names:
+            (self.fleet.folder / name / "conf.d/app.toml").unlink()
+            start_nginx(stack, self.fleet.folder / name, self.servers["old"])
+        self.fleet.start(*self.fleet.names)
+        wait_until(lambda: "2 APPLIED" in self.ctl("fleet").stdout, lambda: self.ctl("fleet").stdout)
+        self.succeed("rollout status web --wait")
+
+    def ctl(self, line):
+        return run_ctl(self.url, *shlex.split(line.removeprefix("etcd-pyctl ")))
+
+    def succeed(self, line):
+        done = self.ctl(line)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done
+
+    def put(self, key, server, options="--wait"):
+        return self.ctl(f"put {key} '{self.servers.get(server, server)}' {options}")
+
+    def runs(self, site, server):
+        files = (self.fleet.folder / name / f"{site}.conf" for name in self.fleet.names)
+        return all(self.servers[server] in file.read_text() for file in files)
+
+    def held(self):
+        return {
+            each["name"]: each
+            for each in json.loads(self.ctl("rollout status web --json").stdout).get("held", ())
+        }
+
+
+@pytest.fixture
+def group(tmp_path):
+    with ExitStack() as stack:
+        yield Group(stack, tmp_path)
+
+
+def test_the_advice_still_holds_after_other_changes(group):
+    stopped = [group.put(WIKI, "no server"), group.put(BLOG, "bad")]
+    assert all(done.returncode for done in stopped)
+    good = group.succeed(f"put {SHOP} {group.servers['new']} --wait")
+    assert "Warning" not in good.stderr and group.runs("shop", "new") and group.runs("blog", "old")
+    assert sorted(group.held()) == ["upstream blog", "upstream wiki"]
+    for command in ("rollout status web", "rollout status web --wait", "fleet", "doctor"):
+        done = group.ctl(command)
+        assert done.returncode and f"upstream wiki is held ({WIKI})" in done.stdout, command
+    again = group.put(BLOG, "bad")
+    assert again.returncode and "upstream blog is held" in again.stdout
+    for done in stopped:
+        group.succeed(re.search("^next: ([^#\n]*)", done.stdout, re.M)[1])
+    group.succeed("rollout status web --wait")
+    assert group.runs("shop", "new") and group.runs("blog", "old") and group.runs("wiki", "old")
+
+
+def test_a_person_releases_held_parts_one_by_one(group):
+    assert group.put(BLOG, "new").returncode == 0
+    group.succeed("rollout undo web --no-keys")
+    wait_until(lambda: group.runs("blog", "old"), "the undo")
+    assert group.put(WIKI, "closed").returncode
+    assert group.put(SHOP, "new").returncode == 0
+    number = {name: part["rollout"] for name, part in group.held().items()}
+    assert "upstream blog stays held" in group.succeed("rollout resume web").stderr
+
+    group.succeed(f"rollout force web --resource nginx --rollout {number['upstream wiki']}")
+    wait_until(lambda: group.runs("wiki", "closed"), lambda: group.ctl("rollout status web").stdout)
+    assert group.runs("blog", "old")
+    group.succeed(f"rollout resume web --retry --resource nginx --rollout {number['upstream blog']}")
+    wait_until(lambda: group.runs("blog", "new"), lambda: group.ctl("rollout status web").stdout)
+
+
+def test_a_put_says_that_its_part_is_held(group):
+    assert group.put(WIKI, "no server").returncode
+    assert "upstream wiki is held" in group.put(WIKI.replace("/1", "/2"), "new", "").stderr
+    assert group.put(SHOP, "new").returncode == 0
+    assert "upstream wiki is held" in group.put(WIKI.replace("/1", "/3"), "old", "").stderr
+
+
+def test_now_follows_a_put_at_once(group):
+    group.succeed("group set web --bake 10m")
+    group.put(SHOP, "new", "")
+    group.succeed("rollout promote web --now")
+    wait_until(lambda: group.runs("shop", "new"), lambda: group.ctl("rollout status web").stdout)
+    assert "sent to all hosts at once by" in group.ctl("rollout history web").stdout
