@@ -35,6 +35,11 @@ def part_of(key: str, patterns: tuple[PartPattern, ...]) -> str:
     return OTHER_KEYS
 
 
+def part_checked_by(check: str) -> str:
+    """Return the part that a health check is about. Its name may go on, as "upstream shop, some servers"."""
+    return check.partition(", ")[0]
+
+
 def keys_by_part(keys: Iterable[str], patterns: tuple[PartPattern, ...]) -> dict[str, list[str]]:
     """Return the keys of each part that has any of them."""
     parts: dict[str, list[str]] = {}

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from etcd_agent.disk.manifest import Content, changed_keys
 from etcd_agent.model.settings import Resource
-from etcd_fleet.protocol.parts import OTHER_KEYS, part_of
+from etcd_fleet.protocol.parts import OTHER_KEYS, part_checked_by, part_of
 
 
 def name_of(check: str) -> str:
@@ -31,4 +31,4 @@ def untouched(checks: Iterable[str], resource: Resource, before: Content, after:
     if not touched or OTHER_KEYS in touched:
         return set()
     others = {part_of(key, resource.parts) for key in after.keys} - touched
-    return {check for check in named if name_of(check) in others}
+    return {check for check in named if part_checked_by(name_of(check)) in others}

@@ -11,7 +11,7 @@ from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.outcomes import failure_text, is_refusal
 from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.entries import keys_with_other_values
-from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part, stopped_parts
+from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part, part_checked_by, stopped_parts
 from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
 
@@ -47,7 +47,7 @@ def names_in(result: PassResult) -> Collection[str]:
     """Return the names of the targets or health checks that have failed."""
     if isinstance(result, ProbeError):
         return [name for name, _, _ in result.failures]
-    return () if isinstance(result, AgentError) else result.findings.failing_checks
+    return () if isinstance(result, AgentError) else [*map(part_checked_by, result.findings.failing_checks)]
 
 
 def stopped_by(result: PassResult, part: HeldPart, version: HostVersion) -> HeldPart:

@@ -32,6 +32,7 @@ from etcd_fleet.protocol.entries import (
     revisions_of,
     values_of,
 )
+from etcd_fleet.protocol.parts import part_checked_by
 from etcd_fleet.protocol.records import (
     Exposure,
     Grant,
@@ -200,7 +201,7 @@ class OwnRecords:
         """Return the parts that go on failing, if the change touches none of them and all else is well."""
         if not isinstance(result, PassOutcome) or not result.findings.unhealthy or self._present is None:
             return ()
-        failing = result.findings.failing_checks
+        failing = tuple(map(part_checked_by, result.findings.failing_checks))
         is_unrelated = untouched_parts(self._present, status.keys).issuperset(failing)
         return failing if is_unrelated and is_healthy(result.with_findings(service="")) else ()
 
@@ -364,7 +365,9 @@ class OwnRecords:
     def note_failing(self, names: Collection[str]) -> None:
         """Say which health checks and targets fail without the present version, and may be cured by it."""
         untouched = untouched_parts(self._present, self.status.keys) if names and self._present else set()
-        self.status = replace(self.status, failing=tuple(sorted(set(names) - untouched)))
+        self.status = replace(
+            self.status, failing=tuple(sorted(set(map(part_checked_by, names)) - untouched))
+        )
 
     def note_parts(self, patterns: tuple[PartPattern, ...], released: Collection[str]) -> None:
         """Say which parts the resource has, and which holds are to end."""
@@ -384,7 +387,7 @@ class OwnRecords:
         """Say what the running attempt has made work, unless newer keys have come since its start."""
         attempt = self.attempt
         if attempt and attempt.kind is ApplyKind.CHANGE and attempt.status.change == self.status.change:
-            self.status = replace(self.status, repaired=tuple(sorted(names)))
+            self.status = replace(self.status, repaired=tuple(sorted(set(map(part_checked_by, names)))))
 
     def note_restore_error(self, error: str) -> None:
         """Say why the host cannot return to the last good state; "" if nothing keeps it from that."""

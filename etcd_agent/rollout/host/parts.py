@@ -66,11 +66,10 @@ class HostParts:
             records.note_parts(records.status.patterns, holds.released)
         self.tests_at = self._tester.next_test_at(guidance.tests) if is_at_rest else math.inf
         held = {part.name: part for part in (*self._blamed(), *holds.parts)}
-        return (
-            result.with_findings(held_parts=tuple(held.values()))
-            if held and isinstance(result, PassOutcome)
-            else result
-        )
+        if isinstance(result, PassOutcome):
+            return result.with_findings(held_parts=tuple(held.values())) if held else result
+        result.held_parts = tuple(held.values())
+        return result
 
     def _blamed(self) -> tuple[HeldPart, ...]:
         """Return the parts that have stopped the open rollout, unless this host has the present keys."""

@@ -18,7 +18,8 @@ from tests.waiting import WAIT_S, wait_until
 SHOP, DOWN = (f"/demo/nginx/upstreams/{site}/servers/1" for site in ("shop", "down"))
 
 
-@pytest.mark.parametrize(("mistake", "group"), [("typo", ""), ("dead", ""), ("500", ""), ("500", "web")])
+@pytest.mark.parametrize("group", ["", "web"])
+@pytest.mark.parametrize("mistake", ["typo", "dead", "500"])
 def test_a_held_part_is_named_and_refuses_no_other_change(
     web: Web, store_url: str, mistake: str, group: str
 ) -> None:

@@ -264,3 +264,9 @@ def test_a_broken_server_must_not_get_more_of_the_requests(host, write):
     host.run(shop2="new")
     host.origins["new"].health = 500
     assert host.run(**write).kind is ROLLED_BACK and host.servers == "old+new old old"
+
+
+def test_a_broken_server_does_not_weaken_the_verdict_on_another_upstream(host):
+    host.run(shop2="new")
+    host.origins["new"].health = 500
+    assert host.run(api1="bad").verdict is Verdict.CONTENT
