@@ -181,7 +181,9 @@ def _doubt_about_member(status: HostStatus, stored: StoredKeys, *, is_stopped: b
         return Doubt(status.error)
     is_behind = status.is_stale or stored.is_behind(status)
     if is_behind and status.state != HostState.STARTING:
-        return Doubt("it has not looked at the newest keys yet", _MOMENT_S if is_stopped else _DEADLINE_S)
+        # A host that has just died holds up a correction until its lease expires.
+        patience_s = _MOMENT_S + status.policy.lease_ttl_s if is_stopped else _DEADLINE_S
+        return Doubt("it has not looked at the newest keys yet", patience_s)
     if status.error:
         return Doubt(status.error)
     if status.state == HostState.READY:
