@@ -26,7 +26,7 @@ _WEBSOCKET = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"  # RFC 6455
 
 
 class Origin(ThreadingHTTPServer):
-    """Answers with a JSON object about the request.
+    """Answers with a JSON object about the request, and with ``status``.
 
     ``/hold`` waits for ``release``, and ``/health`` has the status ``health``. It accepts both versions of
     the PROXY protocol, and sends one message on a WebSocket.
@@ -39,7 +39,7 @@ class Origin(ThreadingHTTPServer):
         self.name = name
         self.tls = tls
         self.address = f"127.0.0.1:{self.server_port}"
-        self.health = 200
+        self.health = self.status = 200
         self.seen: list[dict[str, Any]] = []
         self.holding = threading.Event()
         self.release = threading.Event()
@@ -97,7 +97,7 @@ class _Handler(BaseHTTPRequestHandler):
             self.server.holding.set()
             self.server.release.wait(WAIT_S)
         body = json.dumps(seen).encode()
-        self.send_response(self.server.health if self.path == "/health" else 200)
+        self.send_response(self.server.health if self.path == "/health" else self.server.status)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(body)))
         self.send_header("X-Powered-By", "tests")

@@ -31,8 +31,9 @@ _NEW_RESOURCE = """\
 prefix = {prefix}
 keys = []
 
-# A change waits while what it points to does not work.
+# A change waits while what it points to does not work, or a new server answers worse than those in use.
 [probe]
+compare = true
 
 [plugins.{plugin}]
 

@@ -364,6 +364,7 @@ def _probe(table: Table, *, is_present: bool) -> ProbeSettings | None:
     probe = ProbeSettings(
         cmd=table.take("cmd", tables.command, None),
         timeout_s=table.take("timeout", converters.positive_duration, 5.0),
+        compare=table.take("compare", tables.boolean, False),
     )
     table.finish()
     return probe if is_present else None

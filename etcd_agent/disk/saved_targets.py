@@ -51,7 +51,7 @@ class SavedTargets:
             contents[keep] = contents.pop(keep)
         contents.pop(files_hash, None)
         newest = [*contents.items(), (files_hash, targets)][-self._most :]
-        document = {name: list(map(asdict, saved.values())) for name, saved in newest}
+        document = {name: list(map(_dumped, saved.values())) for name, saved in newest}
         self._files.make_directory(self._folder)
         self._files.write_unsynced(self._path, json.dumps(document).encode())
 
@@ -67,13 +67,21 @@ class SavedTargets:
             return {}
 
 
+def _dumped(saved: SavedTarget) -> dict[str, Any]:
+    """Return one JSON object of the file. Release 0.5.0 refuses further fields inside of "target"."""
+    dumped = asdict(saved)
+    if requests := dumped["target"].pop("requests"):
+        dumped["requests"] = requests
+    return dumped
+
+
 def _parsed(saved: Mapping[str, Any]) -> SavedTarget:
     """Return the value of one JSON object of the file."""
     target, probe = saved["target"], saved["probe"]
     lists = {name: tuple(target[name]) for name in ("addresses", "drained")}
     doubts = tuple(probe.get("doubts", ())) if probe else ()
     return SavedTarget(
-        Target(**{**target, **lists}),
+        Target(**{**target, **lists}, requests=saved.get("requests", {})),
         saved["digest"],
         probe and Probe(**{**probe, "result": ProbeResult(probe["result"]), "doubts": doubts}),
     )

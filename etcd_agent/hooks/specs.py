@@ -160,7 +160,13 @@ class AgentSpecs:
         """
 
     @hookspec
-    def agent_probe(self, resource: Resource, targets: Sequence[Target]) -> list[Probe] | None:
+    def agent_probe(
+        self,
+        resource: Resource,
+        targets: Sequence[Target],
+        in_use: Mapping[str, Target] | None = None,
+        planned: Mapping[str, Target] | None = None,
+    ) -> list[Probe] | None:
         """Try those of the targets that this plugin has named, from this host. *Observation.* Since 1.2.
 
         Called before files are replaced, by ``plan``, and for the targets of earlier files. It must change
@@ -168,6 +174,9 @@ class AgentSpecs:
 
         Each try must end within ``resource.probe.timeout_s``. If ``login`` is None, only test whether the
         address answers.
+
+        If a change is to be compared (``probe.compare``), ``in_use`` has all targets of the files on disk by
+        name, and ``planned`` those of the new files. Otherwise both are empty.
         """
 
     @hookspec

@@ -28,10 +28,12 @@ class Target:
     """The absolute key of each address that a program has registered."""
     drained: tuple[str, ...] = ()
     """Addresses that are left out because they are drained."""
+    requests: Mapping[str, str] = field(default_factory=dict)
+    """What to ask the addresses for ``probe.compare``, in the plugin's own form. Not part of ``digest``."""
 
     @property
     def digest(self) -> str:
-        """Differs whenever a probe would do something else."""
+        """Differs whenever a probe would reach something else, or in another way."""
         login = self.login and dict(self.login)
         parts = [self.plugin, self.name, self.addresses, dict(self.settings), login]
         return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()

@@ -98,10 +98,14 @@ class Check:
 
 @dataclass(frozen=True, slots=True)
 class ProbeSettings:
-    """``[probe]``: the plugins try what new files point to, and so does ``cmd``."""
+    """``[probe]``: the plugins try what new files point to, and so does ``cmd``.
+
+    ``compare``: each new server must answer as well as the servers in use.
+    """
 
     cmd: Command | None = None
     timeout_s: float = 5.0
+    compare: bool = False
 
 
 @dataclass(frozen=True, slots=True)

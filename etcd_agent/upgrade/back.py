@@ -40,6 +40,7 @@ NEWER_SETTINGS = (
     ),
     NewerSetting("plugins.haproxy.inherit_defaults", "0.4.0", "the backends inherit your defaults"),
     NewerSetting("plugins.database.keep_other_lines", "0.4.0", "delete all other lines of", is_vital=True),
+    NewerSetting("probe.compare", "0.5.0", "new servers are not compared with those in use"),
     NewerSetting("rollout.auto_urgent", "0.5.0", "only the keys in rollout.urgent skip the stages"),
     NewerSetting("plugins.database.variables", "0.5.0", "write other variables into", is_vital=True),
     NewerSetting("plugins.database.keep_other_users", "0.5.0", "delete the other users in", is_vital=True),
@@ -118,8 +119,8 @@ def _plan_removals(edits: Edits, path: str, release: str) -> None:
 
 def _removals(text: str, path: str, release: str) -> Iterator[tuple[str, str]]:
     """Yield the text after each removal of a setting, with a line about that removal."""
-    document = tables.parse_toml(text, path).raw
     for setting in _unknown_to(release):
+        document = tables.parse_toml(text, path).raw  # A setting may have gone with its table.
         in_agent_file = setting.name.replace("plugins.", "plugins.config.")
         if stated := [name for name in (setting.name, in_agent_file) if has_setting(document, name)]:
             names = (stated[0], *setting.takes_along)

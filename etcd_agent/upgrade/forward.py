@@ -42,6 +42,7 @@ def plan_upgrade(place: AgentPlace, config: AgentConfig, store: Store) -> Edits:
             continue
         _make_folders_after_boot(edits, resource)
         _add_probe(edits, resource)
+        _compare_servers(edits, resource)
         if _is_adopted_nginx(config, resource, edits.text_of(resource.source)):
             _check_sites(edits, Draft(place, edits.text_of(place.path)), store, resource)
     folder = os.path.dirname(place.drop_in_path(config, "any"))
@@ -74,6 +75,15 @@ def _add_probe(edits: Edits, resource: Resource) -> None:
     if resource.ranges and not has_setting(tomllib.loads(text), "probe"):
         reason = "add [probe]: a change waits while it points to something that does not work, or has no keys"
         edits.change(resource.source, text.rstrip("\n") + "\n" + _PROBE, reason)
+
+
+def _compare_servers(edits: Edits, resource: Resource) -> None:
+    path, text = resource.source, edits.text_of(resource.source)
+    document = tomllib.loads(text)
+    is_proxy = any(resource.settings(plugin) is not None for plugin in ("nginx", "haproxy"))
+    if is_proxy and has_setting(document, "probe") and not has_setting(document, "probe.compare"):
+        reason = "set probe.compare: a change waits while a new server answers worse than those in use"
+        edits.change(path, with_settings(text, {"probe.compare": True}, path), reason)
 
 
 def _make_folders_after_boot(edits: Edits, resource: Resource) -> None:

@@ -1,31 +1,27 @@
-"""The probe of an upstream of nginx or a backend of HAProxy: does one of its servers accept connections?"""
+"""The probe of an upstream of nginx or a backend of HAProxy.
+
+One of its servers must accept connections. With ``probe.compare``, the rules of ``comparison.py`` hold too.
+"""
 
 from __future__ import annotations
 
-import contextlib
-import errno
-import os
-import socket
-import struct
-from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterable, Mapping, Sequence
 
-from etcd_agent import Probe, ProbeResult, Target, idle
+from etcd_agent import Probe, ProbeResult, Resource, Target
 
+from . import asking
+from .answers import Grade, Question
+from .comparison import PROTOCOL, Answers, Comparison, answer_of, connections
 from .registered import Registrations
 
-_MOST_THREADS = 64
 _MOST_NAMED = 3
-_PROTOCOL = "protocol"
-_GREETING_S = 0.25
-# The agent's sandbox or its own limits, which say nothing about the server.
-_OWN_FAULTS = (errno.EACCES, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.EAFNOSUPPORT)
-# MySQL's HandshakeResponse41 without a password: the flags PROTOCOL_41 and SECURE_CONNECTION, the longest
-# packet, a character set, and a user that no server has.
-_MYSQL_LOGIN = struct.pack("<IIB23x", 0x8200, 1 << 16, 33) + b"etcd-py-agent-probe\0\0"
-_MYSQL_VERSION = b"\x0a"
+_OLD_CONNECT_S = 1.2
+"""Leaves time for TCP to repeat a lost packet. A repair must not wait long for a dead server."""
 
-_Failure = tuple[ProbeResult, str]
+
+def compares(resource: Resource) -> bool:
+    """Whether the resource has ``probe.compare``."""
+    return resource.probe is not None and resource.probe.compare
 
 
 def target_of(
@@ -40,106 +36,56 @@ def target_of(
         plugin,
         name,
         tuple(sorted(servers)),
-        settings={_PROTOCOL: "http" if is_http else "tcp", **settings},
+        settings={PROTOCOL: "http" if is_http else "tcp", **settings},
         registrations={server: known.keys[server] for server in servers if server in known.keys},
         drained=tuple(sorted(known.drained - servers.keys())),
     )
 
 
-def probe(targets: Sequence[Target], timeout_s: float) -> list[Probe]:
-    """Connect once to each server of the targets, to all at the same time."""
-    wanted = {
-        (address, target.settings[_PROTOCOL])
-        for target in targets
-        for server in target.addresses
-        for address in _addresses(target, server)
+def probe(
+    targets: Sequence[Target], timeout_s: float, in_use: Mapping[str, Target] | None = None
+) -> list[Probe]:
+    """Connect to each server of the targets, and compare the changed servers with those ``in_use``."""
+    old = in_use or {}
+    comparisons = {
+        each.name: Comparison.of_change(old[each.name], each) for each in targets if each.name in old
     }
-    with idle(), ThreadPoolExecutor(_MOST_THREADS, thread_name_prefix="probe") as pool:
-        attempts = {pair: pool.submit(_failure, *pair, timeout_s) for pair in wanted}
-    failures = {pair: attempt.result() for pair, attempt in attempts.items()}
-    return [_summary(target, failures) for target in targets]
+    plain = (
+        each for target in targets for server in target.addresses for each in connections(target, server)
+    )
+    answers = answers_for(list(comparisons.values()), timeout_s, plain)
+    return [_verdict(target, comparisons.get(target.name), answers) for target in targets]
 
 
-def _addresses(target: Target, server: str) -> list[str]:
-    """Return the addresses of a server; none for a name that does not resolve."""
-    return target.settings.get(server, server).split()
+def answers_for(
+    comparisons: Sequence[Comparison], timeout_s: float, more: Iterable[Question] = ()
+) -> Answers:
+    """Ask the new servers, and then the servers in use if that is needed."""
+    first = {question for each in comparisons for question in each.first_questions()}
+    answers = asking.ask(first.union(more), timeout_s)
+    second = {question for each in comparisons for question in each.second_questions(answers)}
+    return answers | asking.ask(second - answers.keys(), timeout_s, min(timeout_s, _OLD_CONNECT_S))
 
 
-def _summary(target: Target, failures: Mapping[tuple[str, str], _Failure | None]) -> Probe:
-    """Return the best result of the target's servers, and name those that do not work."""
+def _verdict(target: Target, comparison: Comparison | None, answers: Answers) -> Probe:
+    """Return the result of the target, and name the servers that do not work."""
     if not target.addresses:
         return Probe(target.name, ProbeResult.FAILS, cause="it has no server")
-    problems: dict[str, _Failure] = {}
-    for server in target.addresses:
-        found = [failures[address, target.settings[_PROTOCOL]] for address in _addresses(target, server)]
-        # A name such as localhost often has an address of IPv6 on which nothing listens.
-        if all(found):
-            problems[server] = next(filter(None, found), (ProbeResult.FAILS, "the name does not resolve"))
-    failing = {server: cause for server, (result, cause) in problems.items() if result is ProbeResult.FAILS}
-    if len(problems) < len(target.addresses):
-        return Probe(target.name, ProbeResult.WORKS, *_named(failing))
-    if len(failing) == len(problems):
-        return Probe(target.name, ProbeResult.FAILS, *_named(failing))
-    untried = {server: cause for server, (_, cause) in problems.items() if server not in failing}
-    return Probe(target.name, ProbeResult.CANNOT_BE_TRIED, *_named(untried))
+    if comparison and (faults := comparison.faults(answers)):
+        return Probe(target.name, ProbeResult.FAILS, *named(faults))
+    found = {server: answer_of(connections(target, server), answers) for server in target.addresses}
+    dead = {server: each.text for server, each in found.items() if each.grade is Grade.NO_CONNECTION}
+    untried = {server: each.text for server, each in found.items() if each.grade is Grade.UNTRIED}
+    if len(dead) + len(untried) < len(found):
+        errors = comparison.errors(answers) if comparison else {}
+        return Probe(target.name, ProbeResult.WORKS, *named(dead | errors))
+    if untried:
+        return Probe(target.name, ProbeResult.CANNOT_BE_TRIED, *named(untried))
+    return Probe(target.name, ProbeResult.FAILS, *named(dead))
 
 
-def _named(causes: Mapping[str, str]) -> tuple[str, str]:
+def named(causes: Mapping[str, str]) -> tuple[str, str]:
     """Return the first servers, and their causes."""
     first = list(causes)[:_MOST_NAMED]
     more = f" and {len(causes) - len(first)} more" if len(causes) > len(first) else ""
     return ", ".join(first) + more, ", ".join(dict.fromkeys(causes[server] for server in first))
-
-
-def _failure(address: str, protocol: str, timeout_s: float) -> _Failure | None:
-    """Connect to ``HOST:PORT`` or ``unix:PATH``. Returns None if that works."""
-    try:
-        with _connected(address, timeout_s) as connection:
-            if protocol == "tcp":
-                _finish_handshake_of_mysql(connection)
-    except (ValueError, OverflowError):
-        return ProbeResult.CANNOT_BE_TRIED, "it is no plain address"
-    except TimeoutError:
-        return ProbeResult.FAILS, f"no answer in {timeout_s:g} s"
-    except socket.gaierror:
-        return ProbeResult.FAILS, "the name does not resolve"
-    except OSError as error:
-        result = ProbeResult.CANNOT_BE_TRIED if error.errno in _OWN_FAULTS else ProbeResult.FAILS
-        return result, os.strerror(error.errno or errno.EINVAL).lower()
-    return None
-
-
-def _connected(address: str, timeout_s: float) -> socket.socket:
-    """Return a new connection. Raises ValueError for an address of another form."""
-    if not address.startswith("unix:"):
-        host, _, port = address.rpartition(":")
-        if not host or not port.isdecimal() or set(host) & set("@$"):
-            raise ValueError(address)
-        return socket.create_connection((host.strip("[]"), int(port)), timeout_s)
-    connection = socket.socket(socket.AF_UNIX)
-    try:
-        connection.settimeout(timeout_s)
-        connection.connect(address.removeprefix("unix:"))
-    except OSError:
-        connection.close()
-        raise
-    return connection
-
-
-def _finish_handshake_of_mysql(connection: socket.socket) -> None:
-    """Answer the greeting if it is MySQL's, which blocks a host after ``max_connect_errors`` without one."""
-    connection.settimeout(_GREETING_S)
-    with contextlib.suppress(OSError):  # Most servers wait for the client to begin.
-        greeting = connection.recv(1024)
-        if greeting[3:5] != b"\0" + _MYSQL_VERSION:
-            return
-        connection.sendall(_packet(1, _MYSQL_LOGIN))
-        answer = connection.recv(1024)
-        if answer[4:5] == b"\xfe":  # It asks again, with another method.
-            connection.sendall(_packet(3, b""))
-            connection.recv(1024)
-
-
-def _packet(number: int, payload: bytes) -> bytes:
-    """Return a packet of MySQL's protocol."""
-    return len(payload).to_bytes(3, "little") + bytes([number]) + payload

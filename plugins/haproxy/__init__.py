@@ -2,7 +2,7 @@
 
 Changes of servers go through the runtime socket where that is enough; others need a reload. Attach the plugin
 with a table ``[plugins.haproxy]`` in a resource file and use its template ``src = "haproxy:haproxy.cfg.j2"``.
-README.md is the manual. The plugin keeps no state: the file on disk and the running process have all of it.
+README.md is the manual. The plugin saves no state: the file on disk and the running process have all of it.
 """
 
 from __future__ import annotations
@@ -42,9 +42,21 @@ from etcd_agent import (
     templates_beside,
 )
 
-from ..common import certificates, parts, processes, registered, undefined, web_service
+from ..common import certificates, parts, processes, registered, undefined, upstreams, web_service
 from ..common.versions import Program
-from . import access, check, clusters, control, fields, inherited, model, old_leaders, references, runtime
+from . import (
+    access,
+    check,
+    clusters,
+    control,
+    fields,
+    inherited,
+    model,
+    old_leaders,
+    references,
+    runtime,
+    traffic_health,
+)
 from .targets import probe, targets_in
 
 AGENT_API = ">=1,<2"
@@ -186,16 +198,21 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 
 @hookimpl
 def agent_targets(resource: Resource, files: Mapping[str, bytes], snapshot: Snapshot) -> list[Target] | None:
-    """Name the backends that the files give servers to."""
+    """Name the backends that the files give servers to, and with ``probe.compare`` their frontends."""
     settings = settings_of(resource)
     return None if settings is None else list(targets_in(View(resource, snapshot), settings.conf, files))
 
 
 @hookimpl
-def agent_probe(resource: Resource, targets: Sequence[Target]) -> list[Probe] | None:
-    """Connect to the servers of the backends."""
+def agent_probe(
+    resource: Resource,
+    targets: Sequence[Target],
+    in_use: Mapping[str, Target] | None = None,
+    planned: Mapping[str, Target] | None = None,
+) -> list[Probe] | None:
+    """Try the servers of the backends, and the routes of the frontends."""
     own = [target for target in targets if target.plugin == NAME]
-    return probe(own, resource.probe.timeout_s) if own and resource.probe else None
+    return probe(own, resource.probe.timeout_s, in_use, planned) if own and resource.probe else None
 
 
 @hookimpl
@@ -286,10 +303,8 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
 
 
 @hookimpl
-def agent_health(resource: Resource, applied: Applied) -> Problem | None:
-    """Check that the running process has read the files on disk, and its servers are in the states that they
-    give.
-    """
+def agent_health(resource: Resource, applied: Applied) -> Problem | list[Problem] | None:
+    """Check that the process has the files on disk and their servers, and that what worked still works."""
     settings = settings_of(resource)
     if settings is None or not settings.socket:
         return None
@@ -300,7 +315,9 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
             return Problem("haproxy does not run", settings.pid) if settings.require_running else None
         if reason := _differs(settings, want):
             return Problem(reason, settings.socket)
-    return None
+    if not upstreams.compares(resource):
+        return None
+    return traffic_health.problems(resource, settings.socket, applied) or None
 
 
 def _why_outdated(pid: int, applied: Applied) -> str:

@@ -11,20 +11,20 @@ from itertools import pairwise
 
 from etcd_agent import Probe, ProbeResult, Target, View
 
-from ..common import registered, upstreams
-from . import check, clusters, fields, references
+from ..common import comparison, registered, upstreams
+from ..common.answers import Request
+from . import check, clusters, fields, frontend_probe, references, sections
+from .sections import Section
 
-# A keyword of a section ends the one before, however it is indented.
-_SECTION = re.compile(
-    r"^[ \t]*(?=(?:global|defaults|frontend|backend|listen|peers|resolvers|ring|log-forward)(?:\s|\Z))",
-    re.MULTILINE,
-)
 _OF_PATRONI = {"protocol": "postgresql"}
-_LINE = re.compile(r"^[ \t]*(?:backend|listen|server|mode|chroot)[ \t].*", re.MULTILINE)
+_LINE = re.compile(r"^[ \t]*(?:frontend|backend|listen|server|mode|chroot)[ \t].*", re.MULTILINE)
 
 
 def targets_in(view: View, conf: Sequence[str], files: Mapping[str, bytes]) -> Iterator[Target]:
-    """Yield a target for each ``backend`` in ``files``, and for each ``listen`` that has servers."""
+    """Yield a target for each ``backend`` in ``files``, and for each ``listen`` that has servers.
+
+    With ``probe.compare``, each ``frontend`` is a target too.
+    """
     staged = {os.path.realpath(dest): content for dest, content in files.items()}
     texts = {
         os.path.realpath(path): references.future_text(path, staged)
@@ -34,24 +34,54 @@ def targets_in(view: View, conf: Sequence[str], files: Mapping[str, bytes]) -> I
     chroots = (words[1] for text in texts.values() for words in _lines(text, "chroot"))
     chroot = next(chroots, "")
     known = registered.registrations(view, fields.PLUGIN)
-    for section in (part for path in texts if path in staged for part in _SECTION.split(texts[path])):
+    proxies = list(sections.proxies("\n".join(texts.values()))) if upstreams.compares(view.resource) else []
+    frontends = {each.name: each for each in proxies if each.kind == "frontend"}
+    backends = {each.name: each for each in proxies if each.kind != "frontend" and each.is_http}
+    routes = [(backend, request) for each in proxies for _, backend, request in each.routes()]
+    pages = dict(sorted(routes, key=lambda route: -len(route[1].path)))
+    for section in (part for path in texts if path in staged for part in sections.START.split(texts[path])):
+        names = (head[1] for head in _lines(section, "frontend"))
+        yield from (frontend_probe.target_of(frontends[name]) for name in names if name in frontends)
         lines = _lines(section, "server")
         for head in _lines(section, "backend") or (_lines(section, "listen") if lines else []):
-            servers = dict(_server(words, chroot) for words in lines if _gets_clients(words))
+            servers = dict(_server(words, chroot) for words in lines if gets_clients(words))
             is_http = ["mode", "http"] in _lines(section, "mode")
             target = upstreams.target_of(fields.PLUGIN, f"backend {head[1]}", servers, known, is_http=is_http)
             if any(words[1].startswith(clusters.MEMBER) for words in lines):
                 target = replace(target, settings={**target.settings, **_OF_PATRONI})
+            elif head[1] in backends:
+                target = _with_requests(target, backends[head[1]], pages.get(head[1], Request()), lines)
             yield target
 
 
-def probe(targets: Sequence[Target], timeout_s: float) -> list[Probe]:
-    """Connect to the servers. A failing member of Patroni only warns, as the old primary is no way out."""
-    return [
+def _with_requests(target: Target, backend: Section, page: Request, lines: Sequence[list[str]]) -> Target:
+    """Return the target with the request of its shortest route, and with that of HAProxy's own check."""
+    requests = {"page": page}
+    if own := backend.check():
+        requests[comparison.CHECK] = own
+        if own.host and page.host == Request().host:
+            requests["page"] = replace(page, host=own.host)
+    options = {_server(words, "")[0]: backend.options_of(words) for words in lines if gets_clients(words)}
+    return comparison.with_requests(target, requests, options)
+
+
+def probe(
+    targets: Sequence[Target],
+    timeout_s: float,
+    in_use: Mapping[str, Target] | None = None,
+    planned: Mapping[str, Target] | None = None,
+) -> list[Probe]:
+    """Try the targets. A failing member of Patroni only warns, as the old primary is no way out."""
+    backends = [target for target in targets if not frontend_probe.is_frontend(target)]
+    probes = [
         replace(found, result=ProbeResult.CANNOT_BE_TRIED)
         if found.result is ProbeResult.FAILS and _OF_PATRONI.items() <= target.settings.items()
         else found
-        for target, found in zip(targets, upstreams.probe(targets, timeout_s), strict=True)
+        for target, found in zip(backends, upstreams.probe(backends, timeout_s, in_use), strict=True)
+    ]
+    frontends = filter(frontend_probe.is_frontend, targets)
+    return probes + [
+        frontend_probe.probe(each.name, timeout_s, in_use or {}, planned or {}) for each in frontends
     ]
 
 
@@ -61,7 +91,7 @@ def _lines(text: str, keyword: str) -> list[list[str]]:
     return [words for words in map(references.words, lines) if len(words) > 1]
 
 
-def _gets_clients(words: Sequence[str]) -> bool:
+def gets_clients(words: Sequence[str]) -> bool:
     """Whether a ``server`` line has an address, and is neither in maintenance nor draining."""
     options = words[3:]
     return len(words) > 2 and "disabled" not in options and ("weight", "0") not in pairwise(options)

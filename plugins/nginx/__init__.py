@@ -223,10 +223,12 @@ def agent_targets(resource: Resource, files: Mapping[str, bytes], snapshot: Snap
 
 
 @hookimpl
-def agent_probe(resource: Resource, targets: Sequence[Target]) -> list[Probe] | None:
-    """Connect to the servers of the upstreams."""
+def agent_probe(
+    resource: Resource, targets: Sequence[Target], in_use: Mapping[str, Target] | None = None
+) -> list[Probe] | None:
+    """Try the servers of the upstreams."""
     own = [target for target in targets if target.plugin == NAME]
-    return upstreams.probe(own, resource.probe.timeout_s) if own and resource.probe else None
+    return upstreams.probe(own, resource.probe.timeout_s, in_use) if own and resource.probe else None
 
 
 @hookimpl

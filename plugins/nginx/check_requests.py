@@ -57,8 +57,11 @@ def weight_of(line: str) -> int:
     return int(found[1]) if (found := _WEIGHT.search(line)) else 1
 
 
-def failure(check: UpstreamCheck, count: int, timeout_s: float) -> str:
-    """Return why one of the requests fails, or "". A slow site gets fewer of them."""
+def failure(check: UpstreamCheck, count: int, timeout_s: float, statuses: set[int] | None = None) -> str:
+    """Return why one of the requests fails, or "". A slow site gets fewer of them.
+
+    The status of each answer is added to ``statuses``.
+    """
     url = urlsplit(check.http)
     target = quote(f"{url.path or '/'}{'?' * bool(url.query)}{url.query}", safe="/?&=%:@+,;")
     headers = {"User-Agent": "etcd-py-agent", **({"Host": check.host} if check.host else {})}
@@ -70,6 +73,8 @@ def failure(check: UpstreamCheck, count: int, timeout_s: float) -> str:
                 began_s = time.monotonic()
                 connection.request("GET", target, headers=headers)
                 with connection.getresponse() as answer:
+                    if statuses is not None:
+                        statuses.add(answer.status)
                     if answer.status >= 500 and answer.status not in check.ignore:
                         return f"{ANSWERS} {answer.status}"
                     if number == count or (number >= count // _ROUNDS and time.monotonic() > end_s):

@@ -6,14 +6,16 @@ import os
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 
 from etcd_agent import CheckError, Target, View
 
-from ..common import registered, upstreams
+from ..common import comparison, registered, upstreams
 from . import fields
 from .blocks import NO_SERVER
 from .configuration import Configuration, Directive
 from .instance_health import LEFT_OUT
+from .server_requests import ServerRequests
 
 # ``names.py`` writes it after a server whose name it has replaced.
 _NAME_COMMENT = re.compile(r" # (\S+:\d+)(?: does not resolve)?$", re.MULTILINE)
@@ -32,11 +34,24 @@ def targets_in(view: View, conf: str, files: Mapping[str, bytes]) -> Iterator[Ta
             bodies[directive.blocks[-1]].append(directive)
     for_udp = {name for body in bodies.values() for name in _passed_by_udp(body)}
     known = registered.registrations(view, fields.PLUGIN)
+    resource = view.resource
+    sites = ServerRequests(bodies, resource.health.upstreams) if upstreams.compares(resource) else None
     for block in (directive for directive in directives if directive.is_upstream):
         name, is_http = block.arguments[0], block.context == "http"
         if _has_part_in(own, block, bodies[block]) and (is_http or name not in for_udp):
             title = f"upstream {name}" if is_http else f"{block.context} upstream {name}"
-            yield upstreams.target_of(fields.PLUGIN, title, _servers(bodies[block]), known, is_http=is_http)
+            target = upstreams.target_of(
+                fields.PLUGIN, title, _servers(bodies[block]), known, is_http=is_http
+            )
+            yield _with_requests(target, sites, name, bodies[block]) if sites and is_http else target
+
+
+def _with_requests(target: Target, sites: ServerRequests, name: str, body: Sequence[Directive]) -> Target:
+    """Return the target with what a comparison needs."""
+    requests, usual = sites.of(name)
+    backups = _servers([line for line in body if "backup" in line.arguments[1:]])
+    options = dict.fromkeys(target.addresses, usual) | dict.fromkeys(backups, replace(usual, is_backup=True))
+    return comparison.with_requests(target, requests, options)
 
 
 def _has_part_in(paths: set[str], block: Directive, body: Sequence[Directive]) -> bool:

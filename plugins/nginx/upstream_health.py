@@ -1,6 +1,7 @@
 """Runs the checks of ``[health.upstreams]``: requests through a site of this nginx to an upstream's servers.
 
 Any answer below 500 passes, because a login, a redirect and a missing page all come from a working server.
+With ``probe.compare``, a page that was there before a change must not be missing afterwards.
 """
 
 from __future__ import annotations
@@ -11,12 +12,16 @@ from concurrent.futures import ThreadPoolExecutor
 
 from etcd_agent import Applied, Problem, Resource, UpstreamCheck, idle
 
+from ..common import upstreams
 from . import broken_servers, inclusion, instance_health
 from .check_requests import failure, request_count
 
 _SERVER = re.compile(r"^\s*server ([^;]*);", re.MULTILINE)
 _MOST_THREADS = 8
 _MOST_CANDIDATES = 3
+
+_pages: set[tuple[str, UpstreamCheck]] = set()
+"""The checks that got only pages or redirects before the latest change, with their resources' names."""
 
 
 def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
@@ -37,9 +42,10 @@ def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
         for check, text in texts.items()
         if not instance_health.needs_no_check(resource, check, text, applied.keys)
     }
+    statuses: dict[UpstreamCheck, set[int]] = {check: set() for check in servers}
     failed = {
         check: reason
-        for check, reason in _failures(servers, resource.health.timeout_s).items()
+        for check, reason in _failures(servers, resource.health.timeout_s, statuses).items()
         if not instance_health.is_fault_of_instances(resource, check, texts[check])
     }
     broken_servers.note_passed(resource, servers.keys() - failed.keys())
@@ -56,12 +62,29 @@ def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
         for check in broken_servers.note_before_change(resource, suspects, requests):
             names[check] += ", some servers"
         failed |= {check: "it has no server" for check, lines in servers.items() if not request_count(lines)}
+    if upstreams.compares(resource):
+        failed = _lost_pages(resource, applied, statuses) | failed
     unread = inclusion.unread_dests(conf, {due[check]: files[due[check]] for check in failed})
     return [
         Problem(f"{check}: {reason}", f"upstream {check.upstream}", check=names[check])
         for check, reason in failed.items()
         if due[check] not in unread
     ]
+
+
+def _lost_pages(
+    resource: Resource, applied: Applied, statuses: Mapping[UpstreamCheck, set[int]]
+) -> dict[UpstreamCheck, str]:
+    """Before a change, note which checks get a page. After it, return those of them that get 404."""
+    if applied.changed:
+        lost = (check for check, found in statuses.items() if 404 in found and 404 not in check.ignore)
+        return {check: "answers 404 in place of a page" for check in lost if (resource.name, check) in _pages}
+    for check, found in statuses.items():
+        if found and max(found) < 400:
+            _pages.add((resource.name, check))
+        else:
+            _pages.discard((resource.name, check))
+    return {}
 
 
 def first_passing(
@@ -75,7 +98,7 @@ def first_passing(
     reasons: dict[str, str] = {}
     for turn in range(_MOST_CANDIDATES):
         tried = [checks[turn] for name, checks in candidates.items() if name not in passing and checks[turn:]]
-        failed = _failures({check: servers[check.upstream] for check in tried}, timeout_s)
+        failed = _failures({check: servers[check.upstream] for check in tried}, timeout_s, {})
         for check in tried:
             if check in failed:
                 reasons.setdefault(check.upstream, f"{check}: {failed[check]}")
@@ -84,10 +107,16 @@ def first_passing(
     return list(passing.values()), {name: reason for name, reason in reasons.items() if name not in passing}
 
 
-def _failures(servers: Mapping[UpstreamCheck, Sequence[str]], timeout_s: float) -> dict[UpstreamCheck, str]:
+def _failures(
+    servers: Mapping[UpstreamCheck, Sequence[str]],
+    timeout_s: float,
+    statuses: Mapping[UpstreamCheck, set[int]],
+) -> dict[UpstreamCheck, str]:
     """Run the checks of upstreams with these ``server`` lines, and return the reasons of those that fail."""
     counts = {check: request_count(lines) for check, lines in servers.items()}
     # Side by side, so that the time limits of several dead sites do not add up.
     with idle(), ThreadPoolExecutor(_MOST_THREADS) as threads:
-        reasons = list(threads.map(lambda check: failure(check, counts[check], timeout_s), counts))
+        reasons = list(
+            threads.map(lambda check: failure(check, counts[check], timeout_s, statuses.get(check)), counts)
+        )
     return {check: reason for check, reason in zip(counts, reasons, strict=True) if reason}

@@ -26,6 +26,9 @@ _Contents = Callable[[], Mapping[str, bytes]]
 """Gives files by destination. Only a command needs them."""
 _DeadTargets = Callable[[], Mapping[str, str]]
 """Gives the cause for each old target that accepts no connection, sooner than a probe would."""
+_Sides = tuple[Mapping[str, Target], Mapping[str, Target]]
+"""All targets in use and all planned targets, for a plugin that compares them."""
+_UNCOMPARED: _Sides = ({}, {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +113,7 @@ class Prober:
             self.resource, probe=replace(settings, timeout_s=min(timeout_s, settings.timeout_s))
         )
         harmless = [replace(target, login=None) for target in targets]
-        found = self.plugins.gather("agent_probe", resource=hurried, targets=harmless)
+        found = self.plugins.gather("agent_probe", resource=hurried, targets=harmless, in_use={}, planned={})
         causes = {probe.target: probe.cause for probe in found if probe.result is ProbeResult.FAILS}
         return {f"{each.plugin}:{each.name}": causes[each.name] for each in targets if each.name in causes}
 
@@ -158,8 +161,7 @@ class Prober:
 
     def preview(self, comparison: Comparison) -> probes.Decision:
         """Return what ``admit`` would decide about the changed targets, and save nothing."""
-        only_changed = replace(comparison, new={name: comparison.new[name] for name in comparison.changed})
-        return _decide(only_changed, self._probe(only_changed), is_forced=False)
+        return _decide(comparison, self._probe(comparison, only_changed=True), is_forced=False)
 
     def failures(
         self,
@@ -227,12 +229,22 @@ class Prober:
     # --- trying them ---
 
     def _probe(
-        self, comparison: Comparison, dead: _DeadTargets = dict, *, is_accepted: bool = False
+        self,
+        comparison: Comparison,
+        dead: _DeadTargets = dict,
+        *,
+        is_accepted: bool = False,
+        only_changed: bool = False,
     ) -> probes.Probed:
         """Make the probes that ``next_probe`` asks for, and return its result."""
         new, old, plan = comparison.new, comparison.old, comparison.plan
         if self.is_asked_through_store:
             new = {name: self._made_harmless(each, old.get(name)) for name, each in new.items()}
+        # What a group has accepted, and returns to in an undo, may have a server that has died since.
+        is_compared = self.resource.probe is not None and self.resource.probe.compare and not is_accepted
+        sides = (_bare(old), _bare(new)) if is_compared else _UNCOMPARED
+        if only_changed:
+            new = {name: new[name] for name in comparison.changed}
         # The change of one part does not wait for the known failure of another. A later pass tries that.
         is_hurried = bool(self.resource.parts and comparison.changed)
         due = {name for name, each in new.items() if _is_open(each) and not (is_hurried and each.probe)}
@@ -249,7 +261,9 @@ class Prober:
             old_were_working={name for name, each in old.items() if each.digest in self.memory.working},
             is_accepted=is_accepted,
         )
-        try_new = partial(self._try, contents=partial(_contents_of, plan), revision=plan.target.revision)
+        try_new = partial(
+            self._try, contents=partial(_contents_of, plan), revision=plan.target.revision, sides=sides
+        )
         while True:
             match probes.next_probe(case, answers):
                 case probes.TryNew(names):
@@ -281,7 +295,8 @@ class Prober:
         return found
 
     def _made_harmless(self, new: SavedTarget, old: SavedTarget | None) -> SavedTarget:
-        """Return a target of someone else's plan, without its login unless that may be sent."""
+        """Return a target of another's plan, without requests, and without a login that may not be sent."""
+        new = replace(new, target=replace(new.target, requests={}))
         is_allowed = probes.may_send_login(old.target if old else None, new.target)
         is_known = self.memory.rejection(new.digest, self.clock()) is not None
         if is_allowed and (is_known or not self.memory.has_many_rejections(new.target.name, self.clock())):
@@ -289,7 +304,9 @@ class Prober:
         target = replace(new.target, login=None)
         return SavedTarget(target, target.digest)
 
-    def _try(self, wanted: Iterable[SavedTarget], contents: _Contents, revision: int) -> dict[str, Probe]:
+    def _try(
+        self, wanted: Iterable[SavedTarget], contents: _Contents, revision: int, sides: _Sides = _UNCOMPARED
+    ) -> dict[str, Probe]:
         """Return a probe for each target by name. A login that was rejected lately is not sent again."""
         found, due = {}, []
         for each in wanted:
@@ -297,7 +314,7 @@ class Prober:
                 found[each.target.name] = rejection
             else:
                 due.append(each)
-        ask = partial(self._ask, [each.target for each in due], contents, revision)
+        ask = partial(self._ask, [each.target for each in due], contents, revision, sides)
         failed = {
             each.target.name: self.memory.failures[each.digest]
             for each in due
@@ -315,11 +332,16 @@ class Prober:
             self.memory.note(each.digest, found[name], self.clock())
         return found
 
-    def _ask(self, targets: Sequence[Target], contents: _Contents, revision: int) -> dict[str, Probe]:
+    def _ask(
+        self, targets: Sequence[Target], contents: _Contents, revision: int, sides: _Sides
+    ) -> dict[str, Probe]:
         """Have the plugins and the command try their targets."""
+        in_use, planned = sides
         of_plugins = [target for target in targets if target.plugin]
         answers = (
-            self.plugins.gather("agent_probe", resource=self.resource, targets=of_plugins)
+            self.plugins.gather(
+                "agent_probe", resource=self.resource, targets=of_plugins, in_use=in_use, planned=planned
+            )
             if of_plugins
             else []
         )
@@ -342,6 +364,10 @@ class Prober:
         return ProbeError(
             probes.describe_wait(obstacles), tuple(names), pause_s, failures, is_rejected=is_rejected
         )
+
+
+def _bare(saved: Mapping[str, SavedTarget]) -> dict[str, Target]:
+    return {name: each.target for name, each in saved.items()}
 
 
 def _was_edited(dest: str, state: FileState | None, written: Content) -> bool:

@@ -24,7 +24,7 @@ INIT = (
 
 IN_NGINX = [
     pytest.param(f"put {SERVER} {CLOSED}", 0, id="wrong port"),
-    pytest.param(f"put {SERVER} {BROKEN}", 1, id="backend with 500"),
+    pytest.param(f"put {SERVER} {BROKEN}", 0, id="backend with 500"),
     pytest.param(f"del {SERVER}", 0, id="last server deleted"),
 ]
 """A command, and how many hosts it harms."""

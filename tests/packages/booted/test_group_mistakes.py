@@ -201,7 +201,7 @@ def test_the_wrong_revision_is_reverted(judge):
     for host in HOSTS:
         judge.site[host].shell("sed -i 's/200 old/503/' /etc/nginx/conf.d/backends.conf && nginx -s reload")
     revision = judge.site["m1"].shell("etcd-pyctl log /nginx/ -n 1").split()[1]
-    with judge.mistake(f"put {SERVER} {GREEN}", harms=1):
+    with judge.mistake(f"put {SERVER} {GREEN}", harms=0):
         judge.watch(judge.start("bob", f"revert /nginx/ --change {revision} --yes"))
 
 
@@ -217,7 +217,7 @@ def test_two_people_at_once(judge):
 def test_one_host_is_off(judge):
     """It misses a good change and a mistake, and then returns to the good one."""
     off = judge.site["m3"]
-    with judge.mistake(f"put {SERVER} {GREEN}", harms=1):
+    with judge.mistake(f"put {SERVER} {GREEN}", harms=0):
         off.cut_power()
         try:
             assert "m3" in judge.succeeds(f"put {SERVER} {BLUE}")

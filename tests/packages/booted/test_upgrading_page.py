@@ -99,7 +99,7 @@ def assert_as_safe_as_new(host):
         assert "waits for its probe" in host.refuses(f"etcd-pyctl put {key} {wrong} --wait")
     assert host.shell(SERVICES) == before
     host.shell(f"etcd-pyctl put {DATABASE} {DSN}")
-    assert "undone" in host.refuses(f"etcd-pyctl put {SERVER} {BROKEN} --wait")
+    assert "answers 500 to GET /" in host.refuses(f"etcd-pyctl put {SERVER} {BROKEN} --wait")
     assert host.shell(VISIT) == "green"
     host.shell(f"etcd-pyctl put {SERVER} {BLUE} --wait")
     host.shell(f"{AS_ANN} group set web --bake 0s")

@@ -30,8 +30,6 @@ RECORDS = "/srv/records"
 AFTERMATH_S = 5
 """How long the judge goes on counting after all is well. A waiting change is tried every 2 s."""
 EARLY_S, EARLIEST_S = 15, 60
-LONGEST_OUTAGE_S = 10
-"""What a backend that answers 500 may cost. The agent's timers take most of it, not the processor."""
 
 SITE = f"""
 upstream app {{ server {SERVERS}:{BLUE}; }}
@@ -279,16 +277,8 @@ def test_the_prefixes_are_deleted(judge):
 
 
 def test_a_backend_that_answers_500(judge):
-    before = len(judge.records("nginx", "answers"))
-    with judge.event({"nginx": "ROLLED_BACK"}, may_fail=["nginx"]):
+    with judge.mistake(waiting("nginx"), "answers 500"):
         judge.put({"nginx": f"{SERVERS}:{BROKEN}"})
-        wait_until(lambda: "down" in judge.records("nginx", "answers")[before:], "the backend gets a request")
-        begun_s = time.monotonic()
-        wait_until(lambda: judge.states()["nginx"] == "ROLLED_BACK" and judge.serves("nginx"), "a rollback")
-        outage_s = time.monotonic() - begun_s
-    assert outage_s <= LONGEST_OUTAGE_S
-    with judge.event():
-        judge.put(judge.values)
 
 
 def test_one_kill_after_a_good_change(judge):

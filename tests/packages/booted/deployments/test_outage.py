@@ -1,4 +1,4 @@
-"""An nginx with three sites and two applications, while one value waits and another is undone.
+"""An nginx with three sites and two applications, while two wrong values are held.
 
 The upstream `wiki` has a wrong port all the time, and `blog` a server that answers 500. The events change the
 upstream `app`, the database of the application `orders`, and the settings of `shop`.
@@ -237,7 +237,7 @@ def test_the_wrong_revision_is_reverted(deployment):
             succeed(deployment, f"put {SERVER} {server}")
         revert = f"revert /nginx/ --change {latest_revision(deployment, '/nginx/')} --yes"
         with retired(deployment, "s/200 old/503/"):
-            judge_mistake(deployment, "app", revert, f"put {SERVER} {GREEN}")
+            judge_mistake(deployment, "app", revert, f"put {SERVER} {GREEN}", harms=0)
 
 
 def test_a_mistake_while_a_good_change_bakes(deployment):
@@ -256,4 +256,4 @@ def test_a_mistake_while_one_host_is_off(deployment):
     with event(deployment, "app"):
         deployment.site[deployment.hosts.pop()].cut_power()
         deployment.site["m1"].wait_for(f"etcd-pyctl get {SERVER}")  # It may have been the leader.
-        judge_mistake(deployment, "app", f"put {SERVER} {BROKEN}", f"put {SERVER} {GREEN}")
+        judge_mistake(deployment, "app", f"put {SERVER} {BROKEN}", f"put {SERVER} {GREEN}", harms=0)

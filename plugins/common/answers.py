@@ -1,0 +1,86 @@
+"""A request to one server, its answer, and which of two answers is worse. Pure."""
+
+from __future__ import annotations
+
+import enum
+import json
+import re
+from dataclasses import asdict, dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """An HTTP request. Without ``host`` it is one of HTTP/1.0.
+
+    A proxy's own check of its servers has ``statuses``, a regular expression, and may expect a ``text``.
+    """
+
+    path: str = "/"
+    host: str = "localhost"
+    method: str = "GET"
+    statuses: str = ""
+    text: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.method} {self.path.partition('?')[0]}"  # A query may have a token.
+
+    def dump(self) -> str:
+        """Return the form for ``Target.requests``."""
+        return json.dumps(asdict(self))
+
+    @classmethod
+    def load(cls, dumped: str) -> Request:
+        return cls(**json.loads(dumped))
+
+
+@dataclass(frozen=True, slots=True)
+class Question:
+    """A connection to ``HOST:PORT`` or ``unix:PATH``, and the request to send, if any."""
+
+    address: str
+    request: Request | None = None
+    is_tls: bool = False
+    tls_name: str = ""
+    may_be_mysql: bool = False
+
+
+class Grade(enum.IntEnum):
+    """The kinds of answer, from the best to the worst."""
+
+    GOOD = enum.auto()
+    """A page, a redirect, or a connection if nothing more was asked."""
+    DENIED = enum.auto()
+    NOT_FOUND = enum.auto()
+    BAD_REQUEST = enum.auto()
+    """This is also how a port for TLS answers plain HTTP."""
+    ERROR = enum.auto()
+    NO_HTTP = enum.auto()
+    NO_CONNECTION = enum.auto()
+    UNTRIED = enum.auto()
+    """The agent's own fault, which says nothing about the server."""
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """``text`` is for people, and quotes nothing of the server but its status."""
+
+    grade: Grade
+    text: str = ""
+    status: int = 0
+
+    def is_worse_than(self, other: Answer) -> bool:
+        """Whether clients would lose by this answer. A rate limit says nothing about the page."""
+        return other.grade < self.grade < Grade.UNTRIED and self.status != 429
+
+
+def graded(request: Request, status: int, *, has_text: bool = True) -> Answer:
+    """Return the answer for the status of a response."""
+    text = f"answers {status} to {request}"
+    if request.statuses and not re.search(request.statuses, str(status)):
+        return Answer(Grade.ERROR, text, status)
+    if not has_text:
+        return Answer(Grade.ERROR, f"{text} without the expected text", status)
+    if request.statuses or status < 400:
+        return Answer(Grade.GOOD, text, status)
+    special = {400: Grade.BAD_REQUEST, 401: Grade.DENIED, 403: Grade.DENIED}
+    return Answer(special.get(status, Grade.NOT_FOUND if status < 500 else Grade.ERROR), text, status)

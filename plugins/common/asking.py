@@ -1,0 +1,176 @@
+"""Asks many servers at the same time, in one thread: each further thread would cost address space."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import functools
+import os
+import re
+import socket
+import ssl
+import struct
+from collections.abc import Collection
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+from urllib.parse import quote
+
+from etcd_agent import idle
+
+from .answers import Answer, Grade, Question, Request, graded
+
+_MOST_CONNECTIONS = 256
+_MOST_LOOKUPS = 8
+_MOST_BYTES = 16_384  # as much as a check of HAProxy reads
+_GREETING_S = 0.25
+_STATUS = re.compile(rb"HTTP/1\.[01] ([1-9][0-9][0-9])\b")
+_URL_CHARACTERS = "/?&=%:@+,;[]*!$'()"
+# The agent's sandbox or its own limits, which say nothing about the server.
+_OWN_FAULTS = (errno.EACCES, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.EAFNOSUPPORT)
+# MySQL's HandshakeResponse41 without a password: the flags PROTOCOL_41 and SECURE_CONNECTION, the longest
+# packet, a character set, and a user that no server has.
+_MYSQL_LOGIN = struct.pack("<IIB23x", 0x8200, 1 << 16, 33) + b"etcd-py-agent-probe\0\0"
+_MYSQL_VERSION = b"\x0a"
+
+
+def ask(
+    questions: Collection[Question], timeout_s: float, connect_s: float | None = None
+) -> dict[Question, Answer]:
+    """Return all answers. A connection may take ``connect_s``, and a response ``timeout_s``."""
+    if not questions:
+        return {}
+    with idle(), contextlib.closing(asyncio.new_event_loop()) as loop:
+        loop.set_default_executor(ThreadPoolExecutor(_MOST_LOOKUPS, thread_name_prefix="probe"))
+        return loop.run_until_complete(_ask_all(set(questions), timeout_s, connect_s or timeout_s))
+
+
+async def _ask_all(questions: set[Question], timeout_s: float, connect_s: float) -> dict[Question, Answer]:
+    answers, queue = {}, iter(questions)
+
+    async def work() -> None:
+        for question in queue:
+            answers[question] = await _answer(question, timeout_s, connect_s)
+
+    await asyncio.gather(*(work() for _ in range(min(len(questions), _MOST_CONNECTIONS))))
+    return answers
+
+
+async def _answer(question: Question, timeout_s: float, connect_s: float) -> Answer:
+    try:
+        connection = await _connected(question.address, connect_s)
+    except (ValueError, OverflowError):
+        return Answer(Grade.UNTRIED, "it is no plain address")
+    except TimeoutError:
+        return Answer(Grade.NO_CONNECTION, f"no answer in {connect_s:g} s")
+    except socket.gaierror:
+        return Answer(Grade.NO_CONNECTION, "the name does not resolve")
+    except OSError as error:
+        grade = Grade.UNTRIED if error.errno in _OWN_FAULTS else Grade.NO_CONNECTION
+        return Answer(grade, os.strerror(error.errno or errno.EINVAL).lower())
+    if question.request is None:
+        with connection:
+            if question.may_be_mysql:
+                await _finish_handshake_of_mysql(connection)
+        return Answer(Grade.GOOD)
+    try:
+        async with asyncio.timeout(timeout_s):
+            return await _exchange(connection, question, question.request)
+    except TimeoutError:
+        return Answer(Grade.NO_HTTP, f"no answer to {question.request} in {timeout_s:g} s")
+    except (OSError, ValueError):
+        return Answer(Grade.NO_HTTP, f"does not speak {'HTTPS' if question.is_tls else 'plain HTTP'}")
+
+
+async def _connected(address: str, timeout_s: float) -> socket.socket:
+    """Return a new connection. Raises ValueError for an address of another form."""
+    if address.startswith("unix:"):
+        return await _connected_to(socket.AF_UNIX, address.removeprefix("unix:"), timeout_s)
+    host, _, port = address.rpartition(":")
+    if not host or not port.isdecimal() or set(host) & set("@$"):
+        raise ValueError(address)
+    look_up = functools.partial(socket.getaddrinfo, host.strip("[]"), int(port), type=socket.SOCK_STREAM)
+    is_numeric = re.fullmatch(r"[0-9.]+|.*:.*", host)
+    *others, last = look_up() if is_numeric else await asyncio.to_thread(look_up)
+    for family, *_, place in others:
+        with contextlib.suppress(OSError):
+            return await _connected_to(family, place, timeout_s)
+    return await _connected_to(last[0], last[-1], timeout_s)
+
+
+async def _connected_to(family: int, place: Any, timeout_s: float) -> socket.socket:
+    connection = socket.socket(family)
+    try:
+        connection.setblocking(False)
+        async with asyncio.timeout(timeout_s):
+            await asyncio.get_running_loop().sock_connect(connection, place)
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+async def _exchange(connection: socket.socket, question: Question, request: Request) -> Answer:
+    """Send the request, and close the connection. Raises OSError or ValueError if no HTTP comes back."""
+    tls: dict[str, Any] = {"ssl": _tls(), "server_hostname": question.tls_name} if question.is_tls else {}
+    reader, writer = await asyncio.open_connection(sock=connection, **tls)
+    try:
+        writer.write(_encoded(request))
+        while (status := await _status(reader)) < 200:  # such as Early Hints
+            pass
+        body, text = b"", request.text.encode(errors="replace")
+        while text not in body and len(body) < _MOST_BYTES and (part := await reader.read(_MOST_BYTES)):
+            body += part
+        return graded(request, status, has_text=text in body)
+    finally:
+        writer.transport.abort()
+
+
+async def _status(reader: asyncio.StreamReader) -> int:
+    """Read the head of a response."""
+    found = _STATUS.match(await reader.readline())
+    if found is None:
+        raise ValueError("no HTTP")
+    while (await reader.readline()).strip():
+        pass
+    return int(found[1])
+
+
+def _encoded(request: Request) -> bytes:
+    method, path, host = (
+        quote(each, _URL_CHARACTERS, errors="replace")
+        for each in (request.method, request.path, request.host)
+    )
+    lines = [f"{method} {path} HTTP/1.1", f"Host: {host}"] if host else [f"{method} {path} HTTP/1.0"]
+    if not request.statuses:  # Many applications would otherwise only redirect to HTTPS.
+        lines.append("X-Forwarded-Proto: https")
+    return "\r\n".join([*lines, "User-Agent: etcd-py-agent", "Connection: close", "", ""]).encode()
+
+
+@functools.cache
+def _tls() -> ssl.SSLContext:
+    """Return a context that verifies nothing: the request has no secret, and only its status is used."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
+async def _finish_handshake_of_mysql(connection: socket.socket) -> None:
+    """Answer the greeting if it is MySQL's, which blocks a host after ``max_connect_errors`` without one."""
+    loop = asyncio.get_running_loop()
+
+    async def receive() -> bytes:
+        return await asyncio.wait_for(loop.sock_recv(connection, 1024), _GREETING_S)
+
+    with contextlib.suppress(OSError):  # Most servers wait for the client to begin.
+        if (await receive())[3:5] != b"\0" + _MYSQL_VERSION:
+            return
+        await loop.sock_sendall(connection, _packet(1, _MYSQL_LOGIN))
+        if (await receive())[4:5] == b"\xfe":  # It asks again, with another method.
+            await loop.sock_sendall(connection, _packet(3, b""))
+            await receive()
+
+
+def _packet(number: int, payload: bytes) -> bytes:
+    """Return a packet of MySQL's protocol."""
+    return len(payload).to_bytes(3, "little") + bytes([number]) + payload

@@ -1,0 +1,103 @@
+"""Derives from the ``proxy_pass`` lines what to ask the servers of each upstream. Pure.
+
+The request need not be exact, because the servers in use get it too.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from urllib.parse import urlsplit
+
+from etcd_agent import UpstreamCheck
+
+from ..common.answers import Request
+from ..common.comparison import ServerOptions
+from .configuration import Directive
+
+_PROXIED = re.compile(r"(?P<scheme>https?)://(?P<upstream>[^/$]*)(?P<path>.*)", re.DOTALL)
+_FIXED_START = re.compile(r"(?:=|\^~)? ?(/.*)|~\*? ?\^(/[\w/-]*)")
+_HOST_NAME = re.compile(r"[A-Za-z0-9][\w.-]*", re.ASCII)
+_MOST_SITES = 3
+
+
+@dataclass(frozen=True, slots=True)
+class _Route:
+    """A location of a site, and the path and Host with which it passes requests on."""
+
+    site: str
+    location: str
+    path: str
+    host: str
+    options: ServerOptions
+
+
+class ServerRequests:
+    """``bodies`` has the directives with arguments of each block."""
+
+    def __init__(
+        self, bodies: Mapping[Directive, Sequence[Directive]], checks: Sequence[UpstreamCheck]
+    ) -> None:
+        self._checks = {check.upstream.lower(): check for check in checks}
+        self._words: dict[tuple[Directive, str], list[str]] = defaultdict(list)
+        lines = [line for body in bodies.values() for line in body if line.name != "server"]
+        for line in lines:
+            self._words[line.blocks[-1], line.name] += line.arguments
+        self._routes: dict[str, list[_Route]] = defaultdict(list)
+        self._of_other_protocols = set()
+        for line in (line for line in lines if line.name.endswith("_pass") and line.context == "http"):
+            if passed := _PROXIED.match(line.arguments[0]):
+                self._routes[passed["upstream"].lower()].append(self._route(line, passed))
+            else:
+                self._of_other_protocols.add(line.arguments[0].rpartition("/")[2].lower())
+
+    def of(self, upstream: str) -> tuple[dict[str, Request], ServerOptions]:
+        """Return a request for each of the upstream's first sites, and how to send them.
+
+        It has the path of the health check, or else of the shortest location.
+        """
+        name = upstream.lower()
+        by_variable = [] if name in self._of_other_protocols else self._routes[""]
+        routes = sorted(self._routes[name] or by_variable, key=lambda route: len(route.location))
+        requests = {}
+        if check := self._checks.get(name):
+            path = urlsplit(check.http)._replace(scheme="", netloc="").geturl() or "/"
+            if matching := [route for route in routes if path.startswith(route.location)]:
+                route = max(matching, key=lambda each: (each.site == check.host, len(each.location)))
+                requests[route.site] = Request(route.path + path.removeprefix(route.location), route.host)
+        for route in routes:
+            if len(requests) < _MOST_SITES:
+                requests.setdefault(route.site, Request(route.path, route.host))
+        named = {f"site {site}": request for site, request in requests.items()}
+        return named, routes[0].options if routes else ServerOptions()
+
+    def _route(self, line: Directive, passed: re.Match[str]) -> _Route:
+        names = (re.sub(r"^\*", "www", each).lstrip(".") for each in self._inherited(line, "server_name"))
+        site = next(filter(_HOST_NAME.fullmatch, names), "localhost")
+        patterns = (" ".join(block.arguments) for block in reversed(line.blocks) if block.name == "location")
+        start = next(filter(None, map(_FIXED_START.match, patterns)), None)
+        location = start[1] or start[2] if start else "/"
+
+        def name_in(value: str) -> str:
+            value = value.replace("$proxy_host", passed["upstream"])
+            return site if "$" in value or not value else value
+
+        words = self._inherited(line, "proxy_set_header")
+        headers = dict(zip(map(str.lower, words[::2]), words[1::2], strict=False))
+        options = ServerOptions()
+        if passed["scheme"] == "https":
+            tls_name = name_in("".join(self._inherited(line, "proxy_ssl_name")) or "$proxy_host")
+            options = ServerOptions(
+                is_tls=True,
+                tls_name=tls_name.partition(":")[0]
+                * (self._inherited(line, "proxy_ssl_server_name") == ["on"]),
+                is_opaque=bool(self._inherited(line, "proxy_ssl_certificate")),
+            )
+        path = passed["path"] if passed["path"] and "$" not in passed["path"] else location
+        return _Route(site, location, path, name_in(headers.get("host", "$proxy_host")), options)
+
+    def _inherited(self, line: Directive, name: str) -> list[str]:
+        """Return the arguments of a directive in the innermost block around the line that has it."""
+        return next(filter(None, (self._words.get((block, name)) for block in reversed(line.blocks))), [])

@@ -1,0 +1,177 @@
+"""A real nginx and HAProxy with ``probe.compare``: wrong servers cost no request, and right ones arrive."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from etcd_agent.errors import ProbeError
+from etcd_client.registry import dump
+from tests.plugin_load import NGINX
+from tests.servers import free_ports
+from tests.waiting import wait_until
+from tests.web_origin import Origin, get
+from tests.web_site import HAPROXY, Site, site_of
+
+pytestmark = pytest.mark.skipif(
+    not all(map(os.path.exists, (NGINX, HAPROXY))), reason="needs nginx and haproxy"
+)
+only_haproxy = pytest.mark.parametrize("site", ["haproxy"], indirect=True)
+
+
+@pytest.fixture(params=["nginx", "haproxy"])
+def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    """The upstream ``shop`` has the server ``a``."""
+    with site_of(request.param, tmp_path_factory.mktemp("site")) as made:
+        keys: dict[str, Any] = {"/frontends/web/": {"bind": made.address, "backend": "shop"}}
+        if made.plugin == "nginx":
+            keys = {"/servers/web/": {"listen": made.address, "locations/all": {"upstream": "shop"}}}
+        made.start(
+            keys | servers(made, a=made.a.address), 'services = "/services"\n[probe]\ncompare = true\n'
+        )
+        yield made
+
+
+def servers(site: Site, **values: Any) -> dict[str, Any]:
+    return {f"/{'upstreams' if site.plugin == 'nginx' else 'backends'}/shop/servers/": values}
+
+
+def origin(site: Site, status: int) -> str:
+    site.origins.append(Origin(str(status)))
+    site.origins[-1].status = status
+    return site.origins[-1].address
+
+
+def dead() -> str:
+    return f"127.0.0.1:{free_ports(1)[0]}"
+
+
+def waits(site: Site, keys: dict[str, Any], reason: str) -> None:
+    with pytest.raises(ProbeError, match=reason):
+        site.change(keys)
+
+
+def serves(site: Site, name: str) -> None:
+    wait_until(lambda: (got := get(site.port)).status == 200 and got["name"] == name, f"{name} answers")
+
+
+def test_each_wrong_server_waits_also_beside_a_working_one(site: Site) -> None:
+    wrong = {origin(site, each): f"answers {each} to GET /, where .* 200" for each in (403, 404, 500, 503)}
+    wrong[dead()] = "connection refused"
+    wrong["typo.invalid:80"] = "the name does not resolve"
+    wrong[site.secure_origin("tls", ("localhost",)).address] = "does not speak plain HTTP"
+    for address, reason in wrong.items():
+        for name in ("a", "further"):
+            waits(site, servers(site, **{name: address}), f"shop: {address}: {reason}")
+    assert {get(site.port)["name"] for _ in range(4)} == {"a"}
+
+
+def test_a_server_that_hangs_waits(site: Site) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as mute:
+        waits(site, servers(site, b=f"127.0.0.1:{mute.getsockname()[1]}"), "no answer to GET /")
+
+
+def test_a_starting_server_arrives_when_it_is_ready(site: Site) -> None:
+    site.b.status = 503
+    waits(site, servers(site, a=site.b.address), "answers 503")
+    site.b.status = 200
+    assert not site.change(servers(site, a=site.b.address)).findings.warnings
+    serves(site, "b")
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [(200, 302), (401, 403), (404, 404), (404, 401), (501, 501), (500, 404)]
+)
+def test_a_server_that_is_no_worse_arrives(site: Site, old: int, new: int) -> None:
+    site.a.status, site.b.status = old, new
+    warnings = site.change(servers(site, a=site.b.address)).findings.warnings
+    wait_until(lambda: b'"name": "b"' in get(site.port).body, "b answers")
+    assert bool(warnings) == (new >= 500)
+
+
+def test_a_backup_may_apologise_and_is_no_reference(site: Site) -> None:
+    site.a.status = site.b.status = 404
+    for status in (503, 200):
+        site.change(servers(site, sorry={"address": origin(site, status), "backup": True}))
+    waits(site, servers(site, a=dead()), "connection refused")
+    site.change(servers(site, a=site.b.address))
+    wait_until(lambda: b'"name": "b"' in get(site.port).body, "b answers")
+
+
+def test_a_broken_server_holds_nothing_back_unless_it_would_be_the_last(site: Site) -> None:
+    site.change(servers(site, b=site.b.address))
+    site.b.status = 500
+    waits(site, servers(site, a=None), f"{site.b.address}: answers 500")
+    waits(site, servers(site, c=origin(site, 500)), "answers 500")
+    site.change(servers(site, c=origin(site, 200)))
+    site.change(servers(site, a=None))
+    site.change(servers(site, b=None))
+    serves(site, "200")
+
+
+def test_registered_instances_are_not_held_back(site: Site) -> None:
+    site.change({"/services/shop/x": dump(dead(), {}), **servers(site, a=site.b.address)})
+    serves(site, "b")
+
+
+@only_haproxy
+def test_the_scheme_changes_together_with_the_server(site: Site) -> None:
+    tls = {"tls": True, "verify": False}
+    waits(site, servers(site, a={"address": site.a.address, **tls}), "HTTPS|no answer")
+    site.change(servers(site, a={"address": site.secure_origin("tls", ("localhost",)).address, **tls}))
+    serves(site, "tls")
+
+
+@only_haproxy
+def test_a_check_that_would_take_the_servers_out_waits(site: Site) -> None:
+    site.a.health = site.b.health = 404
+    waits(site, {"/backends/shop/check": "/health"}, "answers 404 to GET /health")
+    site.a.health = 200
+    site.change({"/backends/shop/": {"check": "/health", "check_text": "name", "check_host": "shop.test"}})
+    waits(site, servers(site, b=site.b.address), "answers 404 to GET /health")
+    waits(site, {"/backends/shop/check_status": "204"}, "answers 200 to GET /health")
+    waits(site, {"/backends/shop/check_text": "typo"}, "without the expected text")
+    waits(site, {"/backends/shop/default_server": {"check_port": free_ports(1)[0]}}, "connection refused")
+    assert get(site.port)["name"] == "a"
+
+
+@only_haproxy
+def test_a_frontend_keeps_a_working_backend(site: Site) -> None:
+    site.change({"/backends/": {"new/servers/b": site.b.address, "other/servers/a": origin(site, 404)}})
+    waits(site, {"/frontends/web/backend": "shp"}, "frontend web: backend shp has no server")
+    waits(site, {"/frontends/web/backend": "other"}, "frontend web: .* answers 404")
+    waits(site, {"/frontends/web/routes/api": {"path": "/api", "backend": "shp"}}, "has no server")
+    site.change({"/frontends/web/routes/api": {"path": "/api", "backend": "other"}})
+    waits(site, {"/frontends/web/backend": None}, "lose its default backend")
+    site.change({"/frontends/web/backend": "new"})
+    serves(site, "b")
+    site.change({"/frontends/web/rules/closed": {"path": "/", "deny": 503}})
+    wait_until(lambda: get(site.port).status == 503, "the denial holds")
+
+
+@only_haproxy
+def test_a_frontend_moves_in_two_steps(site: Site) -> None:
+    key, (old, new, _) = "/frontends/web/bind", site.addresses
+    waits(site, {key: new}, f"frontend web: {old}: it would no longer listen there")
+    site.change({key: [old, new]})
+    assert site.change({key: new}).findings.warnings == (f"frontend web: {old}: it no longer listens there",)
+    assert get(site.ports[1])["name"] == "a"
+
+
+@only_haproxy
+def test_haproxys_own_check_rolls_back_what_the_probe_cannot_see(site: Site) -> None:
+    with pytest.raises(AssertionError, match="haproxy's check fails on all servers: L4CON"):
+        site.change({"/backends/shop/default_server": {"check_port": free_ports(1)[0]}})
+    serves(site, "a")
+
+
+@only_haproxy
+def test_a_route_that_loses_its_answer_is_rolled_back(site: Site) -> None:
+    site.change({"/backends/other/servers/a": origin(site, 500)})
+    with pytest.raises(AssertionError, match=r"frontend web: .* answers 500"):
+        site.change({"/frontends/web/routes/all": {"path": "/", "backend": "other"}})
+    serves(site, "a")
