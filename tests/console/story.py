@@ -40,7 +40,8 @@ http {{
 """
 BACKENDS = """server { listen 127.0.0.1:8008; return 200 "blue\\n"; }
     server { listen 127.0.0.1:8009; return 200 "green\\n"; }
-    server { listen 127.0.0.1:9000; return 500; }"""
+    server { listen 127.0.0.1:9000; if ($http_x_forwarded_proto) { return 200; } return 500; }"""
+"""The broken server fails only through the site, so that the story has a rollback."""
 SITE = """upstream app {{ server 127.0.0.1:8008; }}
     server {{ listen 127.0.0.1:{port}; server_name example.com; location / {{ proxy_pass http://app; }} }}"""
 AGENT = """state_dir = "{folder}/state"

@@ -71,9 +71,10 @@ class Web:
     def health(self) -> Any:
         return tomllib.loads(self.resource.read_text()).get("health")
 
-    def hurry(self) -> None:
-        """Let the first failure of a check count."""
+    def hurry(self, *, compares: bool = False) -> None:
+        """Let the first failure of a check count, and unless it ``compares``, wrong servers reach the check."""
         text, settings = self.resource.read_text(), f'retries = 0\ntimeout = "{REQUEST_S:g}s"\n'
+        text = text if compares else text.replace("compare = true\n", "")
         self.resource.write_text(
             text.replace("[health.upstreams]", f"[health]\n{settings}[health.upstreams]")
         )
@@ -112,7 +113,7 @@ def web(tmp_path: Path, store_url: str) -> Iterator[Web]:
             ended([started.process])
 
 
-def test_a_backend_that_answers_500_is_rolled_back_with_nothing_configured(web: Web) -> None:
+def test_a_backend_that_answers_500_waits_with_nothing_configured(web: Web) -> None:
     status, said = web.adopt("--yes")
     assert status == 0 and f"upstream shop: http://127.0.0.1:{web.port}/ (Host: shop.test)\n" in said, said
     assert "(Host: down.test): answers 500" in said and "upstream login: no site" in said
@@ -120,8 +121,28 @@ def test_a_backend_that_answers_500_is_rolled_back_with_nothing_configured(web: 
     web.agent.start()
     wait_until(lambda: web.command("status")[0] == 0, web.agent.tail)
     web.client.put("/demo/nginx/upstreams/shop/servers/1", web.backends[500])
-    wait_until(lambda: "answers 500" in web.command("status")[1], web.agent.tail)
-    wait_until(lambda: web.status_of("shop") == 200, web.agent.tail)
+    wait_until(lambda: "answers 500 to GET /" in web.command("status")[1], web.agent.tail)
+    assert web.status_of("shop") == 200 and "rolled back" not in web.agent.log
+
+
+def test_the_comparison_gets_past_a_login_and_can_be_forced(web: Web) -> None:
+    assert web.adopt("--yes")[0] == 0 and web.command("once")[0] == 0
+    assert "answers 404 to GET /" in web.put("login", 404)[1]
+    assert web.put("login", 302)[0] == 0
+    assert web.put("shop", 404)[0] != 0 and web.status_of("shop") == 200
+    assert (web.command("apply", "--force", "nginx")[0], web.status_of("shop")) == (0, 404)
+    assert (web.put("tls", 201)[0], web.status_of("shop")) == (0, 404)
+
+
+def test_a_page_that_is_missing_only_through_the_site_is_rolled_back(web: Web) -> None:
+    picky = f"127.0.0.1:{free_ports(1)[0]}"
+    server = f"server {{ listen {picky}; if ($http_x_forwarded_proto) {{ return 200; }} return 404; }}"
+    write_tree(web.folder, {"sites/picky": server})
+    assert web.adopt("--yes")[0] == 0 and web.command("once")[0] == 0
+    web.hurry(compares=True)
+    web.backends[404] = picky
+    status, said = web.put("shop", 404)
+    assert (status, web.status_of("shop")) == (5, 200) and "404 in place of a page" in said, said
 
 
 def test_only_harmful_changes_fail(web: Web) -> None:
@@ -284,5 +305,5 @@ def test_a_broken_instance_affects_only_itself(web: Web, has_fixed_server: bool)
             change_another_upstream(302)
     web.client.delete("/services/shop/a")
     await_answers(200 if has_fixed_server else 502)
-    change_another_upstream(404)
+    change_another_upstream(200)
     assert "rolled back" not in web.agent.log
