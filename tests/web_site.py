@@ -13,6 +13,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from etcd_agent.apply.preview import Change, Preview, preview_of
+from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.model.results import PassOutcome
@@ -95,6 +97,14 @@ class Site:
         assert not outcome.error, outcome.error
         self._keys = merged
         return outcome
+
+    def plan_through_store(self, keys: Mapping[str, Any]) -> Preview:
+        """What the host answers to ``--check``."""
+        change = Change({key: value.encode() for key, value in flat(keys).items()})
+        stored = snapshot_of(self._keys)
+        return preview_of(
+            self._applier, self._resource, lambda _: stored, change, through_store=ProbeMemory()
+        )
 
     def _runs(self) -> bool:
         """Whether a worker answers. No port of the keys is used, because limits would count that."""

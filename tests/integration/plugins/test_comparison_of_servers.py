@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import socket
+import subprocess
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -13,7 +15,7 @@ from etcd_agent.errors import ProbeError
 from etcd_client.registry import dump
 from tests.plugin_load import NGINX
 from tests.servers import free_ports
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 from tests.web_origin import Origin, get
 from tests.web_site import HAPROXY, Site, site_of
 
@@ -116,6 +118,32 @@ def test_a_broken_server_holds_nothing_back_unless_it_would_be_the_last(site: Si
 def test_registered_instances_are_not_held_back(site: Site) -> None:
     site.change({"/services/shop/x": dump(dead(), {}), **servers(site, a=site.b.address)})
     serves(site, "b")
+
+
+def test_a_plan_through_the_store_only_connects(site: Site) -> None:
+    site.b.status = 500
+    preview = site.plan_through_store(servers(site, b=site.b.address))
+    assert (preview.error, preview.waits, site.b.seen) == (None, "", [])
+    assert "connection refused" in site.plan_through_store(servers(site, b=dead())).waits
+
+
+MANY_MUTE_SERVERS = """
+import resource, socket
+from etcd_agent import Target
+from etcd_agent_plugins.common import upstreams
+
+resource.setrlimit(resource.RLIMIT_AS, (2**30, 2**30))
+resource.setrlimit(resource.RLIMIT_NOFILE, (1400, 1400))
+mute = [socket.create_server(("127.0.0.1", 0)) for _ in range(1000)]
+addresses = tuple(f"127.0.0.1:{each.getsockname()[1]}" for each in mute)
+new = Target("nginx", "app", addresses, requests={"page": "{}"})
+print(*upstreams.probe([new], 0.5, {"app": Target("nginx", "app")}))
+"""
+
+
+def test_a_thousand_servers_are_probed_in_one_gib() -> None:
+    said = subprocess.check_output([sys.executable, "-c", MANY_MUTE_SERVERS], text=True, timeout=WAIT_S)
+    assert "more: no answer" in said
 
 
 @only_haproxy

@@ -147,11 +147,11 @@ def test_a_waiting_value_arrives_without_the_value_that_was_rolled_back(host):
     late = host.origins["third"]
     host.run(shop1="bad")
     with pytest.MonkeyPatch.context() as patch:
-        upstreams = plugin_module("common.upstreams")
-        real = upstreams._failure
+        asking = plugin_module("common.asking")
+        real = asking._connected
         patch.setattr(
-            upstreams,
-            "_failure",
+            asking,
+            "_connected",
             lambda at, *rest: real(at.replace(late.address, host.addresses["dead"]), *rest),
         )
         assert isinstance(host.run(api1="third"), ProbeError)
@@ -225,11 +225,15 @@ def test_a_dry_run_changes_nothing_and_gives_way_to_newer_keys(host, monkeypatch
 
     answer, asked = threading.Event(), []
 
-    def hang(address, *_):
+    asking = plugin_module("common.asking")
+    real = asking._connected
+
+    def hang(address, *rest):
         asked.append(address)
         answer.wait(WAIT_S)
+        return real(address, *rest)
 
-    monkeypatch.setattr(plugin_module("common.upstreams"), "_failure", hang)
+    monkeypatch.setattr(asking, "_connected", hang)
     host.applier.notice(host.resource, lambda: replace(host.snapshot, revision=1000))
     assert isinstance(host.run(shop1="third"), ProbeError) and isinstance(host.run(), ProbeError)
     answer.set()

@@ -85,12 +85,19 @@ def test_an_upgrade_brings_back_what_a_downgrade_has_removed(tmp_path, text):
     host = Host(tmp_path, f"{JOINED}answer_plans = true\n", app=text)
     host.run("upgrade --yes")
     before = host.files()
-    assert host.run("downgrade 0.5.0")[0] == 0 and host.files() == before
+    assert host.settings("app")["probe"].get("compare", False) == ("nginx" in text)
+    assert host.run("downgrade 0.5.0 --yes")[0] == 0 and "compare" not in host.settings("app")["probe"]
+    assert (host.files() == before) == ("nginx" not in text)
     for _ in range(2):
         assert host.run("downgrade 0.4.0 --yes")[0] == 0
     assert "probe" not in host.settings("app") and not host.settings("app").get("health")
     assert host.settings("agent")["rollout"] == {"group": "web"}
     assert host.run("upgrade --yes")[0] == 0 and host.files() == before
+
+
+def test_an_upgrade_keeps_a_comparison_switched_off(tmp_path):
+    host = Host(tmp_path, app=f"{PLAIN}[plugins.haproxy]\n[probe]\ncompare = false\n")
+    assert host.run("upgrade") == (0, "There is nothing to change.\n")
 
 
 def test_an_edit_after_a_downgrade_stays(tmp_path):
