@@ -453,6 +453,10 @@ export const CHINESE = {
   "the clock of {name} is {n} s ahead of the others": "{name} 的时钟比其他成员快 {n} 秒",
   "the clock of {name} is {n} s behind the others": "{name} 的时钟比其他成员慢 {n} 秒",
   "{name}: {file} expires in {n} days": "{name}：{file} 将在 {n} 天后过期",
+  "the service has failed or keeps crashing: {names}": "服务已失败或反复崩溃：{names}",
+  "a served certificate has expired: {names}": "服务使用的证书已过期：{names}",
+  "a served certificate was not renewed (days left: {n}): {names}":
+    "服务使用的证书尚未续期（剩余 {n} 天）：{names}",
   "a certificate of these agents expires within {n} days: {names}":
     "这些代理的证书将在 {n} 天内过期：{names}",
   "{name}: {file} has expired": "{name}：{file} 已过期",

@@ -27,6 +27,7 @@ from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.one_pass import Pass, unchanged
 from etcd_agent.apply.pass_versions import PassVersions, is_written_by_programs
 from etcd_agent.apply.planner import Planner
+from etcd_agent.apply.protections import Protections
 from etcd_agent.apply.service.hardening import with_remedy
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.apply.service.probes import Decision
@@ -98,6 +99,7 @@ class ResourceApplier:
         self._planner = Planner(config, plugins, context)
         self._versions = PassVersions(plugins, context, self._planner, has_gate=self._gate is not None)
         self._dry_runs = DryRuns(context, self._planner)
+        self.protections = Protections(context, plugins)
         for resource in config.resources:
             plugins.check_settings(resource)
         plugins.require_vetoes()
@@ -190,6 +192,8 @@ class ResourceApplier:
 
         ``through_store``: someone has asked through the store, and these are the earlier requests' logins.
         """
+        if refused := self._context.refused_certificates(resource, plan, Override.NONE):
+            return Decision(tuple(refused), ())
         prober = self._context.prober(resource)
         if prober is None:
             return Decision((), ())

@@ -13,10 +13,13 @@ from functools import partial
 
 from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.files.checks import Checker
+from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.files.swap import Swap
 from etcd_agent.apply.installer import Installer
+from etcd_agent.apply.modes import Override
 from etcd_agent.apply.rules.seen import Policy
 from etcd_agent.apply.rules.siblings import Sibling
+from etcd_agent.apply.service import certificate_guard
 from etcd_agent.apply.service.control import ManagedService, NoService, Service
 from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.memory import Memory
@@ -38,6 +41,7 @@ from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import FilesError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import Gate
+from etcd_agent.model.probe import Probe
 from etcd_agent.model.settings import Resource, Retry, Safety
 from etcd_agent.process import workers
 
@@ -80,7 +84,7 @@ class ApplyContext:
         self._startup = startup or Startup()
         self.has_services = not sync_only
         self._keep_stage = keep_stage
-        self._clock = clock
+        self.clock = clock
         self._sleep = _idly(sleep)
         self._gate = gate if self.has_services else None
         self._locks = locks
@@ -121,6 +125,12 @@ class ApplyContext:
             )
         return self._versions[resource.name]
 
+    def refused_certificates(self, resource: Resource, plan: Plan, override: Override) -> list[Probe]:
+        """Return the certificates for which an apply of the plan would wait."""
+        if not self.has_services:
+            return []
+        return certificate_guard.obstacles(plan, self.manifest(resource).on_disk, override, self.clock())
+
     def memory(self, resource: Resource) -> Memory:
         return self._memories[resource.name]
 
@@ -156,10 +166,11 @@ class ApplyContext:
             service_watch=self.service_watch,
             gate=gate,
             locks=self._locks,
-            clock=self._clock,
+            clock=self.clock,
             on_swap=partial(self._on_swap, resource.name),
             siblings=partial(self._siblings, resource),
             tidy=partial(self._tidy, resource),
+            is_forced=lambda targets: self._gate is not None and self._gate.is_forced(resource, targets),
         )
         return Installer(work)
 
@@ -178,7 +189,7 @@ class ApplyContext:
             memory=self.memory(resource).probes,
             gate=self._gate,
             is_outdated=is_outdated,
-            clock=self._clock,
+            clock=self.clock,
         )
 
     def _siblings(self, resource: Resource) -> list[Sibling]:

@@ -18,7 +18,7 @@ from functools import cache, partial
 from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.modes import Override
 from etcd_agent.apply.planner import Planner
-from etcd_agent.apply.service import probes
+from etcd_agent.apply.service import certificate_guard, probes
 from etcd_agent.apply.service.prober import Comparison, Prober
 from etcd_agent.disk.saved_targets import SavedTarget
 from etcd_agent.disk.stage import Stage
@@ -86,9 +86,11 @@ class DryRuns:
             with tempfile.TemporaryDirectory(prefix="etcd-py-agent-plan-") as directory:
                 stage = Stage(self._context.files, f"{directory}/stage")
                 self._context.checker.check_plan(resource, plan, snapshot, stage)
+            memory = self._context.memory(resource)
+            if refused := self._context.refused_certificates(resource, plan, override):
+                raise certificate_guard.wait_for(refused, memory.probes, self._context.clock())
             if prober := self._context.prober(resource):
                 attempt = self._attempt(prober, prober.compare(plan, snapshot))
-                memory = self._context.memory(resource)
                 is_newer = cache(partial(_has_keys_after, newest_revision))  # A reader may ask the store.
                 if refusal := _await(attempt, lambda: is_newer(memory.read_newest)):
                     raise refusal

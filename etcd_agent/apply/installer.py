@@ -15,7 +15,9 @@ from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.rules import steps, transitions
 from etcd_agent.apply.rules.decide import Situation, next_step
 from etcd_agent.apply.rules.seen import Seen
+from etcd_agent.apply.service import certificate_guard
 from etcd_agent.disk.manifest import Content, Phase
+from etcd_agent.errors import GuardError
 from etcd_agent.model.results import (
     HELD,
     RESUMED,
@@ -63,6 +65,8 @@ class Installer:
         work, state = self.work, self.work.state
         current = state.manifest().current
         held = present or state.record().hold or state.manifest().on_disk
+        if expired := certificate_guard.obstacles(plan, current, Override.GUARDS, work.clock()):
+            raise GuardError(f"generation {number} is not restored: {expired[0]}")
         if plan.actions:
             replacing.check_and_lock(work, plan, Snapshot(plan.target.cluster_id, plan.target.revision, {}))
         work.service.record_baseline(is_urgent=True)
@@ -201,6 +205,7 @@ def _with_follow_up(outcome: PassOutcome, found: PassOutcome) -> PassOutcome:
         failing_checks=outcome.findings.failing_checks
         if outcome.kind is ROLLED_BACK
         else found.findings.failing_checks,
+        is_crashing=found.findings.is_crashing,
         has_service_ended=found.findings.has_service_ended,
         drift=outcome.findings.drift + found.findings.drift,
     )

@@ -368,6 +368,7 @@ class Agent:
             pending=message.pending,
             complete=message.complete,
             other_parts=message.other_parts,
+            protection=message.protection,
         )
         if message.key_mark is not None:
             outcome = message.other_parts or result

@@ -13,6 +13,7 @@ from prometheus_client.registry import Collector
 
 from etcd_agent.daemon.status import AgentStatus
 from etcd_agent.errors import AgentError, ProbeError
+from etcd_agent.model.protection import ServedCertificate
 from etcd_agent.model.results import (
     APPLIED,
     RESUMED,
@@ -66,6 +67,28 @@ class _Certificates(Collector):
         for path, expires_s in self._expiries().items():
             days.add_metric([path], (expires_s - time.time()) / 86_400)
         yield days
+
+
+class _ServedCertificates(Collector):
+    def __init__(self) -> None:
+        self.by_resource: dict[str, tuple[ServedCertificate, ...]] = {}
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        left = GaugeMetricFamily(
+            "etcd_agent_served_certificate_days_left",
+            "Days until a certificate that a resource has written expires. By resource and file.",
+            labels=("resource", "file"),
+        )
+        lifetime = GaugeMetricFamily(
+            "etcd_agent_served_certificate_lifetime_seconds",
+            "Time for which a certificate that a resource has written was issued. By resource and file.",
+            labels=("resource", "file"),
+        )
+        for name, certificates in self.by_resource.copy().items():
+            for each in certificates:
+                left.add_metric((name, each.file), (each.expires - time.time()) / 86_400)
+                lifetime.add_metric((name, each.file), each.expires - each.begins)
+        yield from (left, lifetime)
 
 
 class _ProbeFailures(Collector):
@@ -164,6 +187,8 @@ class Metrics:
         ProcessCollector(registry=registry)
         self._probes = _ProbeFailures()
         registry.register(self._probes)
+        self._served = _ServedCertificates()
+        registry.register(self._served)
         registry.register(_Rollouts(rollouts))
         registry.register(_Certificates(expiries))
 
@@ -187,6 +212,7 @@ class Metrics:
 
     def changed(self, status: ResourceStatus) -> None:
         """Update the gauges of a resource."""
+        self._served.by_resource[status.name] = status.protection.certificates if status.protection else ()
         self._revision.labels(status.name).set(status.revision)
         self._pending.labels(status.name).set(status.reload_pending)
         self._drift.labels(status.name).set(len(status.drift))
@@ -195,6 +221,7 @@ class Metrics:
     def forget(self, name: str) -> None:
         """Remove the metrics of a resource that is no longer configured."""
         self._probes.by_resource.pop(name, None)
+        self._served.by_resource.pop(name, None)
         for each in (
             self._failures,
             self._reloads,

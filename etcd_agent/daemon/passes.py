@@ -23,6 +23,7 @@ from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.declared_secrets import DeclaredSecrets
 from etcd_agent.model.gate import Gate
+from etcd_agent.model.protection import Protection
 from etcd_agent.model.results import APPLIED, WAITING, PassOutcome, Snapshot
 from etcd_agent.model.service import LONGEST_START_TIMEOUT_S
 from etcd_agent.model.settings import AgentConfig, Resource
@@ -105,6 +106,7 @@ class Finished:
     """The newest revision and the number of its keys: a put raises the one, a deletion lowers the other."""
     other_parts: PassOutcome | None = None
     """Their outcome, if ``result`` is the failure of held parts."""
+    protection: Protection | None = None
 
 
 def run(
@@ -155,7 +157,16 @@ def run(
     took_s = time.monotonic() - started_s
     key_mark = (snapshot.data_revision, len(snapshot.entries)) if snapshot else None
     others = applier.take_other_parts(resource)
-    report(Finished(resource, result, pending, snapshot is not None, took_s, goes_back, key_mark, others))
+    protection = None
+    try:
+        protection = applier.protections.of(resource)
+    except Exception:  # any error: the result of the pass must be reported
+        logger.debug("%s: its guards are not known", resource.name, exc_info=True)
+    report(
+        Finished(
+            resource, result, pending, snapshot is not None, took_s, goes_back, key_mark, others, protection
+        )
+    )
     if order is not None:
         order.answer.put(answer_of(result))
 

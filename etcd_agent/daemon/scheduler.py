@@ -25,6 +25,7 @@ from dataclasses import dataclass, replace
 
 from etcd_agent.apply.rules.retries import is_pass_repeated
 from etcd_agent.errors import AgentError, ProbeError, ReplacedStoreError
+from etcd_agent.model.protection import Protection
 from etcd_agent.model.results import (
     DRIFTED,
     HELD,
@@ -425,6 +426,7 @@ class Scheduler:
         pending: bool,
         complete: bool = True,
         other_parts: PassOutcome | None = None,
+        protection: Protection | None = None,
     ) -> None:
         """Record the result of a pass, and schedule what follows.
 
@@ -451,6 +453,8 @@ class Scheduler:
             held=status.held if resource.rollout.group or not complete else (),
             other_parts=None,
             failing_checks=(),
+            is_crashing=False,
+            protection=protection or status.protection,
         )
         if other_parts is not None:
             status = self._after_other_parts(status, other_parts, pacer, now)
@@ -511,7 +515,9 @@ class Scheduler:
     def _after(
         self, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer, now: float, *, complete: bool
     ) -> ResourceStatus:
-        status = replace(status, failing_checks=outcome.findings.failing_checks)
+        status = replace(
+            status, failing_checks=outcome.findings.failing_checks, is_crashing=outcome.findings.is_crashing
+        )
         if complete and status.other_parts is None:
             status = replace(status, held=tuple(map(HeldReport.of, outcome.findings.held_parts)))
         if outcome.kind in (ROLLED_BACK, HELD):

@@ -18,6 +18,7 @@ from typing import Any
 
 from etcd_agent.disk.manifest import fields_of
 from etcd_agent.errors import FilesError
+from etcd_agent.model.protection import Protection
 from etcd_agent.model.results import ResourceStatus, State
 from etcd_common.display import printable
 from etcd_common.display.columns import padded
@@ -28,6 +29,7 @@ logger = logging.getLogger(__name__)
 _ASK_LIMIT_S = 10.0
 _RETRY_S = 5.0
 _OPTIONAL = ("held", "other_parts", "failing_checks")  # Earlier releases refuse a file with these fields.
+_ONLY_WHILE_RUNNING = ("protection", "is_crashing")  # Likewise, and they are of no use without an agent.
 _LEAST_GAP_S = 0.05
 _GAP_FOR_EACH_S = 0.001  # a long file is written less often, because it delays the syncs of passes
 
@@ -107,6 +109,8 @@ def write_status(state_dir: str, status: AgentStatus) -> None:
 def _line(status: ResourceStatus) -> str:
     """Cached: few of many resources change between two writes, and passes wait for the interpreter."""
     fields = {name: value for name, value in fields_of(status).items() if value or name not in _OPTIONAL}
+    for name in _ONLY_WHILE_RUNNING:
+        del fields[name]
     return json.dumps(fields, default=fields_of)
 
 
@@ -149,6 +153,8 @@ def _parse_resource(document: Mapping[str, Any]) -> ResourceStatus:
     fields |= {name: tuple(document.get(name, ())) for name in ("drift", "warnings", "failing_checks")}
     fields |= {name: State(document[name]) for name in ("state", "other_parts") if document.get(name)}
     fields["held"] = tuple(held_of(document))
+    if document.get("protection"):
+        fields["protection"] = Protection.of(document["protection"])
     return ResourceStatus(**fields)
 
 
@@ -187,6 +193,16 @@ def report(status: AgentStatus, *, alive: bool, now: float) -> Iterable[str]:
         # A forced apply would also bring back each part that was rolled back.
         if {each.state, *(part.state for part in each.held)} == {State.WAITING_PROBE}:
             yield f"           if that is meant: etcd-py-agent apply --force {printable(each.name)}"
+        if each.protection is not None:
+            yield from (f"           {line}" for line in _protection_lines(each.protection, now))
+
+
+def _protection_lines(protection: Protection, now: float) -> Iterable[str]:
+    yield str(protection)
+    for each in protection.certificates:
+        if now >= each.overdue:
+            verb = "expired" if now > each.expires else "expires"
+            yield f"warning: the certificate in {printable(each.file)} {verb} at {_time(each.expires)}"
 
 
 def _time(seconds: float) -> str:

@@ -114,6 +114,8 @@ class ServiceRecord:
     """The reloads and services that have had the files (``apply/rules/loaded.py``); None: not known."""
     probations: Mapping[str, Probation] = field(default_factory=dict)
     """By the hash of the files."""
+    earlier_restarts: Mapping[str, int] = field(default_factory=dict)
+    """How often each unit had crashed before it loaded the files. A reload does not reset systemd's count."""
     hold: Hold | None = None
     attempts: Mapping[str, FailedAttempts] = field(default_factory=dict)
     """The failures since the last successful apply, by the keys that were tried, oldest first."""
@@ -181,6 +183,10 @@ class ServiceRecord:
             return self.on_probation(content, None, until)
         probation = replace(self.probations[content.hash], until=until)
         return replace(self, probations={**self.probations, content.hash: probation})
+
+    def with_earlier_restarts(self, restarts: Mapping[str, int]) -> ServiceRecord:
+        """Return the record with the crashes of each unit that do not count against the files."""
+        return replace(self, earlier_restarts=restarts)
 
     def with_crash(self, content: Content) -> ServiceRecord:
         """Return the record after a crash with these files. Their probation begins anew at the next start."""

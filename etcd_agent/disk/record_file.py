@@ -84,6 +84,7 @@ def service_text(manifest: Manifest, record: ServiceRecord) -> bytes:
         "checked_by": record.checked_by or None,
         "loaded_by": None if record.loaded_by is None else sorted(record.loaded_by),
         "probations": record.probations or None,
+        "earlier_restarts": record.earlier_restarts or None,
         "hold": hold,
         "attempts": record.attempts or None,
         "failed_reload": record.failed_reload,
@@ -107,6 +108,9 @@ def read_service(document: Document, manifest: Manifest, known: ServiceRecord) -
             checked_by=str(document.get("checked_by", "")),
             loaded_by=None if loaded_by is None else frozenset(map(str, loaded_by)),
             probations={name: _probation(each) for name, each in document.get("probations", {}).items()},
+            earlier_restarts={
+                name: int(count) for name, count in document.get("earlier_restarts", {}).items()
+            },
             hold=known.hold and _hold(document.get("hold", {}), known.hold),
             attempts={name: _attempts(each) for name, each in document.get("attempts", {}).items()},
             failed_reload=_failed_reload(failed_reload) if failed_reload else None,

@@ -26,8 +26,9 @@ from typing import Any
 
 from etcd_agent.errors import ConfigError
 from etcd_agent.fleet.report_pace import Document, ReportPacer
+from etcd_agent.model.protection import Protection
 from etcd_agent.model.results import ResourceStatus, State
-from etcd_agent.model.settings import AgentConfig, Resource, Retry
+from etcd_agent.model.settings import AgentConfig, Retry
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.expiry import expiries
 from etcd_agent.store.follower import with_remedy
@@ -65,12 +66,21 @@ def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
         **({"warnings": [SENSITIVE] if sensitive else warnings} if warnings else {}),
         **({"held": held, "other_parts": str(status.other_parts)} if held else {}),
         **({"failing_checks": list(status.failing_checks)} if status.failing_checks else {}),
+        **({"crashing": True} if status.is_crashing else {}),
+        **(_protection_fields(status.protection) if status.protection else {}),
     }
 
 
-def _is_untested(resource: Resource) -> bool:
-    """Whether the resource follows keys, and has neither a probe nor a health check of its own."""
-    return bool(resource.ranges) and resource.probe is None and not resource.health.configured
+def _protection_fields(protection: Protection) -> dict[str, Any]:
+    """Return what is not tested, and the certificate whose renewal is due first."""
+    first = min(protection.certificates, key=lambda each: each.overdue, default=None)
+    fields = {
+        "untested": protection.is_untested,
+        "lacks_probe": protection.lacks_probe,
+        "untried": [text[:MAX_ERROR] for text in protection.untried[:_MOST_WARNINGS]],
+        "certificate": first and {"file": first.file, "overdue": first.overdue, "expires": first.expires},
+    }
+    return {name: value for name, value in fields.items() if value}
 
 
 def _has_missed_renewal(lease: Lease) -> bool:
@@ -132,7 +142,6 @@ class StoreReporter:
             for resource in config.resources
         }
         self._keys = {resource.name: list(resource.ranges) for resource in config.resources}
-        self._untested = {resource.name for resource in config.resources if _is_untested(resource)}
         self._about: Document = {
             "version": metadata.version("etcd-py"),
             "started": round(time.time(), 3),
@@ -147,7 +156,6 @@ class StoreReporter:
         self._settle_s = settle_s
         self._clock = clock
         self._news = threading.Condition()
-        self._latest: dict[str, dict[str, Any]] = {}
         self._written: dict[str, Document] = {}
         is_member = not (config.noop or config.sync_only)
         self._in_group = {each.name for each in config.resources if each.rollout.group and is_member}
@@ -164,33 +172,23 @@ class StoreReporter:
         if is_active:
             self._thread.start()
 
-    def activate(self, config: AgentConfig) -> None:
-        """Start writing, and report which resources are untested in the configuration now in force."""
-        with self._news:
-            self._untested = {resource.name for resource in config.resources if _is_untested(resource)}
-            for name, document in self._latest.items():
-                self._queue(name, document)
+    def activate(self) -> None:
+        """Start writing."""
         if self._thread.ident is None:
             self._thread.start()
-
-    def _marked(self, name: str, document: Document) -> dict[str, Any]:
-        """Return a resource's report with the field ``untested`` only if that is true."""
-        fields = {field: value for field, value in document.items() if field != "untested"}
-        return {**fields, "untested": True} if name in self._untested else fields
 
     def changed(self, status: ResourceStatus) -> None:
         """Queue a resource's status. It replaces one that is not written yet."""
         document = document_of(status, sensitive=self._sensitive.get(status.name, True))
         document["keys"] = self._keys.get(status.name, [])
         with self._news:
-            self._latest[status.name] = document
             self._queue(status.name, document)
 
     def _queue(self, name: str, document: Document) -> None:
         """Give a report to the resource's pacer, and wake the thread. With the lock."""
         if name not in self._pacers:
             self._pacers[name] = ReportPacer(is_in_group=name in self._in_group)
-        self._pacers[name].changed(self._marked(name, document), self._clock())
+        self._pacers[name].changed(document, self._clock())
         self._news.notify()
 
     def swapping(self, name: str) -> None:

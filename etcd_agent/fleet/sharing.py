@@ -43,7 +43,7 @@ class Services:
     def offer(self, config: AgentConfig) -> None:
         """Put a configuration in force: report on it, and register exactly its services while healthy."""
         if self._reporter is not None:
-            self._reporter.activate(config)
+            self._reporter.activate()
         self._registrar.set_services(config.services)
         if self.gate is not None:  # Only now has the gate of a former configuration left the group.
             self.gate.join_without_resources()

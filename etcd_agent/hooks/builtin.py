@@ -18,7 +18,7 @@ from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Applied, Event, Problem
 from etcd_agent.model.service import Activity, Owed, ServiceState, are_left_alone, owed_after
 from etcd_agent.model.settings import Command, Resource
-from etcd_agent.process import commands, daemons, workers
+from etcd_agent.process import commands, daemons, old_workers, workers
 from etcd_agent.systemd import units
 
 logger = logging.getLogger("etcd_agent.event")
@@ -75,6 +75,14 @@ class BuiltinPlugin:
             return "nothing to reload (action = none)"
         if not reload.configured:
             return None
+        if not resource.health.configured:
+            return self._reload(resource, applied, action)
+        with old_workers.awaited(reload.timeout_s):  # They would answer the health check.
+            return self._reload(resource, applied, action)
+
+    def _reload(self, resource: Resource, applied: Applied, action: str) -> str | None:
+        """Reload the unit of ``[reload]``, or run its command. Returns a line for the log."""
+        reload = resource.reload
         dest = applied.changed[0] if applied.changed else (applied.files[0] if applied.files else "")
         variables = environment(resource, applied.revision, dest, applied.changed, applied.keys)
         variables["AGENT_RESOURCE"] = " ".join(applied.resources) or resource.name

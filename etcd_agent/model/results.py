@@ -14,6 +14,7 @@ from operator import attrgetter
 from typing import Any
 
 from etcd_agent.model.blame import Verdict
+from etcd_agent.model.protection import Protection
 from etcd_fleet.protocol.codes import State as State
 from etcd_fleet.protocol.codes import WaitReason
 from etcd_fleet.protocol.entries import Entry as Entry
@@ -263,6 +264,8 @@ class Findings:
     """The health checks behind a rollback or ``unhealthy``. The check of a part has the part's name."""
     held_parts: tuple[HeldPart, ...] = ()
     """The parts that keep their last good keys. The rest of the outcome is about the other parts."""
+    is_crashing: bool = False
+    """A service has failed, or is in a loop of restarts."""
 
     @property
     def service_problem(self) -> str:
@@ -339,6 +342,9 @@ class ResourceStatus:
     other_parts: State | None = None
     """With ``held``: the state that the resource would have without those parts."""
     failing_checks: tuple[str, ...] = ()
+    is_crashing: bool = False
+    protection: Protection | None = None
+    """None before the first pass, and in the file of a stopped agent."""
 
     @property
     def held_text(self) -> str:

@@ -34,7 +34,14 @@ from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault, is_down
 from etcd_ctl.hints import reason
 from etcd_ctl.settings import Settings
 from etcd_fleet.protocol.codes import State
-from etcd_fleet.protocol.reports import HostReports, held_in, hosts_of, is_only_held, warnings_of
+from etcd_fleet.protocol.reports import (
+    HostReports,
+    certificate_of,
+    held_in,
+    hosts_of,
+    is_only_held,
+    warnings_of,
+)
 
 _HASH_S = 60.0
 _ELECTION_S = 3.0
@@ -336,7 +343,7 @@ def _agents(hosts: list[HostReports]) -> dict[str, Agent]:
         unproven = [
             (name, report["state"])
             for name, report in host.resources.items()
-            if report.get("state") in (State.UNKNOWN, State.NOT_RUNNING)
+            if report.get("state") in (State.UNKNOWN, State.NOT_RUNNING) and not report.get("crashing")
         ]
         expires = (host.about or {}).get("certificate_expires")
         waiting = [
@@ -360,6 +367,9 @@ def _agents(hosts: list[HostReports]) -> dict[str, Agent]:
             unproven,
             waiting=waiting,
             untested=untested,
+            crashing=[name for name, report in host.resources.items() if report.get("crashing")],
+            lacking_probe=[name for name, report in host.resources.items() if report.get("lacks_probe")],
+            served=list(filter(None, map(certificate_of, host.resources.values()))),
             failing=failing,
             warnings=warnings,
             reload_refused=host.has_refused_reload,

@@ -86,8 +86,10 @@ def findings(cluster: Cluster) -> list[Finding]:
         _encryption,
         _access,
         _agents,
+        _crashes,
         _held_parts,
         _agent_certificates,
+        _served_certificates,
         _rollouts,
         _policies,
     )
@@ -535,6 +537,15 @@ def _agents(cluster: Cluster) -> Iterator[Finding]:
         yield Finding(WARNING, "probe", f"{_listed(names)}: {waiting[0][2]}", fix)
 
 
+def _crashes(cluster: Cluster) -> Iterator[Finding]:
+    agents = sorted(cluster.agents.items())
+    if names := [f"{name} on {host}" for host, agent in agents if agent.running for name in agent.crashing]:
+        fix = "etcd-pyctl fleet  # names the unit; its journal on that host has the cause"
+        yield Finding(
+            WARNING, "resources", f"the service has failed or keeps crashing: {_listed(names)}", fix
+        )
+
+
 def _held_parts(cluster: Cluster) -> Iterator[Finding]:
     """Name each held part once."""
     for held in cluster.held:
@@ -569,6 +580,23 @@ def _agent_certificates(cluster: Cluster) -> Iterator[Finding]:
                 "save it as /etc/etcd-py-agent/agent.login/ca.crt on these hosts"
             )
         yield Finding(level, "certificate", text, fix)
+
+
+def _served_certificates(cluster: Cluster) -> Iterator[Finding]:
+    """Find the certificates of services whose renewal is overdue."""
+    late = {
+        f"{file} on {host}": expires - cluster.now_s
+        for host, agent in sorted(cluster.agents.items())
+        for file, overdue, expires in agent.served
+        if overdue <= cluster.now_s
+    }
+    fix = "etcd-py-agent status  # on that host; to renew it, see docs/how-to/certificates.md"
+    if expired := [name for name, left_s in late.items() if left_s < 0]:
+        yield Finding(CRITICAL, "certificate", f"a served certificate has expired: {_listed(expired)}", fix)
+    if valid := {name: left_s for name, left_s in late.items() if left_s >= 0}:
+        days = int(min(valid.values()) // _DAY_S)
+        text = f"a served certificate was not renewed (days left: {days}): {_listed(list(valid))}"
+        yield Finding(WARNING, "certificate", text, fix)
 
 
 def _rollouts(cluster: Cluster) -> Iterator[Finding]:
@@ -619,6 +647,8 @@ def notices(cluster: Cluster) -> Iterator[str]:
         yield f"{_listed([place for place, _ in warned])}: {warned[0][1]}; see etcd-pyctl fleet"
     if untested := sorted({name for _, agent in running for name in agent.untested}):
         yield f"neither a probe nor a health check protects {_listed(untested)}; see docs/how-it-works.md"
+    if lacking := sorted({name for _, agent in running for name in agent.lacking_probe}):
+        yield f"no probe tries the values of {_listed(lacking)}; add [probe], or run etcd-py-agent upgrade"
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -137,7 +137,8 @@ class ChangeFollower:
             for change in carried
             if change.revision not in own and not self._values.keys() >= set(change.keys)
         ]
-        warnings = list(hosts_by_warning(hosts, self._is_in_scope).items())
+        is_applied = outcome.result is Result.APPLIED
+        warnings = list(hosts_by_warning(hosts, self._is_in_scope, is_applied=is_applied).items())
         return outcome._replace(reach=reach, other_changes=others, warnings=warnings)
 
     def _is_in_scope(self, roots: Iterable[str]) -> bool:

@@ -8,7 +8,14 @@ from typing import NamedTuple
 from etcd_fleet.protocol.codes import HostState, State
 from etcd_fleet.protocol.entries import in_subtree
 from etcd_fleet.protocol.records import HostStatus
-from etcd_fleet.protocol.reports import HostReports, ResourceReport, held_of, roots_read, warnings_of
+from etcd_fleet.protocol.reports import (
+    HostReports,
+    ResourceReport,
+    held_of,
+    omitted_tests,
+    roots_read,
+    warnings_of,
+)
 from etcd_fleet.protocol.subtrees import any_overlap, is_urgent, subtree_of
 from etcd_fleet.state.group import Group
 
@@ -81,14 +88,17 @@ def without_other_holds(report: ResourceReport, keys: Collection[str]) -> Resour
 
 
 def hosts_by_warning(
-    hosts: Iterable[HostReports], is_in_scope: Callable[[Iterable[str]], bool]
+    hosts: Iterable[HostReports], is_in_scope: Callable[[Iterable[str]], bool], *, is_applied: bool = False
 ) -> dict[str, list[str]]:
-    """Return the living readers' warnings, each after its resource's name, with the hosts that give it."""
+    """Return the living readers' warnings, each after its resource's name, with the hosts that give it.
+
+    If the change ``is_applied``, the tests that it has not had are warnings too.
+    """
     found: dict[str, list[str]] = {}
     for host in hosts:
         for resource, report in host.resources.items():
             if host.is_alive and is_in_scope(roots_read(report)):
-                for warning in warnings_of(report):
+                for warning in warnings_of(report) + (omitted_tests(report) if is_applied else []):
                     found.setdefault(f"{resource}: {warning}", []).append(host.name)
     return found
 

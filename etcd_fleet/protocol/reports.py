@@ -9,6 +9,10 @@
 While parts of a resource are held, its report has `held`, and in `other_parts` the state that it would have
 without them; `revision` is then that of the other parts. `failing_checks` names the health checks that fail.
 
+These fields are there only if they apply. `crashing`: the service has failed, or keeps restarting.
+`lacks_probe`: `[probe]` would try the values. `untried`: the probes that cannot be tried. `certificate`:
+{file, overdue, expires} of the certificate whose renewal is due first, with Unix times.
+
 Reports stay plain JSON objects, because ``--json`` passes on the fields of every release. Any field may be
 missing or of another type. etcd_agent/fleet/report.py writes them.
 """
@@ -121,6 +125,26 @@ def warnings_of(report: ResourceReport) -> list[str]:
     """Return the warnings about the applied files, such as that of a dead server beside working ones."""
     warnings = report.get("warnings")
     return list(map(str, warnings)) if isinstance(warnings, list) else []
+
+
+def omitted_tests(report: ResourceReport) -> list[str]:
+    """Return a line for each test that the applied values have not had, unless a warning says so."""
+    untried, warned = report.get("untried"), " ".join(warnings_of(report))
+    probes = map(str, untried) if isinstance(untried, list) else ()
+    lines = [f"applied, but its probe cannot be tried: {text}" for text in probes if text not in warned]
+    if report.get("untested"):
+        lines.append("applied without a probe or a health check")
+    elif report.get("lacks_probe"):
+        lines.append("applied without a probe")
+    return lines
+
+
+def certificate_of(report: ResourceReport) -> tuple[str, int, int] | None:
+    """Return the file of the certificate to renew first, when that is overdue, and when it expires."""
+    match report.get("certificate"):
+        case {"file": str(file), "overdue": int(overdue), "expires": int(expires)}:
+            return file, overdue, expires
+    return None
 
 
 def held_of(report: ResourceReport) -> list[HeldReport]:

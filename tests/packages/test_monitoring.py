@@ -145,8 +145,8 @@ def test_each_alert_is_evaluated_on_series_that_exist(watched: Watched) -> None:
     for selector, metric in selectors.items():
         # The codes of failed requests also have series only after a fault.
         sound = re.sub(r', grpc_code=~"[^"]*"', "", selector)
-        # This agent has no TLS; booted/test_first_hour.py reads the metric of one that has.
-        if metric not in (*ONLY_AFTER_FAULTS, "etcd_agent_certificate_days_left"):
+        # This agent has no TLS; the first hour and the deployments read the metrics of agents that have.
+        if metric not in ONLY_AFTER_FAULTS and not re.match("etcd_agent_.*certificate", metric):
             wait_until(partial(watched.query, sound), selector)
 
 

@@ -222,6 +222,49 @@ def test_no_story_harms_the_service(monkeypatch):
         simulate(seed, monkeypatch)
 
 
+@pytest.fixture(params=[0, 7], ids=["never crashed", "crashed long ago"])
+def reloaded(request, monkeypatch):
+    """A world whose application takes new values without a restart."""
+    monkeypatch.setattr("etcd_agent.hooks.loader._entry_points", list)
+    world = UnitWorld(0, replace(RESOURCE, reload=Reload(unit="app.service")))
+    application = world.application
+    application.start_s, application.restarts_itself = 0.5, True
+    monkeypatch.setattr("etcd_agent.process.commands.run", application.run)
+    monkeypatch.setattr(units, "time", world)
+    change_while_stopped(world, application)
+    application.restarts = request.param
+    return world
+
+
+@pytest.mark.parametrize("restarts_itself", [True, False])
+@pytest.mark.parametrize("restarts_agent", [True, False])
+def test_crashes_after_a_reload_roll_back_only_the_last_change(reloaded, restarts_itself, restarts_agent):
+    reloaded.application.restarts_itself = restarts_itself
+    reloaded.put("good")
+    reloaded.run(10.0)
+    reloaded.agent_stops_at = reloaded.now + 5.0 if restarts_agent else math.inf
+    crash_after_a_healthy_start(reloaded, reloaded.application)
+
+
+def test_one_kill_after_a_reload_rolls_nothing_back(reloaded):
+    reloaded.put("good")
+    reloaded.run(10.0)
+    reloaded.application.exits_at = reloaded.now
+    reloaded.run(ENOUGH_S)
+    assert (reloaded.application.answer, reloaded.status.state) == (reloaded.value, State.APPLIED)
+    assert not reloaded.application.disturbances
+
+
+def test_a_crashing_service_is_told_from_a_stopped_service(reloaded):
+    application = reloaded.application
+    application.has_database, application.exits_on_trouble, application.exits_at = False, True, reloaded.now
+    reloaded.run(100.0)
+    assert reloaded.status.is_crashing
+    application.is_stopped = True
+    reloaded.run(100.0)
+    assert (reloaded.status.state, reloaded.status.is_crashing) == (State.NOT_RUNNING, False)
+
+
 def _at_once_unless_held(record, target, *others):
     return retries.next_try(replace(record, attempts={}), target, *others)
 

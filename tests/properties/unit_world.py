@@ -117,7 +117,11 @@ class Application:
             )
         if "reset-failed" in command:
             self.recent_starts, self.is_stopped = [], not is_alive and not self._awaits_restart
-        elif "restart" in command or ("try-restart" in command and is_alive):
+        elif "try-reload-or-restart" in command and is_alive:
+            self.value = self.world.text
+            if self.value.startswith("good at first"):
+                self.exits_at = self.world.now + 12.0
+        elif {"restart", "reload-or-restart"} & set(command) or ("try-restart" in command and is_alive):
             self.disturbances[self.world.value] += is_alive
             if not self.start():
                 return Result(1, "start of the service was attempted too often")

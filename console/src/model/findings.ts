@@ -584,6 +584,48 @@ function* hosts({ agents, rollouts }: Fleet): Findings {
     );
 }
 
+function* crashes({ agents }: Fleet): Findings {
+  const names = Object.keys(agents)
+    .sort()
+    .filter((host) => agents[host]?.running)
+    .flatMap((host) => (agents[host]?.crashing ?? []).map((name) => t("{name} on {host}", { name, host })));
+  if (names.length)
+    yield warning(
+      "resources",
+      t("the service has failed or keeps crashing: {names}", { names: listed(names) }),
+      "etcd-pyctl fleet  # names the unit; its journal on that host has the cause",
+    );
+}
+
+function* servedCertificates({ agents, nowS }: Facts): Findings {
+  const late = Object.keys(agents)
+    .sort()
+    .flatMap((host) =>
+      (agents[host]?.served ?? [])
+        .filter(([, overdue]) => overdue <= nowS)
+        .map(([name, , expires]) => ({
+          place: t("{name} on {host}", { name, host }),
+          leftS: expires - nowS,
+        })),
+    );
+  const places = (some: typeof late) => listed(some.map(({ place }) => place));
+  const [expired, valid] = [late.filter(({ leftS }) => leftS < 0), late.filter(({ leftS }) => leftS >= 0)];
+  const fix = "etcd-py-agent status  # on that host; to renew it, see docs/how-to/certificates.md";
+  if (expired.length)
+    yield critical(
+      "certificate",
+      t("a served certificate has expired: {names}", { names: places(expired) }),
+      fix,
+    );
+  if (!valid.length) return;
+  const words = { n: Math.floor(Math.min(...valid.map(({ leftS }) => leftS)) / DAY_S), names: places(valid) };
+  yield warning(
+    "certificate",
+    t("a served certificate was not renewed (days left: {n}): {names}", words),
+    fix,
+  );
+}
+
 function* groups({ rollouts }: Facts): Findings {
   for (const [key, record] of Object.entries(rollouts)) {
     const [part = "", kind, resource = ""] = key.split("/");
@@ -643,8 +685,8 @@ function* policies({ rollouts }: Fleet): Findings {
 // prettier-ignore
 const CHECKS = [
   quorum, eachMember, forced, versions, hashes, alarms, quota, compaction, disks, descriptors, clocks,
-  certificates, archives, backupJobs, snapshots, encryption, access, hosts, agentCertificates, groups,
-  policies,
+  certificates, archives, backupJobs, snapshots, encryption, access, hosts, crashes, agentCertificates,
+  servedCertificates, groups, policies,
 ];
 
 /** Names come from members and agents. A line break in one would end the comment of a command. */

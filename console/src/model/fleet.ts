@@ -17,6 +17,9 @@ export interface Resource {
   warnings: string[];
   /** It has neither a probe nor a health check. */
   isUntested: boolean;
+  isCrashing: boolean;
+  /** The certificate to renew first, if it has any: the file, when it is overdue, and when it expires. */
+  served: [string, number, number][];
   keys: string[];
   /** Its state and its error are those of its held parts. */
   isOnlyHeld: boolean;
@@ -116,6 +119,7 @@ function aboutOf(document: Document) {
 }
 
 function resourceOf(name: string, document: Document): Resource {
+  const { file, overdue, expires } = objectOf(document.certificate);
   return {
     name,
     state: textOf(document.state) || "UNKNOWN",
@@ -127,6 +131,8 @@ function resourceOf(name: string, document: Document): Resource {
     drift: listOf(document.drift).map(textOf),
     warnings: listOf(document.warnings).map(textOf),
     isUntested: document.untested === true,
+    isCrashing: document.crashing === true,
+    served: file ? [[textOf(file), numberOf(overdue), numberOf(expires)]] : [],
     keys: listOf(document.keys).map(textOf),
     isOnlyHeld: document.other_parts === "APPLIED",
     held: listOf(document.held)

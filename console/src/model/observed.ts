@@ -64,6 +64,8 @@ export interface Cluster {
       certificate_expires?: number;
       reload_refused?: boolean;
       failing?: string[];
+      crashing?: string[];
+      served?: [string, number, number][];
     }
   >;
   rollouts: Record<string, Document>;

@@ -19,6 +19,7 @@ from etcd_agent.apply.service.health import unhealthy
 from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import CheckError, FilesError, HealthError, ReloadError
 from etcd_agent.model.results import RESUMED, UNCHANGED, PassOutcome
+from etcd_agent.model.service import Activity
 
 
 def observe_at_rest(work: Work, seen: Seen) -> None:
@@ -139,6 +140,10 @@ def watch(work: Work, seen: Seen, step: Watch) -> PassOutcome:
     outcome = seen.reloaded or PassOutcome(UNCHANGED, current.revision, hash=current.hash)
     return outcome.with_findings(
         service=step.problem or "; ".join(absent),
+        is_crashing=any(
+            each.activity is Activity.FAILED or each.keeps_crashing or each.fails_to_start
+            for each in services
+        ),
         has_service_ended=work.state.record().baseline.has_one_ended(services),
         drift=() if work.resource.drift == "ignore" else drift,
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 
 from etcd_agent.apply.carry_out.work import Work
-from etcd_agent.apply.rules import probation, siblings, transitions
+from etcd_agent.apply.rules import probation, transitions
 from etcd_agent.apply.rules.retries import Now
 from etcd_agent.apply.rules.seen import Failure, Seen
 from etcd_agent.apply.service.loading import BakeInterruptedError, Loaded
@@ -60,7 +60,6 @@ def _accept(work: Work, manifest: Manifest, applied_at: float | None, *, is_rest
         work.policy,
         is_urgent=_is_by_programs(work, manifest),
         is_undo=is_restore or _is_put_back(work, manifest.on_disk),
-        siblings_until=_end_of_siblings_probations(work),
     )
     return _end_apply(work, manifest, record, applied_at or now)
 
@@ -72,15 +71,6 @@ def _is_put_back(work: Work, content: Content) -> bool:
             if number is not None and work.state.generations.read(number).content.hash == content.hash:
                 return True
     return False
-
-
-def _end_of_siblings_probations(work: Work) -> float | None:
-    """Return until when other resources are on probation with a unit that has just reloaded the files."""
-    states = work.service.reloading.after if work.service.reloading else None
-    # Earlier crashes must not count against the files.
-    if not states or not any(state.is_unit for state in states) or any(state.restarts for state in states):
-        return None
-    return siblings.end_of_probations(work.siblings(), work.clock())
 
 
 def _is_by_programs(work: Work, manifest: Manifest) -> bool:
@@ -156,11 +146,12 @@ def note_failed_reload(
 def _after_load(work: Work) -> ServiceRecord:
     """Return the record with what the latest reload has covered, and what it has left owed."""
     loaded = work.service.loaded
-    return transitions.load_ended(work.state.record(), loaded.owed, loaded.by)
+    record = transitions.load_ended(work.state.record(), loaded.owed, loaded.by)
+    return record if loaded.restarts is None else record.with_earlier_restarts(loaded.restarts)
 
 
 def _end_of_probation(loaded: Loaded, now: float) -> float | None:
-    """Return until when a crash counts against the files; None if their reload has restarted no unit."""
+    """Return until when a crash counts against the files; None if their reload begins no probation."""
     return now + loaded.probation_s if loaded.probation_s else None
 
 

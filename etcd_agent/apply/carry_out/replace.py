@@ -14,6 +14,7 @@ from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.rules import transitions
 from etcd_agent.apply.rules.seen import Seen
 from etcd_agent.apply.rules.steps import Replace
+from etcd_agent.apply.service import certificate_guard
 from etcd_agent.apply.service.evidence import Evidence
 from etcd_agent.apply.service.prober import Comparison
 from etcd_agent.disk.manifest import Manifest, Phase
@@ -36,6 +37,7 @@ def replace_files(
     if waiting := _still_waits(work, revision):
         return waiting
     check_and_lock(work, plan, snapshot)
+    _guard_certificates(work, plan, seen.override)
     if work.gate is not None and seen.timing is Timing.LATER:
         return PassOutcome(WAITING, revision, detail="min_interval")
     by_programs = (
@@ -79,6 +81,15 @@ def replace_files(
         work.state.save_record(transitions.reloaded(work.state.record()))
     seen.plan, seen.has_slot, seen.has_replaced = None, True, True
     return None
+
+
+def _guard_certificates(work: Work, plan: Plan, override: Override) -> None:
+    """Raise ProbeError if a certificate is worse than that in use, unless an operator has forced it."""
+    now, standing = work.clock(), work.state.manifest().on_disk
+    if work.policy.has_service and (failures := certificate_guard.obstacles(plan, standing, override, now)):
+        error = certificate_guard.wait_for(failures, work.memory.probes, now)
+        if not work.is_forced(error.targets):
+            raise error
 
 
 def _still_waits(work: Work, revision: int) -> PassOutcome | None:

@@ -11,6 +11,7 @@ from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.rules import parts, transitions
 from etcd_agent.apply.rules.retries import earlier_attempts
 from etcd_agent.apply.rules.seen import Failure
+from etcd_agent.apply.service import certificate_guard
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content, Manifest, Phase
 from etcd_agent.disk.record import FailedAttempts
@@ -28,17 +29,28 @@ def way_back(work: Work) -> Generation | None:
 
 def probe_old_files(work: Work) -> list[Probe]:
     """Probe the files that a rollback would restore. Returns what fails although it has worked here."""
-    manifest = work.state.manifest()
-    previous = (
-        way_back(work) if manifest.phase is Phase.IDLE else work.state.generations.read(manifest.generation)
-    )
-    if work.prober is None or previous is None:
+    manifest, previous = work.state.manifest(), None
+    with contextlib.suppress(FilesError):  # The rollback reports it.
+        is_idle = manifest.phase is Phase.IDLE
+        previous = way_back(work) if is_idle else work.state.generations.read(manifest.generation)
+    if previous is None or (work.prober is None and not _expired_certificates(work, previous)):
         return []
     previous = with_present_urgent_keys(work, previous, manifest.on_disk)
-    contents = {dest: state.content for dest, state in previous.states.items() if state is not None}
-    failures = work.prober.failures(previous.content, lambda: contents, instead_of=manifest.on_disk)
+    failures = _expired_certificates(work, previous)
+    if work.prober is not None:
+        contents = {dest: state.content for dest, state in previous.states.items() if state is not None}
+        failures += work.prober.failures(previous.content, lambda: contents, instead_of=manifest.on_disk)
     work.memory.old_files_fail = bool(failures)
     return failures
+
+
+def _expired_certificates(work: Work, generation: Generation) -> list[Probe]:
+    """Return the generation's expired certificates whose files have a valid certificate now."""
+    present, earlier = {}, {}
+    for dest, saved in generation.states.items():
+        if saved and certificate_guard.is_pem(saved.content) and (on_disk := work.files.read(dest)):
+            present[dest], earlier[dest] = on_disk.content, saved.content
+    return certificate_guard.expired_instead_of_valid(present, earlier, work.clock())
 
 
 def _renew_way_back(work: Work) -> None:

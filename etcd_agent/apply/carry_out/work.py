@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from etcd_agent.apply.files.checks import Checker
@@ -51,6 +51,8 @@ class Work:
     on_swap: Callable[[], None]
     tidy: Callable[[], None]
     siblings: Callable[[], list[Sibling]]
+    is_forced: Callable[[Sequence[str]], bool]
+    """Tells whether an operator has forced the change on the host's group, although these targets fail."""
     urgent: UrgentKeys | None
     """None for a pass without keys."""
 

@@ -220,9 +220,9 @@ def _keep_undo(situation: Situation, error: AgentError) -> Step | None:
 
 
 def _roll_back(situation: Situation, failure: Failure, stay: Callable[[AgentError], Step]) -> Step:
-    """Go back to the old files, unless a probe shows that they point to something that fails now."""
+    """Go back to the old files, unless they fail their probe by now, or their certificate has expired."""
     old_failures = situation.seen.old_failures
-    if situation.policy.resource.probe is None or situation.record.is_held_by_hand:
+    if situation.record.is_held_by_hand:
         return steps.RollBack(failure)
     if old_failures is None:
         return steps.ProbeOldFiles()
@@ -282,7 +282,7 @@ def _after_crash(situation: Situation, at_rest: AtRest) -> Step | None:
     """Decide about a unit that has crashed with files on probation."""
     record, current = situation.record, situation.manifest.current
     on_probation = record.probations.get(current.hash)
-    units = [each for each in at_rest.services if each.is_unit and each.name in record.baseline.running]
+    units = probation.units_since_load(record, at_rest.services)
     crashed = [unit for unit in units if unit.activity is Activity.FAILED or unit.restarts]
     if on_probation is None or not crashed:
         return None
@@ -335,7 +335,7 @@ def _stay_with_crash(unit: ServiceState, now: float, error: AgentError) -> Step:
 
 def _crash_error(unit: ServiceState) -> ReloadError:
     """Return the error for a crash on probation."""
-    return ReloadError(f"{unit.name} has failed soon after its restart")
+    return ReloadError(f"{unit.name} has failed soon after its restart or reload")
 
 
 def _for_missed_reload(situation: Situation, at_rest: AtRest) -> Step | None:

@@ -1,12 +1,13 @@
 """When the probation of files begins and ends. Until it ends, a failure of the service rolls them back.
 
-Files are on probation after the restart of a unit, and if the service was starting during the apply, or was
-stopped before its end.
+Files are on probation after the restart or reload of a unit, and if the service was starting during the
+apply, or was stopped before its end.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from etcd_agent.apply.rules.seen import AtRest, Policy
 from etcd_agent.disk.manifest import Content, Manifest
@@ -22,14 +23,12 @@ def after_new_files(
     *,
     is_urgent: bool = False,
     is_undo: bool = False,
-    siblings_until: float | None = None,
 ) -> ServiceRecord:
     """Return the record with the new files on probation, unless they are proved or have no way back.
 
-    ``record`` says what is still owed after the reload. ``until``: if that has restarted a unit, the end of
+    ``record`` says what is still owed after the reload. ``until``: if a unit has loaded them, the end of
     its time to start. ``is_urgent``: the files only share the way back of an earlier change on probation.
-    ``is_undo``: the replaced files must not come back. ``siblings_until``: the end of the probation that
-    other resources have with the same process.
+    ``is_undo``: the replaced files must not come back.
     """
     target, earlier = manifest.on_disk, record.probations.get(manifest.current.hash)
     if record.stays_held_with(target) or not policy.resource.rollback.enabled:
@@ -47,9 +46,6 @@ def after_new_files(
         is_own_change = not is_urgent and target.hash != manifest.current.hash
         way_back = earlier.generation or (manifest.generation if is_own_change else None)
         return record.on_probation(target, None if is_undo else way_back, earlier.until)
-    if siblings_until is not None and not (is_undo or is_urgent) and target.hash != manifest.current.hash:
-        # Otherwise a crash by these files would count against an older change.
-        return record.on_probation(target, manifest.generation, siblings_until)
     return record.without_probations()
 
 
@@ -71,6 +67,15 @@ def before_first_load(
     if is_untested and at_rest.are_from_last_apply:
         return record.on_probation(manifest.current, manifest.generation, None)
     return record
+
+
+def units_since_load(record: ServiceRecord, services: Sequence[ServiceState]) -> list[ServiceState]:
+    """Return the units that ran before the change, each with only its restarts since it loaded the files."""
+    units = []
+    for unit in (each for each in services if each.is_unit and each.name in record.baseline.running):
+        since = unit.restarts - record.earlier_restarts.get(unit.name, 0)
+        units.append(unit if since < 0 else replace(unit, restarts=since))  # A start by hand resets them.
+    return units
 
 
 def overdue_s(record: ServiceRecord, content: Content, now: float) -> float | None:

@@ -7,7 +7,7 @@ check that failed before the change cannot fail the change.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.rules import transitions
@@ -31,6 +31,7 @@ from etcd_agent.systemd.units import Unit
 _BAKE_STEP_S = 0.125
 # systemd calls most units active before they have read a file. Most that refuse one have exited by then.
 _EARLY_EXIT_S = 2.0
+_LATE_EFFECT_S = 1.0
 # Urgent keys that never rest must keep a change neither from its bake time nor from its rollback.
 _LEAST_BAKE_S = 1.0
 _MOST_INTERRUPTED_CHECKS = 3
@@ -48,9 +49,11 @@ class Loaded:
     by: frozenset[str] | None = None
     """What it has covered, as ``ServiceRecord.loaded_by``; None if the changed files called for no reload."""
     probation_s: float = 0.0
-    """How long a crash counts against the files, because a unit was restarted with them."""
+    """How long a crash counts against the files, because a unit was restarted or reloaded with them."""
     is_tested: bool = True
     """All services ran with the files."""
+    restarts: Mapping[str, int] | None = None
+    """The crashes of each unit before it loaded the files; None if the earlier count goes on."""
 
 
 class Load:
@@ -107,7 +110,7 @@ class Load:
         if reloading.is_skipped:
             self._owed = reloading.owed(())
             return detail
-        if self._probation_s() and not self._resource.health.configured:
+        if self._time_of_restarted_s() and not self._resource.health.configured:
             self._pause(_EARLY_EXIT_S)
         states = self._await_health(self._checks.time_to_start_after(reloading))
         self._reloads.note_result(self._resource)
@@ -115,6 +118,7 @@ class Load:
             evidence.report_repairs(self._inspector.last_failing, states)
         if gate is not None:
             self._bake(gate)
+        self._check_after_late_effect()
         return detail
 
     def result(self) -> Loaded:
@@ -127,9 +131,26 @@ class Load:
             None if reloading.applied.action == "none" else covered,
             self._probation_s(),
             is_tested,
+            self._earlier_restarts(),
         )
 
     def _probation_s(self) -> float:
+        """Return how long a crash counts against the files."""
+        if self._is_urgent or self.reloading.is_skipped:  # Steady reloads must not prolong a probation.
+            return self._time_of_restarted_s()
+        running = (state.start_timeout_s for state in self.reloading.after or () if state.is_running)
+        return max([self._time_of_restarted_s(), *running])
+
+    def _earlier_restarts(self) -> dict[str, int] | None:
+        """Return the crashes of each unit that these files cannot have caused, as ``Loaded.restarts``."""
+        states = self.reloading.after
+        if not states or not (self._probation_s() or self.reloading.may_end_process):
+            return None
+        if self._was_reloaded:  # A recent crash may have come after that reload.
+            states = [state for state in states if not state.is_young]
+        return {state.name: state.restarts for state in states if state.restarts}
+
+    def _time_of_restarted_s(self) -> float:
         """Return the longest time to start of the units that were restarted with the files."""
         reloading = self.reloading
         if reloading.is_skipped:
@@ -250,6 +271,20 @@ class Load:
         baseline = replace(baseline, failing_checks=tuple(sorted({*failing, *self._unrelated})))
         self._state.save_record(self._state.record().with_baseline(baseline))
         return states
+
+    def _check_after_late_effect(self) -> None:
+        """Check health once more if nothing shows when a reload takes effect, as with a signal."""
+        reloading, resource = self.reloading, self._resource
+        if self._is_urgent or reloading.applied.rollback or not resource.health.configured:
+            return
+        is_reloaded = (
+            resource.reload.configured and (reloading.applied.action or resource.reload.action) != "none"
+        )
+        is_confirmed = any(not state.is_unit for state in reloading.before)  # by its plugin
+        rest_s = min(resource.health.interval_s, _LATE_EFFECT_S) - self._baked_s
+        if rest_s > 0 and is_reloaded and not is_confirmed and not self._checks.has_restarted(reloading):
+            self._pause(rest_s)
+            self._check_while_baking()
 
     def _look_again(self) -> States:
         """Return the services as they are now. The end of the pass can use the same answer."""

@@ -143,8 +143,8 @@ class Reloading:
 
     def crash(self, now: States) -> str:
         """How a service has failed since the reload, with its own message; "" if none has."""
-        if (self.applied.action or self.resource.reload.action).startswith("signal:") or self.is_opaque:
-            return ""  # ending the process may be the way to restart it
+        if self.may_end_process:
+            return ""
         before = {state.name: state for state in self.before}
         restarts = {state.name: state.restarts for state in self.after or ()}
         for state in now:
@@ -168,6 +168,11 @@ class Reloading:
         # Without its end, the agent's own restart of a unit cannot be told from someone else's.
         is_own = self.is_opaque or (self.after is None and any(state.is_unit for state in now))
         return not is_own and self._has_stopped_or_restarted(now)
+
+    @property
+    def may_end_process(self) -> bool:
+        """Whether ending the process may be the reload's way to restart the service."""
+        return (self.applied.action or self.resource.reload.action).startswith("signal:") or self.is_opaque
 
     @property
     def is_opaque(self) -> bool:

@@ -191,3 +191,19 @@ tests:
             exp_annotations:
               summary: "A certificate of agent bad expires within 21 days."
               description: "Give an invited agent the renewed CA; see docs/how-to/setup.md. For others, run `etcd-pyctl cert renew`, or the Ansible role."
+  - interval: 1m
+    input_series:
+      - {series: 'etcd_agent_served_certificate_days_left{job="etcd-py-agent", instance="bad", file="a.pem"}', values: 20x30}
+      - {series: 'etcd_agent_served_certificate_lifetime_seconds{job="etcd-py-agent", instance="bad", file="a.pem"}', values: 7776000x30}
+      - {series: 'etcd_agent_served_certificate_days_left{job="etcd-py-agent", instance="good", file="a.pem"}', values: 22x30}
+      - {series: 'etcd_agent_served_certificate_lifetime_seconds{job="etcd-py-agent", instance="good", file="a.pem"}', values: 31536000x30}
+      - {series: 'etcd_agent_served_certificate_days_left{job="etcd-py-agent", instance="short-lived", file="a.pem"}', values: 3x30}
+      - {series: 'etcd_agent_served_certificate_lifetime_seconds{job="etcd-py-agent", instance="short-lived", file="a.pem"}', values: 518400x30}
+    alert_rule_test:
+      - alertname: EtcdPyServedCertificateExpires
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad, file: a.pem}
+            exp_annotations:
+              summary: "The certificate in a.pem on bad was not renewed."
+              description: "Repair the job that renews it. `etcd-py-agent status` says if a renewal was refused."

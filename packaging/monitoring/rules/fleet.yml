@@ -22,6 +22,12 @@ groups:
         annotations:
           summary: "A certificate of agent {{ $labels.instance }} expires within 21 days."
           description: "Give an invited agent the renewed CA; see docs/how-to/setup.md. For others, run `etcd-pyctl cert renew`, or the Ansible role."
+      - alert: EtcdPyServedCertificateExpires
+        expr: etcd_agent_served_certificate_days_left{job="etcd-py-agent"} < clamp_max(etcd_agent_served_certificate_lifetime_seconds{job="etcd-py-agent"} / 86400 / 4, 21)
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate in {{ $labels.file }} on {{ $labels.instance }} was not renewed."
+          description: "Repair the job that renews it. `etcd-py-agent status` says if a renewal was refused."
       - alert: EtcdPyResourceFailed
         expr: sum by (cluster, instance, job) (etcd_agent_resources{job="etcd-py-agent", state="failed"}) > 0
         for: 5m

@@ -11,6 +11,7 @@ import pytest
 from etcd_agent.fleet.permissions import needs
 from etcd_agent.fleet.report import StoreReporter
 from etcd_agent.fleet.sharing import Services
+from etcd_agent.model.protection import Protection
 from etcd_agent.model.results import ResourceStatus, State
 from etcd_client import Client, Lease
 from etcd_client.admin.users import Users
@@ -47,9 +48,10 @@ def test_a_report_follows_the_reloaded_resource(root, tmp_path):
     config = configured(tmp_path)
     with closing(Services(config, root, print)) as services:
         services.offer(config)
-        services.changed(ResourceStatus("app", State.FAILED, error="hunter2"))
+        services.changed(ResourceStatus("app", State.FAILED, protection=Protection(is_untested=True)))
         wait_until(lambda: "untested" in str(reports(root, config)))
         services.offer(configured(tmp_path, '[probe]\ncmd = ["true"]\n'))
+        services.changed(ResourceStatus("app", State.FAILED, protection=Protection(("probe",))))
         wait_until(lambda: "untested" not in str(reports(root, config)))
         assert services.differ(configured(tmp_path, "sensitive = true\n"))
 

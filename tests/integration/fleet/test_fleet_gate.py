@@ -410,7 +410,7 @@ def test_reports(make: Make) -> None:
     assert first.lease == 0
     assert parse_object(first.value) == {
         "state": "APPLYING", "revision": 5, "hash": "h", "since": 10.0, "error": "", "reload_pending": False,
-        "drift": [], "keys": list(host.config.resources[0].ranges), "untested": True,
+        "drift": [], "keys": list(host.config.resources[0].ranges),
     }  # fmt: skip
     assert fleet.client.get(resource_key(prefix, "web1", "removed")) is None
     assert fleet.client.get(resource_key(prefix, "web10", "other")) is not None

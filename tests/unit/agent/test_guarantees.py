@@ -37,7 +37,7 @@ def test_a_service_that_fails_with_all_files_is_restarted_at_most_four_times(tmp
     host = Host(tmp_path, configure(tmp_path, f"{health}\n[reload]\n{reload}\n[rollback]\n{rollback}"))
     assert host.apply("old") == APPLIED
     for minute in range(8):
-        host.executor._clock = lambda now=60.0 * minute: now
+        host.executor.clock = lambda now=60.0 * minute: now
         with suppress(AgentError):
             assert exit_status(attempt(host, "new")) == 5
     assert 1 <= len(starts.read_text()) - 1 <= 4
@@ -254,10 +254,10 @@ def test_only_an_early_crash_counts_although_no_agent_has_watched(tmp_path, monk
     events = {"InactiveExit": 1, "ExecMainStart": 1, "ExecMainExit": ran_s}
     times = " ".join(f"{event}TimestampMonotonic={at_s}000000" for event, at_s in events.items())
     systemd.set("app", f"ActiveState=failed Result=oom-kill {times}")
-    an_hour_later = host.executor._clock() + 3600
+    an_hour_later = host.executor.clock() + 3600
     monkeypatch.setattr("etcd_agent.systemd.units.time", SimpleNamespace(time=int, monotonic=lambda: 3600))
     host.applier, context = make_applier(host.config, host.service)
-    context._clock = lambda: an_hour_later
+    context.clock = lambda: an_hour_later
     host.again("new")
     assert host.text == text
 
@@ -288,8 +288,8 @@ def test_a_probation_ends_although_a_second_unit_never_runs(tmp_path, monkeypatc
     command = "systemctl try-restart exporter; systemctl reload web"
     host = Host(tmp_path, configure(tmp_path, f'[reload]\ncmd = "{command}"'))
     assert (host.apply("old"), host.apply("new")) == (APPLIED, APPLIED)
-    a_day_later = host.executor._clock() + 86400
-    host.executor._clock = lambda: a_day_later
+    a_day_later = host.executor.clock() + 86400
+    host.executor.clock = lambda: a_day_later
     outcome = host.applier.run(host.resource, snapshot({KEY: "new"}, host.revision))
     assert ("exporter" in outcome.findings.service) == (exporter == "failed")
     systemd.set("web", "ActiveState=failed Result=oom-kill")

@@ -40,8 +40,10 @@ class App:
 )
 def test_which_units_a_failover_starts(tmp_path, activity, restarts, ran_s, has_lease, is_started):
     config, app = configure(tmp_path), App()
-    applier, _ = make_applier(config, app)
+    applier, context = make_applier(config, app)
     applier.run(config.resources[0], Snapshot(7, 2, {KEY: Entry(b"pg1", 2, has_lease)}))
+    after_the_probation = context.clock() + 2 * WAIT_S
+    context.clock = lambda: after_the_probation
     app.state = replace(RUNNING, activity=activity, pid=0, restarts=restarts, ran_s=ran_s)
     applier.run(config.resources[0], Snapshot(7, 3, {KEY: Entry(b"pg2", 3, has_lease)}))
     assert app.state.is_running is is_started

@@ -19,6 +19,8 @@ export function fleetOf(hosts: Host[], rollouts: KeyValue[]): Pick<Cluster, "age
       .filter(({ state }) => state === "FAILED" || state === "ROLLED_BACK")
       .map(({ name }) => name),
     failing: resources.filter(({ state, error }) => state === "APPLYING" && error).map(({ name }) => name),
+    crashing: resources.filter(({ isCrashing }) => isCrashing).map(({ name }) => name),
+    served: resources.flatMap(({ served }) => served),
     waiting: resources
       .filter(({ state }) => state === "WAITING_PROBE")
       .map(({ name, error }): [string, string] => [name, error]),

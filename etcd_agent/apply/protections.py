@@ -1,0 +1,109 @@
+"""Finds out after a pass what guards a resource, and which certificates its files have."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from etcd_agent.apply.context import ApplyContext
+from etcd_agent.apply.service.certificate_guard import CERTIFICATE, is_pem
+from etcd_agent.disk.manifest import Content
+from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.probe import ProbeResult
+from etcd_agent.model.protection import Protection, ServedCertificate
+from etcd_agent.model.settings import Resource
+
+
+class _File(NamedTuple):
+    sha256: str
+    is_pem: bool
+    certificate: ServedCertificate | None = None
+
+
+class Protections:
+    """Describes all resources, for one thread per resource. It reads a file again only if that may matter."""
+
+    def __init__(self, context: ApplyContext, plugins: PluginSet) -> None:
+        self._context = context
+        self._plugins = plugins
+        self._files: dict[str, dict[str, _File]] = {}
+
+    def of(self, resource: Resource) -> Protection:
+        """Return the protection of the files on disk. Raises FilesError."""
+        content = self._context.manifest(resource).on_disk
+        files = self._files_of(resource, content)
+        certificates = tuple(file.certificate for file in files if file.certificate)
+        if not self._context.has_services:
+            return Protection(is_untested=bool(resource.ranges), certificates=certificates)
+        is_probed, untried = self._probes_of(resource, content)
+        guards = {
+            "check": resource.check.cmd is not None or self._has_plugin(resource, "agent_validate"),
+            "certificate check": bool(certificates),
+            "probe": is_probed,
+            "health check": resource.health.configured or (is_probed and _has_derived_checks(resource)),
+        }
+        has_only_certificates = bool(certificates) and all(file.is_pem for file in files)
+        is_tested = is_probed or resource.health.configured or has_only_certificates
+        has_values = bool(resource.ranges) and not has_only_certificates
+        return Protection(
+            tuple(name for name, is_active in guards.items() if is_active),
+            is_untested=has_values and not is_tested,
+            lacks_probe=has_values and resource.probe is None and self._has_plugin(resource, "agent_probe"),
+            untried=untried,
+            certificates=certificates,
+        )
+
+    def is_probe_idle(self, resource: Resource) -> bool:
+        """Whether the resource has ``[probe]``, but neither a command nor a plugin that could try a value."""
+        if (
+            resource.probe is None
+            or resource.probe.cmd is not None
+            or self._has_plugin(resource, "agent_probe")
+        ):
+            return False
+        return not any("agent_probe" in each.hooks and not each.is_ours for each in self._plugins.records)
+
+    def _has_plugin(self, resource: Resource, hook: str) -> bool:
+        """Whether a plugin with this hook is attached to the resource."""
+        return any(
+            hook in each.hooks and resource.settings(each.name) is not None for each in self._plugins.records
+        )
+
+    def _probes_of(self, resource: Resource, content: Content) -> tuple[bool, tuple[str, ...]]:
+        """Return whether any target of the files can be tried, and the targets that cannot."""
+        if resource.probe is None:
+            return False, ()
+        saved = self._context.state(resource).saved_targets().of(content.hash)
+        if saved is None:  # No files have got as far as their probe.
+            return not self.is_probe_idle(resource), ()
+        probes = (each.probe for each in saved.values() if each.probe)
+        untried = tuple(str(probe) for probe in probes if probe.result is ProbeResult.CANNOT_BE_TRIED)
+        return len(saved) > len(untried), untried
+
+    def _files_of(self, resource: Resource, content: Content) -> list[_File]:
+        """Return what the files contain, and keep that for the next call."""
+        known, found = self._files.get(resource.name, {}), {}
+        for dest, record in content.files.items():
+            file = known.get(dest)
+            # Someone may have renewed an overdue certificate by hand.
+            is_overdue = file and file.certificate and file.certificate.overdue < self._context.clock()
+            is_known = file and file.sha256 == record.sha256 and not is_overdue
+            found[dest] = file if file and is_known else self._read(dest, record.sha256)
+        self._files[resource.name] = found
+        return list(found.values())
+
+    def _read(self, dest: str, sha256: str) -> _File:
+        state = self._context.files.read(dest)
+        if state is None:
+            return _File("", is_pem=False)
+        if CERTIFICATE not in state.content:
+            return _File(sha256, is_pem(state.content))
+        from etcd_agent.apply.rules.certificates import served_in  # slow to import
+
+        chain = served_in(state.content)
+        served = ServedCertificate(dest, int(chain.begins), int(chain.expires)) if chain else None
+        return _File(sha256, is_pem=True, certificate=served)
+
+
+def _has_derived_checks(resource: Resource) -> bool:
+    """Whether HAProxy's plugin checks the traffic, which needs no ``[health]``."""
+    return resource.settings("haproxy") is not None and resource.probe is not None and resource.probe.compare

@@ -1,0 +1,189 @@
+"""Whether clients would reject a new certificate although they accept the certificate in use.
+
+OpenSSL verifies the chains. A host often lacks the root of a private CA; the chain in use then shows what
+clients need. Times are in seconds since the epoch. The libraries are slow to import, and so is this module.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import TypeVar
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from cryptography.x509.oid import ExtendedKeyUsageOID
+from OpenSSL import crypto
+
+_KEY = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----", re.DOTALL)
+_UNREADABLE = (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
+_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
+
+
+@dataclass(frozen=True, slots=True)
+class Chain:
+    """The certificates of a PEM file, of which services present the first as their own."""
+
+    leaf: x509.Certificate
+    others: Sequence[x509.Certificate]
+
+    @property
+    def path(self) -> list[x509.Certificate]:
+        """The leaf, its issuer, and so on, as far as the file has them."""
+        path = [self.leaf]
+        while issuers := [each for each in self.others if each not in path and _has_signed(each, path[-1])]:
+            path.append(max(issuers, key=lambda each: each.not_valid_after_utc))
+        return path
+
+    @property
+    def begins(self) -> float:
+        return self.leaf.not_valid_before_utc.timestamp()
+
+    @property
+    def expires(self) -> float:
+        return self.leaf.not_valid_after_utc.timestamp()
+
+
+def chain_in(content: bytes) -> Chain | None:
+    """Return the certificates of a file; None if it has none, or a certificate is damaged."""
+    try:
+        leaf, *others = x509.load_pem_x509_certificates(content)
+        for each in (leaf, *others):
+            _ = each.extensions, each.subject, each.issuer  # They are parsed at their first use.
+    except _UNREADABLE:
+        return None
+    return Chain(leaf, others)
+
+
+def served_in(content: bytes) -> Chain | None:
+    """As ``chain_in``, but None for a list of trusted CAs or peers, whose entries may come and go."""
+    chain = chain_in(content)
+    if chain is None or has_key(chain, content):
+        return chain
+    if _is_authority(chain.leaf):  # `openssl req -x509` marks a server's own certificate as a CA.
+        return chain if not chain.others and _alternative_names(chain.leaf) else None
+    return chain if all(_is_authority(each) or each == chain.leaf for each in chain.others) else None
+
+
+def has_key(chain: Chain, content: bytes) -> bool:
+    """Whether the content has the leaf's private key, unencrypted."""
+    for block in _KEY.finditer(content):
+        with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):
+            # The validation takes up to 0.3 s, and this key signs nothing.
+            key = load_pem_private_key(block[0], None, unsafe_skip_rsa_key_validation=True)
+            if key.public_key() == chain.leaf.public_key():
+                return True
+    return False
+
+
+def fault_of_dates(chain: Chain, now: float) -> str:
+    """Return why the leaf is not valid now, or ""."""
+    if now > chain.expires:
+        return f"it expired on {chain.leaf.not_valid_after_utc:%Y-%m-%d %H:%M} UTC"
+    if now < chain.begins:
+        return f"it is not valid before {chain.leaf.not_valid_before_utc:%Y-%m-%d %H:%M} UTC"
+    return ""
+
+
+def fault_of_renewal(old: Chain, new: Chain, trusted: crypto.X509Store, now: float) -> str:
+    """Return in what the new certificate is worse than the old, or "". ``trusted``: the host's CAs."""
+    if new == old:
+        return ""
+    if fault := fault_of_dates(new, now):
+        return fault
+    if fault_of_dates(old, now):
+        return ""  # Waiting would only make the outage longer.
+    is_placeholder = _is_self_signed(old.leaf) and not _is_self_signed(new.leaf)
+    if not is_placeholder and (lost := _lost_names(old.leaf, new.leaf)):
+        return f"it lacks {', '.join(lost)}, which the certificate in use has"
+    if _is_for_servers(old.leaf) and not _is_for_servers(new.leaf):
+        return "its extended key usage excludes servers"
+    if not (error := _verify(new, trusted, now)):
+        return ""
+    if not _verify(old, trusted, now):
+        return f"its chain does not verify: {error}"
+    return _fault_without_root(old, new, now)
+
+
+def _fault_without_root(old: Chain, new: Chain, now: float) -> str:
+    """Compare two chains whose roots this host does not know."""
+    if _is_self_signed(new.leaf) and not _is_self_signed(old.leaf):
+        return "it is self-signed, unlike the certificate in use"
+    if (error := _verify_to_top(new, now)) and not _verify_to_top(old, now):
+        return f"its chain does not verify: {error}"
+    old_path, top = old.path, new.path[-1]
+    if _is_self_signed(top) or top.issuer == old_path[-1].issuer:
+        return ""
+    intermediates = [each.subject for each in old_path[1:] if not _is_self_signed(each)]
+    if top.issuer in intermediates or (top == new.leaf and (intermediates or new.others)):
+        return f"its chain lacks the issuer {top.issuer.rfc4514_string()}"
+    return ""
+
+
+def _verify_to_top(chain: Chain, now: float) -> str:
+    """As ``_verify``, for a client that trusts the last issuer in the file."""
+    store = crypto.X509Store()
+    store.add_cert(crypto.X509.from_cryptography(chain.path[-1]))
+    store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
+    return _verify(chain, store, now)
+
+
+def _verify(chain: Chain, store: crypto.X509Store, now: float) -> str:
+    """Set the store's time, and return OpenSSL's objection to the chain, or ""."""
+    store.set_time(datetime.fromtimestamp(now, UTC))
+    leaf, *others = map(crypto.X509.from_cryptography, (chain.leaf, *chain.others))
+    try:
+        crypto.X509StoreContext(store, leaf, others).verify_certificate()
+    except crypto.X509StoreContextError as error:
+        return str(error)
+    return ""
+
+
+def _lost_names(old: x509.Certificate, new: x509.Certificate) -> list[str]:
+    """Return the old names that no new name or wildcard covers."""
+    wanted, offered = _alternative_names(old), _alternative_names(new)
+    if not wanted:  # Only then can there be clients that accept a common name.
+        wanted, offered = _common_host_names(old), offered or _common_host_names(new)
+    return sorted(name for name in wanted if offered.isdisjoint((name, f"*.{name.partition('.')[2]}")))
+
+
+def _alternative_names(certificate: x509.Certificate) -> set[str]:
+    names = _extension(certificate, x509.SubjectAlternativeName) or ()
+    return {str(name.value).lower() for name in names if isinstance(name, x509.DNSName | x509.IPAddress)}
+
+
+def _common_host_names(certificate: x509.Certificate) -> set[str]:
+    names = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    return {str(name.value).lower() for name in names if "." in str(name.value)}
+
+
+def _is_for_servers(certificate: x509.Certificate) -> bool:
+    usages = _extension(certificate, x509.ExtendedKeyUsage)
+    return usages is None or ExtendedKeyUsageOID.SERVER_AUTH in usages
+
+
+def _is_authority(certificate: x509.Certificate) -> bool:
+    constraints = _extension(certificate, x509.BasicConstraints)
+    return constraints.ca if constraints else _is_self_signed(certificate)
+
+
+def _is_self_signed(certificate: x509.Certificate) -> bool:
+    return _has_signed(certificate, certificate)
+
+
+def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except InvalidSignature:
+        return False
+    except (ValueError, TypeError, UnsupportedAlgorithm):  # OpenSSL knows more algorithms, and decides.
+        return certificate.issuer == issuer.subject
+    return True
+
+
+def _extension(certificate: x509.Certificate, kind: type[_Extension]) -> _Extension | None:
+    return next((each.value for each in certificate.extensions if isinstance(each.value, kind)), None)

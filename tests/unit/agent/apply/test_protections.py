@@ -1,0 +1,89 @@
+"""What `status`, the metrics and `--wait` say about the guards and the certificates of a resource."""
+
+import time
+
+import pytest
+
+from etcd_agent import Probe, ProbeResult, Target, hookimpl
+from etcd_agent.daemon.passes import applier_of
+from etcd_agent.daemon.status import present_status, report
+from etcd_agent.fleet.report import document_of
+from etcd_agent.model.results import State
+from etcd_fleet.protocol.reports import certificate_of, omitted_tests
+from tests.renewals import MIDDLE, pem
+from tests.unit.agent.live import MemoryStore, running
+from tests.unit.agent.support import load_config
+
+UNTESTED = "applied without a probe or a health check"
+HEALTH, COMMAND = "[health]\ncmd = 'true'\n", "[probe]\ncmd = 'true'\n"
+
+
+def configured(folder, tables):
+    text = f'[resource]\nkeys = ["/app"]\n[[template]]\nsrc = "t"\ndest = "{folder}/app"\nsensitive = true\n'
+    return load_config(folder, {"app": f"{text}mode = '0600'\n{tables}"}, {"t": "{{ getv('/app/value') }}"})
+
+
+@pytest.fixture
+def shown(tmp_path, monkeypatch):
+    """Applies a value, and returns the text of `status`, the report and the metrics."""
+
+    def show(tables, value="1", plugins=()):
+        config, store = configured(tmp_path, tables), MemoryStore()
+        store.put({"/app/value": value})
+        with running(monkeypatch, config, store, *plugins) as live:
+            document = document_of(live.wait(state=State.APPLIED), sensitive=True)
+            lines = report(present_status(config.state_dir), alive=True, now=time.time())
+            return "\n".join(lines), document, live.agent.metrics.page(None).decode()
+
+    return show
+
+
+@pytest.mark.parametrize(
+    ("tables", "guards", "omitted"),
+    [
+        ("", "nothing", [UNTESTED]),
+        ("[probe]", "nothing", [UNTESTED]),
+        ("[check]\ncmd = 'true'", "check; neither", [UNTESTED]),
+        (HEALTH + "[probe]", "health check", []),
+        (HEALTH + COMMAND, "probe, health check", []),
+        (HEALTH + "[plugins.database]", "health check; add [probe]", ["applied without a probe"]),
+    ],
+)
+def test_only_what_is_tried_counts(shown, tables, guards, omitted):
+    status, document, _ = shown(tables)
+    assert f"guarded by: {guards}" in status
+    assert omitted_tests(document) == omitted
+
+
+def test_a_probe_that_cannot_be_tried_is_named_and_protects_nothing(shown):
+    class Plugin:
+        @hookimpl
+        def agent_targets(self):
+            return [Target("db", "database", ("db1",))]
+
+        @hookimpl
+        def agent_probe(self):
+            return [Probe("database", ProbeResult.CANNOT_BE_TRIED, cause="no driver")]
+
+    document = shown("[probe]", plugins=[Plugin()])[1]
+    assert omitted_tests(document) == [
+        "applied, but its probe cannot be tried: database: no driver",
+        UNTESTED,
+    ]
+
+
+@pytest.mark.parametrize("tables", ["", "[probe]", COMMAND, "[probe]\n[plugins.database]"])
+def test_a_probe_without_a_command_or_a_plugin_is_idle(tmp_path, tables):
+    config = configured(tmp_path, tables)
+    assert applier_of(config).protections.is_probe_idle(config.resources[0]) == (tables == "[probe]")
+
+
+@pytest.mark.parametrize(
+    ("days", "is_overdue"),
+    [((-60, 30.25), False), ((-70, 20.25), True), ((-3, 3.25), False), ((-90, -1.25), True)],
+)
+def test_the_expiry_of_a_certificate_shows(shown, tmp_path, days, is_overdue):
+    status, document, metrics = shown("", pem(MIDDLE, MIDDLE, days=days))
+    assert ("warning: the certificate" in status) == (certificate_of(document)[1] < time.time()) == is_overdue
+    assert f'days_left{{file="{tmp_path}/app",resource="app"}} {days[1]:.1f}' in metrics
+    assert not omitted_tests(document)
