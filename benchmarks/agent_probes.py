@@ -1,6 +1,6 @@
 """The rows of `make bench-agent` with real services: `nginx`, and what `[probe]` adds to a good change.
 
-For the latter, two agents differ only in that line. Each has a real nginx, and writes the login to a real
+For the latter, two agents differ only in that table. Each has a real nginx, and writes the login to a real
 PostgreSQL, which asks for SCRAM. They get their changes in turn, so that other load on the machine slows both
 alike.
 """
@@ -10,14 +10,15 @@ from __future__ import annotations
 import glob
 import os
 import shutil
-import socket
+import socketserver
 import statistics
 import subprocess
 import tempfile
+import threading
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -66,8 +67,29 @@ sensitive = true
 _NGINX = """\
 daemon off; pid {folder}/nginx.pid; error_log {folder}/nginx.log;
 events {{}}
-http {{ {temporary} access_log off; include {folder}/out/nginx*; }}
+http {{ {temporary} access_log off; include {folder}/out/nginx*;
+    server {{ listen 127.0.0.1:{port}; location / {{ proxy_pass http://app; }} }} }}
 """
+_PROBE = "[probe]\ncompare = true\n"
+
+
+class _Backend(socketserver.TCPServer):
+    """Answers each request with 200, and counts its connections."""
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
+        self.address = f"127.0.0.1:{self.server_address[1]}"
+        self.connections = 0
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        self.connections += 1
+        if request.recv(4096):
+            request.sendall(b"HTTP/1.0 200 OK\r\n\r\n")
+
+    def __exit__(self, *error: object) -> None:
+        self.shutdown()
+        self.server_close()
 
 
 class Pair(NamedTuple):
@@ -158,9 +180,11 @@ def _agent(program: Path, folder: Path, url: str, probe: str) -> Iterator[_Agent
     """Run an agent and its nginx. ``probe`` ends each resource file."""
     for part in ("conf.d", "out"):
         (folder / part).mkdir(parents=True)
+    (port,) = free_ports(1)
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     temporary = " ".join(f"{kind}_temp_path {folder}/temp;" for kind in kinds)
-    (folder / "nginx.conf").write_text(_NGINX.format(folder=folder, temporary=temporary))
+    (folder / "nginx.conf").write_text(_NGINX.format(folder=folder, temporary=temporary, port=port))
+    (folder / "out/nginx").write_text("upstream app { server 127.0.0.1:1 down; }\n")
     (folder / "agent.toml").write_text(_AGENT.format(url=url, folder=folder, interval_s=_INTERVAL_S))
     for name, text in _RESOURCES.items():
         (folder / f"conf.d/{name}.toml").write_text(text.format(folder=folder) + probe)
@@ -171,32 +195,29 @@ def _agent(program: Path, folder: Path, url: str, probe: str) -> Iterator[_Agent
         yield _Agent(folder, pid)
 
 
-def _connections(backends: Sequence[socket.socket], log: Path) -> int:
+def _connections(backends: Sequence[_Backend], log: Path) -> int:
     """Return the number of connections to the backends and to PostgreSQL since the last call."""
     count = log.read_text().count("connection received")
     log.write_text("")
     for backend in backends:
-        backend.setblocking(False)
-        with suppress(BlockingIOError):
-            while True:
-                backend.accept()[0].close()
-                count += 1
+        count += backend.connections
+        backend.connections = 0
     return count
 
 
-def _prepare(stack: ExitStack, server: Server) -> tuple[Path, Client, list[socket.socket]]:
+def _prepare(stack: ExitStack, server: Server) -> tuple[Path, Client, list[_Backend]]:
     """Return a new folder, a client and two listening backends, all of which end with the stack."""
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=server.data_dir.parent))).resolve()
-    backends = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
+    backends = [stack.enter_context(_Backend()) for _ in range(2)]
     return folder, stack.enter_context(Client(server.url)), backends
 
 
 def measure_reloads(program: Path, server: Server, changes: int) -> list[float]:
     """Return the time of each change of nginx, with the probe, nginx's check and its reload."""
     with ExitStack() as stack:
-        folder, client, sockets = _prepare(stack, server)
-        backends = [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
-        agent = stack.enter_context(_agent(program, folder / "reloading", server.url, "[probe]\n"))
+        folder, client, servers = _prepare(stack, server)
+        backends = [each.address for each in servers]
+        agent = stack.enter_context(_agent(program, folder / "reloading", server.url, _PROBE))
         agent.change(client, "nginx", backends[0])
         return [agent.reload(client, backends[number % 2]) for number in range(1, changes + 1)]
 
@@ -208,12 +229,12 @@ def measure(program: Path, programs: Path, server: Server, changes: int, idle_s:
         log, (port,) = folder / "logins", free_ports(1)
         stack.enter_context(running_postgresql(programs, port, log))
         values = {
-            "nginx": [f"127.0.0.1:{backend.getsockname()[1]}" for backend in backends],
+            "nginx": [backend.address for backend in backends],
             "dsn": [f"postgresql://app:secret@127.0.0.1:{port}/{name}" for name in _DATABASES],
         }
         agents = [
             stack.enter_context(_agent(program, folder / name, server.url, probe))
-            for name, probe in (("plain", ""), ("probing", "[probe]\n"))
+            for name, probe in (("plain", ""), ("probing", _PROBE))
         ]
         change_s, cpu_s = {}, {}
         for name in _KEYS:

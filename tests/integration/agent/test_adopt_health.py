@@ -72,7 +72,7 @@ class Web:
         return tomllib.loads(self.resource.read_text()).get("health")
 
     def hurry(self, *, compares: bool = False) -> None:
-        """Let the first failure of a check count, and unless it ``compares``, wrong servers reach the check."""
+        """Let the first failure of a check count. Without ``compares``, wrong servers reach it."""
         text, settings = self.resource.read_text(), f'retries = 0\ntimeout = "{REQUEST_S:g}s"\n'
         text = text if compares else text.replace("compare = true\n", "")
         self.resource.write_text(
