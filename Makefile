@@ -131,8 +131,9 @@ machines: setup-packages ## build the root file system of the machines that test
 	@tests/packages/booted/make_base.sh "$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}/base"
 	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; tests/packages/booted/make_services.sh "$$disks/base" "$$disks/services"
 
-machines-deployments: machines ## build the machines' layer with Patroni and pgbouncer (root)
+machines-deployments: machines ## build the machines' layers with Patroni, pgbouncer and certbot (root)
 	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; $(DEPLOYMENT_TESTS)/make_layer.sh "$$disks/base" "$$disks/deployments" $(PYTHON)
+	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; tests/packages/booted/make_services.sh "$$disks/base" "$$disks/certificates" certbot pebble
 
 test-packages: machines deb ## install, run, upgrade and remove the packages on machines that are booted for it (root)
 	@$(PACKAGE_TESTS)

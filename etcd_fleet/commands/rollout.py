@@ -182,7 +182,7 @@ def _wait_and_show(
     if not doubts and not observer.has_checked_leases:
         echo("this user may not ask the hosts about keys with a lease; they report no failure", err=True)
     _print_view(_for_caller(client, caller, view), as_json=as_json, is_watched=False)
-    warnings = hosts_by_warning(view.hosts, lambda roots: True, is_applied=not doubts)
+    warnings = hosts_by_warning(view.hosts, lambda roots: True, is_applied=not doubts and not as_json)
     for warning, hosts in list(warnings.items())[:_SHOWN_DOUBTS]:
         echo(f"warning of {counted(len(hosts), 'host')}: {warning}", err=True)
     for doubt in doubts[:_SHOWN_DOUBTS]:

@@ -17,11 +17,16 @@ from tests.waiting import SCENARIO_S
 
 
 @pytest.fixture(scope="module")
-def deployment(make, base, disks):
-    """The first hour up to Prometheus, which would only take the processor from the others."""
+def layer(base, disks):
     layer = disks / "deployments"
     script = Path(__file__).with_name("make_layer.sh")
     subprocess.run([script, base, layer, sys.executable], check=True, timeout=SCENARIO_S)
+    return layer
+
+
+@pytest.fixture(scope="module")
+def deployment(make, layer):
+    """The first hour up to Prometheus, which would only take the processor from the others."""
     network = Network(len(MACHINES))
     try:
         deployment = Deployment(make, network, layer)
