@@ -75,7 +75,9 @@ class BuiltinPlugin:
             return "nothing to reload (action = none)"
         if not reload.configured:
             return None
-        if not resource.health.configured:
+        words = str(reload.cmd or action)
+        is_restart = "restart" in words and "reload" not in words
+        if is_restart or not resource.health.configured:
             return self._reload(resource, applied, action)
         with old_workers.awaited(reload.timeout_s):  # They would answer the health check.
             return self._reload(resource, applied, action)
