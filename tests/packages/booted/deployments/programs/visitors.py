@@ -15,7 +15,7 @@ def serial_at(port):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations("/srv/roots.crt")
     with (
-        socket.create_connection(("127.0.0.1", port), timeout=30) as plain,
+        socket.create_connection(("127.0.0.1", port)) as plain,
         context.wrap_socket(plain, server_hostname="www.example.com") as secure,
     ):
         serial = int(secure.getpeercert()["serialNumber"], 16)
