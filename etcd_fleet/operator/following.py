@@ -95,6 +95,14 @@ class ChangeFollower:
             is_settled = patience.is_settled(doubts)
             if held := self._held(views, is_settled=is_settled):
                 reach = self._completed(held, views, hosts).reach
+                keys = {
+                    key
+                    for view in views
+                    for _, part in held_parts_of(view.group, self._own)
+                    for key in part.keys
+                }
+                if not keys.issuperset(self._values):
+                    return held._replace(reach=reach, reason=f"only other parts go on. {held.reason}")
                 lacking = reach.changed + reach.unaffected + reach.behind
                 return held._replace(reach=Reach(behind=lacking, absent=reach.absent))
             if is_settled:

@@ -149,7 +149,8 @@ def read_good_entries(store: LastGoodStore, versions: Mapping[str, Version], pre
         values = store.read_entries(versions[root], present)
         if values is None:
             raise KeysNotRestored(
-                f"{root}: the history is compacted, and this user finds no copy of the keys"
+                f"{root}: the history is compacted, and this user finds no copy of the keys. "
+                "Run the command as an administrator, who may read the copies, or write the right values"
             )
         entries.update(values)
     return entries

@@ -82,7 +82,8 @@ def _failed_values(
         if rollout.is_open_or_completed or not (rollout.has_failed or rollout.is_undone):
             continue
         for change in rollout.changes:
-            keys = sorted(to_bytes(key) for key in change.keys if _last_part(key) in names)
+            at_fault = set(change.keys).intersection(rollout.overtaken or change.keys)
+            keys = sorted(to_bytes(key) for key in at_fault if _last_part(key) in names)
             for span in _permitted(client, user, Span(keys[0], keys[-1] + b"\0")) if keys else ():
                 yield from ((rollout, kv) for kv in _replaced_puts(client, span, change.revision))
 

@@ -77,6 +77,13 @@ class GroupObserver:
             followed = {name for status in group.living(resource).values() for name in status.subtrees}
             carried = state.progress.targets if state.progress.is_open else {}
             known = {name: carried.get(name, state.good_version(root_of(name))) for name in followed}
+            # Only the hosts' versions show that a subtree differs from the store by a held part alone.
+            latest = group.latest_versions(resource)
+            known |= {
+                name: each for name, each in latest.items() if name in known and each.name == known[name].name
+            }
+            if state.progress.overtaken and state.progress.is_open:
+                return True
             if self._stored.is_newer_than(known, counts_urgent=False):
                 return True
         return False

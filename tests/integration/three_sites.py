@@ -21,7 +21,7 @@ server {{ listen 127.0.0.1:{port}; location / {{ proxy_pass http://{site}; }} }}
 """
 RESOURCE = """[resource]
 prefix = "/app"
-keys = ["/upstreams"]
+keys = ["/upstreams/shop", "/upstreams/wiki", "/upstreams/blog"]
 [probe]
 [plugins.nginx]
 conf = "{host}/main.conf"
@@ -38,10 +38,13 @@ dest = "{host}/{site}.conf"
 
 
 @contextmanager
-def started_servers() -> Iterator[dict[str, str]]:
-    """The addresses of two servers that work, of one that answers 500, and of a closed port."""
+def started_servers(origins: dict[str, Origin] | None = None) -> Iterator[dict[str, str]]:
+    """The addresses of three servers that work, of one that answers 500, and of a closed port."""
     with ExitStack() as stack:
-        origins = {name: stack.enter_context(closing(Origin(name))) for name in ("old", "new", "bad")}
+        origins = {} if origins is None else origins
+        origins |= {
+            name: stack.enter_context(closing(Origin(name))) for name in ("old", "new", "bad", "mortal")
+        }
         origins["bad"].health = 500
         addresses = {name: origin.address for name, origin in origins.items()}
         yield addresses | {"closed": f"127.0.0.1:{free_ports(1)[0]}"}

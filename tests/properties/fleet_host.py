@@ -307,6 +307,9 @@ class Host:
         is_gated = step.kind not in (ApplyKind.FIRST_FILES, ApplyKind.URGENT)
         if snapshot is None:
             return PassOutcome(WRITTEN if disk.target else UNCHANGED, 0)
+        for _ in range(self.world.rendering_steps):
+            self.tick_at = 0.0  # The gate's thread writes the status meanwhile.
+            yield
         if step.is_dry_run:
             files = render(
                 name, self.name, "", {key: each.value.decode() for key, each in snapshot.entries.items()}

@@ -201,6 +201,15 @@ def a_mistake_takes_no_change_along(seed):
     assert world.is_applied("b")
 
 
+def slow_hosts_forget_no_blame(seed):
+    world = Parts(seed)
+    world.make_mistake("a", world.random.choice(("typo", "invalid", "bad")))
+    advice, world.rendering_steps = world.advice(), 6
+    world.expect(world.write(b="good"), "a good change waits behind a mistake")
+    assert world.advice() == advice, "the printed advice is outdated"
+    assert len(world.loads.get(world.keys["/app/a"], ())) <= 1, "a stopped value has returned"
+
+
 def a_transaction_stays_whole(seed):
     world = Parts(seed)
     old = {name: world.keys[f"/app/{name}"] for name in "ab"}
@@ -339,6 +348,7 @@ class Indulgent:
 STORIES = (
     only_the_wrong_parts_wait,
     a_mistake_takes_no_change_along,
+    slow_hosts_forget_no_blame,
     a_transaction_stays_whole,
     a_script_goes_on_beside_a_mistake,
     a_person_releases_one_held_part,

@@ -40,6 +40,8 @@ def some_policy(choose):
 
 
 class World:
+    rendering_steps = 0
+
     def __init__(self, seed, policy=None, hosts=0, resources=None, requires=None, place="agent.toml"):
         """`requires`: of the resource "app". `place`: one of PLACES."""
         self.place = place

@@ -91,6 +91,7 @@ class Load:
         self._checks = inspector.health_checks(self._pause)
         self._was_reloaded = state.record().owed is Owed.RESULT
         self._owed = Owed.NOTHING
+        self._left_failing = set(self._memory.failing_checks)
         self._baked_s = 0.0
 
     def run(self, gate: Gate | None, evidence: Evidence | None = None) -> str:
@@ -262,7 +263,8 @@ class Load:
             raise BakeInterruptedError
         self._checks.note_started(states)
         self._owed = reloading.owed(states)
-        if failing and self._owed is Owed.NOTHING:
+        # An earlier change may have left another part failing, and this change must not pass for its test.
+        if (failing or self._left_failing.intersection(self._unrelated)) and self._owed is Owed.NOTHING:
             self._owed = Owed.HEALTH_CHECK
         if baseline.new_failures(failing) and not self._is_urgent:
             raise unhealthy(failing, baseline.new_failures(failing))

@@ -8,6 +8,9 @@ from contextlib import ExitStack
 
 import pytest
 
+from etcd_client import Client
+from etcd_fleet.operator.waiting import GroupObserver
+from etcd_fleet.protocol.paths import Paths
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.integration.three_sites import BLOG, KEYS, SHOP, WIKI, start_nginx, started_servers
@@ -21,7 +24,8 @@ pytestmark = pytest.mark.skipif(not os.path.exists(NGINX), reason="needs nginx")
 class Group:
     def __init__(self, stack, folder):
         (folder / "hosts").mkdir()
-        self.servers = stack.enter_context(started_servers())
+        self.origins = {}
+        self.servers = stack.enter_context(started_servers(self.origins))
         self.url = stack.enter_context(start_server("etcd-py", folder)).url
         self.fleet = stack.enter_context(AgentFleet(folder / "hosts", 2, [self.url]))
         self.ctl("group set web --on-failure undo --max-failures 1")
@@ -103,8 +107,24 @@ def test_a_put_says_that_its_part_is_held(group):
 
 
 def test_now_follows_a_put_at_once(group):
+    assert group.put(WIKI, "closed").returncode
     group.succeed("group set web --bake 10m")
     group.put(SHOP, "new", "")
     group.succeed("rollout promote web --now")
     wait_until(lambda: group.runs("shop", "new"), lambda: group.ctl("rollout status web").stdout)
+    with Client(group.url) as client:
+        observer = GroupObserver(client, Paths("/_agents/rollout", "web"), "/_agents/status")
+        assert not observer.is_rollout_coming(observer.look().group), "the command would wait in vain"
     assert "sent to all hosts at once by" in group.ctl("rollout history web").stdout
+
+
+@pytest.mark.parametrize("waits", [True, False], ids=["after its result", "during its try"])
+def test_a_wrong_repair_does_not_spread_with_another_change(group, waits):
+    assert group.put(WIKI, "mortal").returncode == 0
+    group.origins["mortal"].health = 503
+    group.succeed("group set web --bake 1s")
+    assert bool(group.put(WIKI, "bad", "--wait" * waits).returncode) == waits
+    wait_until(lambda: not group.runs("wiki", "mortal"), "the canary")
+    group.succeed(f"put {SHOP} {group.servers['new']} --wait")
+    assert group.runs("shop", "new") and group.runs("wiki", "mortal")
+    assert "old value fails too" in group.held()["upstream wiki"]["next"]

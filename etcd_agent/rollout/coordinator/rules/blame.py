@@ -51,7 +51,7 @@ def record(decision: Decision) -> None:
         progress = replace(progress, cause=progress.cause or next(causes, ""), old_value_fails=fails)
         # Holding back what has repaired some hosts would break them again.
         blamed = () if fails and progress.done else _of_refusals(decision, refusing)
-    elif progress.is_running and observed.up_to_date == observed.statuses.keys():
+    elif progress.is_running and observed.have_all_looked:
         progress, blamed = replace(progress, cause="", old_value_fails=False), ()
     else:
         return

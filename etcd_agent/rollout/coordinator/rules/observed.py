@@ -118,6 +118,11 @@ class ObservedState:
         return len(self.statuses)
 
     @property
+    def have_all_looked(self) -> bool:
+        """Whether each member has shown what the newest keys mean for its files."""
+        return all(self.is_done(member) or self.wants_change(member) for member in self.statuses)
+
+    @property
     def exposed_living(self) -> set[str]:
         """The exposed members that are alive and have the resource."""
         return self.exposures.keys() & self.statuses.keys()

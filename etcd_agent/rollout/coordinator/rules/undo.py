@@ -136,10 +136,7 @@ def send_members_back(decision: Decision) -> None:
 def _absorb_writes_without_effect(decision: Decision) -> None:
     """Count later writes as part of the undone change, once all members show that they revise nothing."""
     observed, progress = decision.observed, decision.progress
-    have_all_looked = all(
-        observed.is_done(member) or observed.wants_change(member) for member in observed.statuses
-    )
-    if have_all_looked and not _is_revised(decision):
+    if observed.have_all_looked and not _is_revised(decision):
         targets = {subtree_id: observed.latest[subtree_id] for subtree_id in progress.targets}
         decision.progress = replace(progress, targets=targets)
 
