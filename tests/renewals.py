@@ -27,9 +27,9 @@ class Issued:
         return self.private_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
-def issue(subject, issuer=None, *, names=(), days=(-300, 900), usage=None):
+def issue(subject, issuer=None, *, names=(), days=(-300, 900), usage=None, curve=ec.SECP256R1):
     """Without names it is a CA, and without an issuer self-signed. `days` count from now."""
-    key = ec.generate_private_key(ec.SECP256R1())
+    key = ec.generate_private_key(curve())
     signer = issuer.private_key if issuer else key
     name = x509.Name.from_rfc4514_string(f"CN={subject}")
     dates = (datetime.fromtimestamp(time.time() + day * DAY_S, UTC) for day in days)

@@ -15,12 +15,14 @@ from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from OpenSSL import crypto
 
 _KEY = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----", re.DOTALL)
 _UNREADABLE = (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
+_TLS_CURVES = ("secp256r1", "secp384r1", "secp521r1")  # RFC 8446, 4.2.3
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
 
@@ -102,6 +104,8 @@ def fault_of_renewal(old: Chain, new: Chain, trusted: crypto.X509Store, now: flo
         return f"it lacks {', '.join(lost)}, which the certificate in use has"
     if _is_for_servers(old.leaf) and not _is_for_servers(new.leaf):
         return "its extended key usage excludes servers"
+    if (curve := _curve_of(new.leaf)) not in (*_TLS_CURVES, "", _curve_of(old.leaf)):
+        return f"its key has the curve {curve}, which TLS clients do not offer"
     if not (error := _verify(new, trusted, now)):
         return ""
     if not _verify(old, trusted, now):
@@ -159,6 +163,14 @@ def _alternative_names(certificate: x509.Certificate) -> set[str]:
 def _common_host_names(certificate: x509.Certificate) -> set[str]:
     names = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
     return {str(name.value).lower() for name in names if "." in str(name.value)}
+
+
+def _curve_of(certificate: x509.Certificate) -> str:
+    """Return the curve of an ECDSA key; "" for any other key."""
+    with contextlib.suppress(ValueError, UnsupportedAlgorithm):
+        if isinstance(key := certificate.public_key(), ec.EllipticCurvePublicKey):
+            return key.curve.name
+    return ""
 
 
 def _is_for_servers(certificate: x509.Certificate) -> bool:

@@ -7,8 +7,6 @@ valid, and an operator may mean to drop a name. ``rules/certificates.py`` compar
 from __future__ import annotations
 
 import contextlib
-import os
-import re
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
@@ -29,7 +27,6 @@ if TYPE_CHECKING:
 
 CERTIFICATE = b"-----BEGIN CERTIFICATE-----"
 PRIVATE_KEY = b"PRIVATE KEY-----"
-_HASHED_NAME = re.compile(r"[0-9a-f]{8}\.0")
 
 
 def obstacles(plan: Plan, standing: Content, override: Override, now: float) -> list[Probe]:
@@ -108,10 +105,7 @@ def _trusted_by_host() -> X509Store:
 
     store, paths = crypto.X509Store(), ssl.get_default_verify_paths()
     with contextlib.suppress(crypto.Error, OSError):  # The host has none.
-        # A hashed folder is read on demand, and has the same CAs as the system's bundle.
-        is_hashed = paths.capath and any(map(_HASHED_NAME.fullmatch, os.listdir(paths.capath)))
-        is_bundle_needed = not is_hashed or paths.openssl_cafile_env in os.environ
-        store.load_locations(paths.cafile if is_bundle_needed else None, paths.capath)
+        store.load_locations(paths.cafile, paths.capath)
     return store
 
 

@@ -1,8 +1,10 @@
 """A PEM file of any resource is never replaced with a certificate that clients would reject."""
 
+import ssl
 import time
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509 import ExtendedKeyUsageOID
 
 from etcd_agent.apply.applier import ResourceApplier
@@ -34,11 +36,13 @@ BAD = REJECTED | {
     "self-signed": (pem(None), "self-signed"),
     "wrong order": (MIDDLE.crt + pem(MIDDLE), "private key"),
     "wrong key": (ONE.crt + TWO.key, "private key"),
+    "rare curve": (pem(MIDDLE, MIDDLE, curve=ec.SECP256K1), "secp256k1"),
     "truncated": (IN_USE[:200], "no readable certificate"),
     "only for clients": (pem(MIDDLE, MIDDLE, usage=ExtendedKeyUsageOID.CLIENT_AUTH), "excludes servers"),
 }
 GOOD = {
     "renewal": (IN_USE, pem(MIDDLE, MIDDLE)),
+    "larger curve": (IN_USE, pem(MIDDLE, MIDDLE, curve=ec.SECP384R1)),
     "short-lived": (IN_USE, pem(MIDDLE, MIDDLE, days=(-0.1, 1))),
     "new intermediate": (IN_USE, pem(SECOND, SECOND)),
     "another CA": (IN_USE, pem(OTHER, OTHER)),
@@ -102,8 +106,13 @@ def test_a_good_change_arrives(host, kind):
         assert host.file.read_text() == text
 
 
-def test_a_trusted_ca_is_not_left_for_an_untrusted_ca(host):
+def test_a_trusted_ca_is_not_left_for_an_untrusted_ca(host, tmp_path, monkeypatch):
+    """The root is only in the system's bundle, and not in its hashed folder."""
     host.trusted.write_text(ROOT.crt)
+    (tmp_path / "0123abcd.0").touch()
+    paths = ssl.get_default_verify_paths()._replace(capath=str(tmp_path))
+    monkeypatch.delenv("SSL_CERT_FILE")
+    monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: paths)
     host.put(shop=IN_USE)
     host.refuses("does not verify", shop=pem(OTHER, OTHER, OTHER_ROOT))
 
