@@ -7,6 +7,7 @@ import os
 import pytest
 
 from etcd_agent.model import definitions, version
+from etcd_agent.model.settings import Rollout
 from etcd_agent.rollout.coordinator import driver
 from etcd_agent.rollout.coordinator.rules import (
     advice,
@@ -156,3 +157,14 @@ def test_each_rule_about_parts_is_missed(owner, rule, answer, story, finding, mo
     with pytest.raises(AssertionError, match=finding):
         for seed in range(30):
             getattr(fleet_parts, story)(seed)
+
+
+def test_a_late_crash_of_the_canary_stops_hosts_that_still_wait():
+    world = fleet_programs.Programs(0, Rollout("web", canaries=1, bake_s=3.0, lease_ttl_s=fleet_host.TTL_S))
+    world.crash_after_s = 10
+    world.put("/app/a", "late")
+    value = world.keys["/app/a"]
+    world.time_until(lambda: value in world.reached, 30)
+    world.client.put(fleet_host.PATHS.slot(1), "{}", world.client.lease(30).lease_id)  # another resource's
+    world.run(80)
+    assert len(world.reached[value]) == 1

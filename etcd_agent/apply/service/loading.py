@@ -137,7 +137,8 @@ class Load:
 
     def _probation_s(self) -> float:
         """Return how long a crash counts against the files."""
-        if self._is_urgent or self.reloading.is_skipped:  # Steady reloads must not prolong a probation.
+        # Steady reloads must not prolong a probation, and restored files have proved themselves.
+        if self._is_urgent or self.reloading.is_skipped or self.reloading.applied.rollback:
             return self._time_of_restarted_s()
         running = (state.start_timeout_s for state in self.reloading.after or () if state.is_running)
         return max([self._time_of_restarted_s(), *running])

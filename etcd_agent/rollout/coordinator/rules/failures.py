@@ -121,7 +121,8 @@ def has_rollout_failed(decision: Decision, tally: Tally) -> bool:
         return False
     if progress.stage < progress.last_stage:
         return progress.stage == 0 or not tally.tested
-    return not tally.tested and not tally.unfinished
+    has_lost_canary = progress.stages > 1 and any(each.is_late for each in decision.blaming_failures)
+    return not tally.tested and (has_lost_canary or not tally.unfinished)
 
 
 def stop_failed_rollout(decision: Decision, tally: Tally) -> None:
