@@ -41,10 +41,10 @@ from etcd_agent.hooks.builtin import http_problem
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Health, Resource
+from etcd_agent.operations.held_keys import read_keys_of_group
 from etcd_agent.selinux.denials import Denial
 from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View, in_subtree
-from etcd_agent.store.layers import read_keys
 from etcd_agent.systemd import drop_in
 from etcd_client import EtcdError, PermissionDenied, Unauthenticated, changeset
 from etcd_client.types import to_bytes
@@ -201,7 +201,7 @@ class Adopter:
         everything = replace(
             before, keys=("",), outside_keys=(), plugins={self._plugin: before.plugins[self._plugin]}
         )
-        stored = read_keys(self._config, self._store, everything)
+        stored = read_keys_of_group(self._config, self._store, everything)
         adoption: Adoption = self._plugins.provide(
             "agent_adopt",
             resource=everything,
@@ -225,7 +225,12 @@ class Adopter:
             text = with_services(text, before, self._plugin, services)
         resource = self._draft.resource(before.source, text)
         return AdoptionPlan(
-            adoption, resource, text, read_keys(self._config, self._store, resource), values, services
+            adoption,
+            resource,
+            text,
+            read_keys_of_group(self._config, self._store, resource),
+            values,
+            services,
         )
 
     def with_health_checks(self, plan: AdoptionPlan) -> AdoptionPlan:

@@ -24,9 +24,9 @@ from etcd_agent.model.access import ServiceAccess, Use
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.operations.config_check import missing_programs
+from etcd_agent.operations.held_keys import read_keys_of_group
 from etcd_agent.process import procfs
 from etcd_agent.store.follower import Store
-from etcd_agent.store.layers import read_keys
 from etcd_agent.systemd import drop_in
 from etcd_agent.systemd.sandbox import NoSandboxError, Sandbox
 from etcd_client import RequestError
@@ -162,7 +162,7 @@ def answer(request: bytes) -> str:
 def _keys(config: AgentConfig, store: Store, case: Case) -> Snapshot:
     """Return the keys of a case. The store is asked in any event, because the unit must reach it."""
     try:
-        stored = read_keys(config, store, case.resource)
+        stored = read_keys_of_group(config, store, case.resource)
     except StoreError as error:
         if case.keys is None or not isinstance(error.__cause__, RequestError):
             raise

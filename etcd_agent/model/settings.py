@@ -205,6 +205,7 @@ class Resource:
     ``allow_no_keys``: without any key, it may still replace a file that the agent has not written.
     ``probe``: None if its changes are not tried first. ``urgent_keys``: the absolute patterns that plugins
     have named for the running pass. ``parts``: likewise; without any, the resource is one part.
+    ``held_parts``: the parts that have their group's last good keys in the running step.
     """
 
     name: str
@@ -232,6 +233,7 @@ class Resource:
     probe: ProbeSettings | None = None
     urgent_keys: tuple[str, ...] = ()
     parts: tuple[PartPattern, ...] = ()
+    held_parts: tuple[str, ...] = ()
 
     @property
     def prefixes(self) -> tuple[str, ...]:

@@ -1,15 +1,24 @@
-"""Tells a command which keys the rollout group holds back, from the state of the host's agent."""
+"""Tells a command which keys the rollout group holds back."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 
 from etcd_agent.daemon.status import present_status
-from etcd_agent.errors import FilesError
-from etcd_agent.model.results import Entry
-from etcd_agent.model.settings import Resource
+from etcd_agent.errors import FilesError, StoreError
+from etcd_agent.model.results import Entry, Snapshot
+from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.rollout.host.version_file import StateFileOnDisk, VersionFile
+from etcd_agent.store.apis import is_of_v2
+from etcd_agent.store.follower import Store
+from etcd_agent.store.layers import read_keys
+from etcd_client import EtcdError, PermissionDenied
+from etcd_fleet.protocol.entries import tops_of
 from etcd_fleet.protocol.parts import keys_by_part
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.subtrees import within
+from etcd_fleet.state.last_good import LastGoodStore
 
 
 def without_held_parts(
@@ -29,3 +38,33 @@ def without_held_parts(
     held = {key for part in staying for key in part.keys}
     free = {key: entry for key, entry in entries.items() if key not in held}
     return free | {key: entry for key, entry in running.entries.items() if key in held}
+
+
+def read_keys_of_group(config: AgentConfig, store: Store, resource: Resource) -> Snapshot:
+    """Read the keys as a new host gets them: what its group has stopped has its last good value."""
+    stored, settings = read_keys(config, store, resource), config.rollout
+    if not settings.group or is_of_v2(stored):
+        return stored
+    records = LastGoodStore(
+        store.client, Paths(settings.prefix, settings.group), resource.name, settings.last_good_prefix
+    )
+    try:
+        return replace(stored, entries=_without_stopped(records, stored.entries))
+    except PermissionDenied:  # A person's login need not be allowed to see the group.
+        return stored
+    except EtcdError as error:
+        raise StoreError(f"store: {error}") from error
+
+
+def _without_stopped(records: LastGoodStore, stored: Mapping[str, Entry]) -> dict[str, Entry]:
+    """Return the entries with the last good keys of held parts, and of a rollout that has failed."""
+    rollout, entries = records.read_whole_rollout(), dict(stored)
+    stopped = dict.fromkeys(key for part in records.read_held()[0].parts for key in part.keys)
+    stopped |= dict.fromkeys(rollout.keys if rollout.is_open and rollout.cause else ())
+    roots = {top for key in stopped for top in tops_of(key)}
+    for root, versions in records.read_records(roots).last_good.items():
+        if (good := records.read_entries(versions[0], stored)) is not None:
+            own = within(stopped, [root])
+            entries = {key: entry for key, entry in entries.items() if key not in own}
+            entries.update((key, good[key]) for key in own if key in good)
+    return dict(sorted(entries.items()))

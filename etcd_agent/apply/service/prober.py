@@ -86,7 +86,8 @@ class Prober:
                 is_same = False  # the edit may be what keeps the service working
             keeps_probe = is_same and bool(target.addresses) == bool(before.target.addresses)
             new[target.name] = SavedTarget(target, target.digest, before.probe if keeps_probe else None)
-            if plan.actions and not is_same:
+            # A canary returns to a held part's last good keys even if those fail too.
+            if plan.actions and not is_same and target.name not in self.resource.held_parts:
                 changed.append(target.name)
         registrations = {
             *leased,

@@ -67,6 +67,8 @@ class StepRunner:
         resource, snapshot = self._versions.inputs_for(version)
         if on_failure := self._records.on_failure:
             resource = replace(resource, rollout=replace(resource.rollout, on_failure=on_failure))
+        if self._versions.holds.parts and self._records.exposure and kind is not ApplyKind.URGENT:
+            resource = replace(resource, held_parts=tuple(part.name for part in self._versions.holds.parts))
         result = yield ApplyStep(
             resource,
             snapshot,

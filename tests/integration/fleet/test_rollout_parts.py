@@ -12,10 +12,11 @@ from etcd_client import Client
 from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.paths import Paths
 from tests.ctl import run_ctl
-from tests.integration.fleet_support import AgentFleet
-from tests.integration.three_sites import BLOG, KEYS, SHOP, WIKI, start_nginx, started_servers
-from tests.plugin_load import NGINX
+from tests.integration.fleet_support import AgentFleet, run_agent
+from tests.integration.three_sites import BLOG, KEYS, MAIN, SHOP, SITES, WIKI, start_nginx, started_servers
+from tests.plugin_load import NGINX, TEMPORARY
 from tests.servers import start_server
+from tests.unit.agent.support import write_tree
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(not os.path.exists(NGINX), reason="needs nginx")
@@ -121,10 +122,40 @@ def test_now_follows_a_put_at_once(group):
 @pytest.mark.parametrize("waits", [True, False], ids=["after its result", "during its try"])
 def test_a_wrong_repair_does_not_spread_with_another_change(group, waits):
     assert group.put(WIKI, "mortal").returncode == 0
-    group.origins["mortal"].health = 503
+    group.origins["mortal"].close()
     group.succeed("group set web --bake 1s")
     assert bool(group.put(WIKI, "bad", "--wait" * waits).returncode) == waits
     wait_until(lambda: not group.runs("wiki", "mortal"), "the canary")
     group.succeed(f"put {SHOP} {group.servers['new']} --wait")
     assert group.runs("shop", "new") and group.runs("wiki", "mortal")
     assert "old value fails too" in group.held()["upstream wiki"]["next"]
+
+
+def test_a_new_host_adopts_the_last_good_values(group, tmp_path):
+    assert group.put(WIKI, "no server").returncode and group.put(BLOG, "bad").returncode
+    host = tmp_path / "new"
+    http = "".join(f"{name}_temp_path {host}/temp;\n" for name in TEMPORARY)
+    http += "".join(f"upstream {site} {{ server {group.servers['old']}; }}\n" for site in SITES)
+    agent = f'nodes = ["{group.url}"]\nstate_dir = "{host}/state"\nruntime_dir = "{host}/run"\n'
+    write_tree(
+        host,
+        {
+            "nginx/main.conf": MAIN.format(host=host, http=http),
+            "agent.toml": f'{agent}[rollout]\ngroup = "web"\n',
+        },
+    )
+    (host / "conf.d").mkdir()
+    done = run_agent(
+        "--config",
+        host / "agent.toml",
+        "adopt",
+        "nginx",
+        "--yes",
+        "--prefix",
+        "/app",
+        "--conf",
+        host / "nginx/main.conf",
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    texts = "".join(file.read_text() for file in (host / "nginx").rglob("*.conf"))
+    assert texts.count(group.servers["old"]) == len(SITES)
