@@ -47,9 +47,9 @@ def issue(subject, issuer=None, *, names=(), days=(-300, 900), usage=None, curve
     return Issued(builder.sign(signer, hashes.SHA256()), key)
 
 
-def pem(issuer, *chain, names=NAMES, days=(-1, 90), usage=None):
+def pem(issuer, *chain, names=NAMES, days=(-1, 90), **options):
     """A new certificate, followed by the chain and its key."""
-    leaf = issue("shop", issuer, names=names, days=days, usage=usage)
+    leaf = issue("shop", issuer, names=names, days=days, **options)
     return "".join([leaf.crt, *(each.crt for each in chain), leaf.key])
 
 

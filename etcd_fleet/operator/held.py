@@ -32,12 +32,14 @@ def command_for(verb: str, group: str, resource: str, number: int) -> str:
 
 def advice_about(group: Group, resource: str, part: HeldPart) -> str:
     """Return what ends a hold, and takes back no other change."""
-    if part.old_value_fails:
+    revisions = [change.revision for change in part.changes]
+    has_other_changes = 0 < len(part.suspects) < len(revisions)
+    if part.old_value_fails and not has_other_changes:
         return f"write a value that works to {', '.join(part.keys[:MOST_NAMES])}: the old value fails too"
     others = [each for each in held_by(group, resource, part.rollout) if each.changes != part.changes]
-    if others and all(change.revision for change in part.changes):
+    if has_other_changes or (others and all(revisions)):
         return " && ".join(
-            f"etcd-pyctl revert --change {each.revision} --yes" for each in reversed(part.changes)
+            f"etcd-pyctl revert --change {each} --yes" for each in reversed(part.suspects or revisions)
         )
     return f"etcd-py-agent {command_for('undo', group.paths.group, resource, part.rollout)} --keys"
 

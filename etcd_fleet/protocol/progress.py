@@ -220,14 +220,15 @@ class Progress:
         replaced = self if self.is_open else Progress(inherited=0)
         held = {each.revision for each in self.changes if set(each.keys) <= set(self.overtaken)}
         carried = tuple(each.revision for each in self.changes[-MOST_CHANGES:] if each.revision not in held)
-        is_stopped = self.cause and not self.overtaken
+        # A held change returns with a later write to its part, perhaps after many other rollouts.
+        stopped = self.suspects or (sorted(held) if self.overtaken else carried if self.cause else ())
         return Progress(
             resource=resource,
             number=self.number + 1,
             revision=revision,
             has_all_keys=True,
             changes=tuple(change for change in replaced.changes if change.revision not in held),
-            stopped_changes=(self.suspects or carried) if is_stopped else replaced.stopped_changes,
+            stopped_changes=tuple(sorted({*self.stopped_changes, *stopped})[-MOST_CHANGES:]),
             passed_changes=carried if replaced.is_running and replaced.done else replaced.passed_changes,
             writes=replaced.writes,
             started=now,

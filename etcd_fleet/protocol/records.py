@@ -121,6 +121,8 @@ class HeldPart:
     """As in that host's status."""
     old_value_fails: bool = False
     """The part fails with its last good keys too, so putting those back is no cure."""
+    suspects: tuple[int, ...] = ()
+    """As in the ``Progress`` of its rollout: the revisions at fault, if it has other changes too."""
 
     @property
     def keys(self) -> list[str]:

@@ -44,6 +44,7 @@ export interface HeldPart {
   rollout: number;
   host: string;
   oldValueFails: boolean;
+  suspects: number[];
 }
 
 /** A subtree that a rollout changes, and the revision at which hosts have read it. */
@@ -154,6 +155,7 @@ const heldPartsOf = (part: string, list: unknown): HeldPart[] =>
       rollout: numberOf(document.rollout),
       host: textOf(document.host),
       oldValueFails: document.old_value_fails === true,
+      suspects: listOf(document.suspects).map(numberOf).filter(Number.isInteger),
     }));
 
 export const keysOf = ({ changes }: HeldPart) => changes.flatMap(({ keys }) => keys);

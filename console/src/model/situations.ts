@@ -93,7 +93,7 @@ function ofRollout(group: Group, rollout: Progress): Situation {
 
 /** `parts`: those that the same writes have changed. Their keys go back together. */
 function ofHeldParts(group: Group, parts: HeldPart[]): Situation {
-  const { resource, rollout: number, cause, host, changes } = parts[0] as HeldPart;
+  const { resource, rollout: number, cause, host, changes, suspects } = parts[0] as HeldPart;
   const oldValueFails = parts.some((each) => each.oldValueFails);
   const ofRollout = group.held.filter((each) => each.resource === resource && each.rollout === number);
   // The command would take back the rollout's other held parts too.
@@ -105,6 +105,8 @@ function ofHeldParts(group: Group, parts: HeldPart[]): Situation {
     oldValueFails,
     remedy: oldValueFails ? editing(changes) : { kind: "restore", group, resource, number, only },
     next: oldValueFails || only ? "" : restoreCommand(group, resource, number),
+    ...(suspects.length > 0 &&
+      suspects.length < changes.length && { remedy: { kind: "revert", revisions: suspects }, next: "" }),
   };
 }
 

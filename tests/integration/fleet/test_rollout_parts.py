@@ -159,3 +159,14 @@ def test_a_new_host_adopts_the_last_good_values(group, tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
     texts = "".join(file.read_text() for file in (host / "nginx").rglob("*.conf"))
     assert texts.count(group.servers["old"]) == len(SITES)
+
+
+def test_the_advice_spares_a_later_change_of_the_held_part(group):
+    assert group.put(WIKI.replace("/1", "/2"), "no server").returncode
+    assert group.put(SHOP, "new").returncode == 0
+    stopped = group.put(WIKI, "new")
+    assert group.put(BLOG, "new").returncode == 0
+    advice = re.search("^next: ([^#\n]*)", stopped.stdout, re.M)[1].strip()
+    assert advice == group.held()["upstream wiki"]["next"]
+    group.succeed(advice)
+    wait_until(lambda: group.runs("wiki", "new"), lambda: group.ctl("rollout status web").stdout)

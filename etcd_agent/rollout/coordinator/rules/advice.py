@@ -12,12 +12,14 @@ from etcd_fleet.protocol.records import MOST_NAMES
 def refine(decision: Decision) -> None:
     """Replace the advice to undo, if that would leave the keys, restore a dead value, or take too much."""
     progress, undo = decision.progress, decision.command("undo")
+    if progress.overtaken or (progress.is_running and progress.blamed):
+        return  # The suspects go with the blamed parts.
     if not progress.next.startswith(undo) or not progress.keys or not progress.cause:
         decision.progress = replace(progress, suspects=()) if progress.suspects else progress
         return
     is_by_person = decision.stored.undo is not None and decision.stored.undo.by != "on_failure"
     suspects = () if is_by_person or progress.templates else _suspects(progress)
-    if progress.old_value_fails:
+    if progress.old_value_fails and not set(suspects) & set(progress.stopped_changes):
         advice = (
             f"write a value that works to {', '.join(progress.keys[:MOST_NAMES])}: the old value fails too"
         )

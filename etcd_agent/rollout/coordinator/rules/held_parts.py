@@ -93,7 +93,12 @@ def is_overtaken(decision: Decision, blamed: Sequence[HeldPart]) -> bool:
 def hold(decision: Decision, blamed: Sequence[HeldPart]) -> None:
     """Record the parts as held, and drop the failures and the halt that they have caused."""
     progress, paths = decision.progress, decision.paths
-    put(decision, (*decision.stored.held.parts, *blamed))
+    suspects = {each.revision for part in blamed for each in part.changes}.intersection(progress.suspects)
+    held = (
+        replace(part, suspects=tuple(each.revision for each in part.changes if each.revision in suspects))
+        for part in blamed
+    )
+    put(decision, (*decision.stored.held.parts, *held))
     for host in decision.stored.failures:
         decision.delete(paths.failure(decision.resource, host), is_guarded=True)
     if decision.is_halted_by_own_failures:
@@ -103,7 +108,7 @@ def hold(decision: Decision, blamed: Sequence[HeldPart]) -> None:
         overtaken=tuple(sorted({*progress.overtaken, *(key for part in blamed for key in part.keys)})),
         blamed=(),
         patterns=(),
-        suspects=(),
+        suspects=tuple(sorted(suspects)),
         cause=progress.cause or blamed[0].cause,
         has_failed=progress.has_failed or bool(decision.stored.failures),
     )
