@@ -91,7 +91,8 @@ def _has_arrived(group: Group, rollout: Progress, stored: StoredKeys, own: OwnKe
     if not rollout.blamed or not rollout.has_all_keys or any_overlap(rollout.keys, own):
         return False
     for member, status in statuses.items():
-        if stored.is_behind(status) or not status.applied or state.is_off_last_good(member):
+        has_missed_rollout = state.is_off_last_good(member) and member not in state.exposures
+        if stored.is_behind(status) or not status.applied or has_missed_rollout:
             return False
         if not _own_parts(status, own).isdisjoint(status.unhealthy_parts):
             return False

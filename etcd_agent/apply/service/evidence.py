@@ -78,9 +78,13 @@ class Evidence:
         survey = self._survey = earlier if earlier and is_slow_failure else self._begin(states, earlier)
         self._await_checks(survey)
         # Checks that still hang are taken to hang on the dead targets, whose names they have.
-        failing = self.inspector.without_forced(
-            survey.targets or {} if survey.checks is None else survey.checks
-        )
+        dead = survey.targets or {}
+        checks = dead if survey.checks is None else survey.checks
+        # Also a target that was dead when it was applied has failed before its replacement.
+        failing = {
+            **self.inspector.without_forced(checks),
+            **{name: checks[name] for name in dead if name in checks},
+        }
         doubtful = failing.keys() - self.untouched(failing)
         if not doubtful or survey.targets or survey.crashed:
             return failing, True

@@ -127,8 +127,10 @@ def test_a_wrong_repair_does_not_spread_with_another_change(group, waits):
     assert bool(group.put(WIKI, "bad", "--wait" * waits).returncode) == waits
     wait_until(lambda: not group.runs("wiki", "mortal"), "the canary")
     group.succeed(f"put {SHOP} {group.servers['new']} --wait")
-    assert group.runs("shop", "new") and group.runs("wiki", "mortal")
-    assert "old value fails too" in group.held()["upstream wiki"]["next"]
+    assert group.runs("shop", "new") and not group.runs("wiki", "bad")
+    wait_until(lambda: "old value fails too" in str(group.held()), "the advice")
+    group.origins["bad"].health = 200  # It was only starting.
+    wait_until(lambda: group.runs("wiki", "bad"), lambda: group.ctl("rollout status web").stdout)
 
 
 def test_a_new_host_adopts_the_last_good_values(group, tmp_path):

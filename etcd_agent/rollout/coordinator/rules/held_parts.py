@@ -30,12 +30,35 @@ def release(decision: Decision) -> bool:
     released = {name for status in statuses for name in status.released}
     if request is not None:
         released.update(part.name for part in held.parts if request.rollout in (0, part.rollout))
+    if _is_nothing_on_its_way(decision):
+        released.update(part.name for part in held.parts if _lacks_verdict(part))
     can_hold = blame.can_hold(decision)
     remaining = [part for part in held.parts if can_hold and part.name not in released]
     if len(remaining) == len(held.parts):
         return False
     put(decision, remaining)
     return True
+
+
+def _lacks_verdict(part: HeldPart) -> bool:
+    """Whether a canary was unwell with and without the change, which may be a repair that is still starting.
+
+    No dry run can tell. So the part only lets other changes pass, and then returns to the canary.
+    """
+    return part.state == State.ROLLED_BACK and part.old_value_fails and bool(part.host)
+
+
+def _is_nothing_on_its_way(decision: Decision) -> bool:
+    """Whether all hosts have the other parts' changes, except those that have been found wrong."""
+    progress, observed = decision.progress, decision.observed
+    if not observed.statuses or not observed.have_all_looked:
+        return False
+    if not progress.is_open:
+        return not any(map(observed.wants_change, observed.statuses))
+    is_stopped = (
+        bool(progress.blamed) and not progress.is_running and not is_overtaken(decision, progress.blamed)
+    )
+    return is_stopped and not any(map(_lacks_verdict, progress.blamed))
 
 
 def put(decision: Decision, parts: Iterable[HeldPart]) -> None:
