@@ -7,7 +7,7 @@ import os
 import pytest
 
 from etcd_agent.model import definitions, version
-from etcd_agent.model.settings import Rollout
+from etcd_agent.model.settings import Rollout, Wave
 from etcd_agent.rollout.coordinator import driver
 from etcd_agent.rollout.coordinator.rules import (
     advice,
@@ -24,6 +24,7 @@ from etcd_agent.rollout.coordinator.rules.slots import assignments_of
 from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.quiet import StatusPace
+from etcd_fleet.protocol.group_policy import GroupPolicy
 from etcd_fleet.protocol.subtrees import split_urgent
 from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
@@ -168,3 +169,15 @@ def test_a_late_crash_of_the_canary_stops_hosts_that_still_wait():
     world.client.put(fleet_host.PATHS.slot(1), "{}", world.client.lease(30).lease_id)  # another resource's
     world.run(80)
     assert len(world.reached[value]) == 1
+
+
+def test_a_repair_passes_no_planned_pause():
+    world = fleet_parts.Parts(1)
+    world.store_policy(GroupPolicy(waves=(Wave(1, pause=True),)))
+    world.dead.add(world.keys["/app/a"])
+    repair = world.write(a="good")
+    world.run(60)
+    assert len(world.loads[repair["a"]]) == 1
+    world.operator.promote()
+    world.run(fleet_parts.AT_ONCE_S)
+    assert world.has_everywhere(repair)

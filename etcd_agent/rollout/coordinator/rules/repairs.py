@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
+from etcd_agent.rollout.coordinator.rules.waves import stages_of
 from etcd_fleet.protocol.codes import Reason, RolloutPhase
 from etcd_fleet.protocol.parts import keys_by_part
 
@@ -20,7 +21,8 @@ _MOST_TRIES = 10
 def admit(decision: Decision, tally: Tally) -> None:
     """Admit the failing members beyond the stage, or all members after ``promote --now``."""
     progress = decision.progress
-    if not progress.is_open or progress.state == RolloutPhase.PAUSED or decision.is_halted_by_operator:
+    needs_promotion = any(wave.pause for wave in stages_of(decision.policy)[progress.stage : -1])
+    if not progress.is_open or needs_promotion or decision.is_halted_by_operator:
         return
     failing = [member for member in tally.ready if decision.observed.statuses[member].failing]
     if progress.rushed_by and decision.halt is None:
