@@ -11,7 +11,15 @@ from typing import Any
 from etcd_agent.model.definitions import automatic_patterns, subtrees_of, template_name, urgent_patterns
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource, minimal_ranges
-from etcd_fleet.protocol.entries import Entries, Revisions, from_rows, revisions_of, rows_of, values_of
+from etcd_fleet.protocol.entries import (
+    Entries,
+    Revisions,
+    from_rows,
+    revisions_of,
+    rows_of,
+    values_of,
+    with_keys_from,
+)
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Version
 from etcd_fleet.protocol.subtrees import LEASED, KeySubtree, by_root, is_urgent, split_urgent, within
@@ -143,8 +151,7 @@ class HostVersion:
         """Return the version with these keys as ``other`` has them, or lacks them."""
         if not keys:
             return self
-        entries = {key: entry for key, entry in self.entries.items() if key not in keys}
-        entries.update((key, other[key]) for key in keys if key in other)
+        entries = with_keys_from(self.entries, other, keys)
         return replace(self, entries=dict(sorted(entries.items())))
 
     @cached_property

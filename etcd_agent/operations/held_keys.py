@@ -14,7 +14,7 @@ from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.follower import Store
 from etcd_agent.store.layers import read_keys
 from etcd_client import EtcdError, PermissionDenied
-from etcd_fleet.protocol.entries import tops_of
+from etcd_fleet.protocol.entries import tops_of, with_keys_from
 from etcd_fleet.protocol.parts import keys_by_part
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.subtrees import within
@@ -36,8 +36,7 @@ def without_held_parts(
     touched = keys_by_part(written, resource.parts).keys()
     staying = [part for part in parts if touched.isdisjoint(keys_by_part(part.keys, resource.parts))]
     held = {key for part in staying for key in part.keys}
-    free = {key: entry for key, entry in entries.items() if key not in held}
-    return free | {key: entry for key, entry in running.entries.items() if key in held}
+    return with_keys_from(entries, running.entries, held)
 
 
 def read_keys_of_group(config: AgentConfig, store: Store, resource: Resource) -> Snapshot:
@@ -64,7 +63,5 @@ def _without_stopped(records: LastGoodStore, stored: Mapping[str, Entry]) -> dic
     roots = {top for key in stopped for top in tops_of(key)}
     for root, versions in records.read_records(roots).last_good.items():
         if (good := records.read_entries(versions[0], stored)) is not None:
-            own = within(stopped, [root])
-            entries = {key: entry for key, entry in entries.items() if key not in own}
-            entries.update((key, good[key]) for key in own if key in good)
+            entries = with_keys_from(entries, good, within(stopped, [root]))
     return dict(sorted(entries.items()))

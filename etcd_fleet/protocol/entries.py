@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, TypeVar
@@ -78,6 +78,12 @@ def differing_keys(one: Mapping[str, T], other: Mapping[str, T]) -> list[str]:
 def keys_with_other_values(one: Entries, other: Entries) -> list[str]:
     """Return the keys, sorted, that were created, deleted or given another value. Revisions do not count."""
     return differing_keys(values_of(one), values_of(other))
+
+
+def with_keys_from(entries: Entries, other: Entries, keys: Collection[str]) -> dict[str, Entry]:
+    """Return the entries with these keys as ``other`` has them, or lacks them."""
+    kept = {key: entry for key, entry in entries.items() if key not in keys}
+    return kept | {key: entry for key, entry in other.items() if key in keys}
 
 
 def is_leased(key: str, *tables: Entries) -> bool:

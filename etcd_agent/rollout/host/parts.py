@@ -16,7 +16,7 @@ from etcd_agent.rollout.host.outcomes import is_refusal
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.steps import Steps
 from etcd_fleet.protocol.codes import ApplyKind, HostState
-from etcd_fleet.protocol.entries import Entries, Entry
+from etcd_fleet.protocol.entries import Entries, Entry, with_keys_from
 from etcd_fleet.protocol.parts import keys_by_part, with_linked_parts
 from etcd_fleet.protocol.records import HeldPart, HostStatus
 
@@ -87,6 +87,4 @@ class HostParts:
         keys = {
             key for part in parts if part.name not in released for key in held_keys(part, versions.newest)
         }
-        keys -= set(written)
-        kept = {key: entry for key, entry in entries.items() if key not in keys}
-        return kept | {key: entry for key, entry in versions.good.entries.items() if key in keys}
+        return with_keys_from(entries, versions.good.entries, keys - set(written))
