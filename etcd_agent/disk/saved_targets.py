@@ -88,7 +88,7 @@ def _dumped(saved: SavedTarget) -> dict[str, Any]:
     if dumped["probe"]:
         if rights := dumped["probe"].pop("rights"):
             dumped["rights"] = rights
-        for name in ("counts_against", "server_marks", "is_locked"):
+        for name in ("counts_against", "server_marks", "is_locked", "ruled_out"):
             del dumped["probe"][name]
     return dumped
 
@@ -108,5 +108,5 @@ def _parsed(saved: Mapping[str, Any]) -> SavedTarget:
 
 
 def _parsed_probe(saved: Mapping[str, Any]) -> Probe:
-    lists = {name: tuple(saved.get(name, ())) for name in ("doubts", "server_marks")}
+    lists = {name: tuple(saved.get(name, ())) for name in ("doubts", "server_marks", "ruled_out")}
     return Probe(**{**saved, **lists, "result": ProbeResult(saved["result"])})

@@ -86,6 +86,8 @@ class Probe:
 
     The name "" says that the list is incomplete.
     """
+    ruled_out: tuple[str, ...] = field(default=(), compare=False)
+    """The doubts that a failed probe is known to lack, because their steps need no server."""
 
     def __str__(self) -> str:
         return ": ".join(filter(None, (self.target, self.address, self.cause)))

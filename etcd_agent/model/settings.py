@@ -100,7 +100,7 @@ class Check:
 class ProbeSettings:
     """``[probe]``: the plugins try what new files point to, and so does ``cmd``.
 
-    ``compare``: each new server must answer as well as the servers in use.
+    ``compare``: each new server must answer as well as the servers in use, and a new user keep each right.
     """
 
     cmd: Command | None = None

@@ -41,7 +41,7 @@ NEWER_SETTINGS = (
     ),
     NewerSetting("plugins.haproxy.inherit_defaults", "0.4.0", "the backends inherit your defaults"),
     NewerSetting("plugins.database.keep_other_lines", "0.4.0", "delete all other lines of", is_vital=True),
-    NewerSetting("probe.compare", "0.5.0", "new servers are not compared with those in use"),
+    NewerSetting("probe.compare", "0.5.0", "new servers and users are not compared with those in use"),
     NewerSetting("rollout.auto_urgent", "0.5.0", "only the keys in rollout.urgent skip the stages"),
     NewerSetting("plugins.database.variables", "0.5.0", "write other variables into", is_vital=True),
     NewerSetting("plugins.database.keep_other_users", "0.5.0", "delete the other users in", is_vital=True),

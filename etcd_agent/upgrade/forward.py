@@ -29,6 +29,10 @@ from etcd_agent.upgrade.edits import Edits
 from etcd_agent.upgrade.settings_text import has_setting
 
 _PROBE = "\n# A change waits while what it points to does not work.\n[probe]\n"
+_COMPARED = {
+    **dict.fromkeys(("nginx", "haproxy"), "a new server answers worse than those in use"),
+    "database": "a new user lacks a right of the old user",
+}
 _WRITABLE = re.compile(r"(?m)^([ \t]*ReadWritePaths[ \t]*=)((?:\\\n|.)*)")
 _WORD = re.compile(r"""(?:"(?:\\.|[^"\\])*"|'[^']*'|\\.|[^\s\\])+""")
 
@@ -43,7 +47,7 @@ def plan_upgrade(place: AgentPlace, config: AgentConfig, store: Store) -> Edits:
             continue
         _make_folders_after_boot(edits, resource)
         _add_probe(edits, resource)
-        _compare_servers(edits, resource)
+        _add_comparison(edits, resource)
         _log_in_as_service(edits, place.drop_in_path(config, resource.name), resource)
         if _is_adopted_nginx(config, resource, edits.text_of(resource.source)):
             _check_sites(edits, Draft(place, edits.text_of(place.path)), store, resource)
@@ -79,12 +83,12 @@ def _add_probe(edits: Edits, resource: Resource) -> None:
         edits.change(resource.source, text.rstrip("\n") + "\n" + _PROBE, reason)
 
 
-def _compare_servers(edits: Edits, resource: Resource) -> None:
+def _add_comparison(edits: Edits, resource: Resource) -> None:
     path, text = resource.source, edits.text_of(resource.source)
     document = tomllib.loads(text)
-    is_proxy = any(resource.settings(plugin) is not None for plugin in ("nginx", "haproxy"))
-    if is_proxy and has_setting(document, "probe") and not has_setting(document, "probe.compare"):
-        reason = "set probe.compare: a change waits while a new server answers worse than those in use"
+    harms = [harm for plugin, harm in _COMPARED.items() if resource.settings(plugin) is not None]
+    if harms and has_setting(document, "probe") and not has_setting(document, "probe.compare"):
+        reason = f"set probe.compare: a change waits while {harms[0]}"
         edits.change(path, with_settings(text, {"probe.compare": True}, path), reason)
 
 

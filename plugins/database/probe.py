@@ -17,7 +17,7 @@ from .option_names import MYSQL_OPTIONS, POSTGRESQL_OPTIONS, asks_for_protection
 _FOLDER = os.path.dirname(os.path.abspath(__file__))
 _HELPER = "import runpy, sys; sys.path.append(sys.argv[1]); runpy.run_module('login.main', None, '__main__')"
 _MOST_TARGETS = 24
-"""For one run of the helper, because the agent keeps only the end of a long output."""
+"""For one run of the helper, so that their lists of rights fit into its output."""
 _MOST_OUTPUT_BYTES = 32 << 20
 _START_S = 10.0
 """What the helper may need to start on a busy host."""
@@ -233,6 +233,7 @@ def _answered(target: Target, answer: Mapping[str, Any]) -> Probe:
         tuple(answer["server_marks"]),
         answer["is_locked"],
         dict(answer["rights"]),
+        tuple(answer["ruled_out"]),
     )
 
 

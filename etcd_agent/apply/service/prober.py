@@ -276,6 +276,7 @@ class Prober:
             proven=self.state.record().proven_targets,
             old_were_working={name for name, each in old.items() if each.digest in self.memory.working},
             is_accepted=is_accepted,
+            is_compared=is_compared,
             old_targets=_bare(old),
             last_working={name: each.last_working for name, each in old.items()},
             evidence={

@@ -54,6 +54,8 @@ class Case:
     """The old targets that worked when their successors last failed."""
     is_accepted: bool = False
     """The rollout group has accepted the plan's values, and the host only catches up."""
+    is_compared: bool = False
+    """``probe.compare`` holds, so the loss of a right to a table stops the change."""
     old_targets: Mapping[str, Target]
     last_working: Mapping[str, Probe | None]
     """The saved probe of the last value that has worked."""
@@ -130,7 +132,8 @@ def next_probe(case: Case, answers: Answers) -> TryNew | TryOld | TryAgain | Pro
 def _verdict(case: Case, name: str, probe: Probe, old_now: Probe | None) -> Probe:
     """Return the probe of a changed target, as a failure if the value in force does better.
 
-    If that value does not work now, its earlier probes stand in, so an outage releases no change.
+    During an outage, what a server has said is compared with the last working probe. A step that cannot be
+    tried counts only if the value in force passes that step now, or has passed while the change was waiting.
     """
     target, before = case.new[name], case.old[name]
     is_untried = probe.result is ProbeResult.CANNOT_BE_TRIED
@@ -141,8 +144,9 @@ def _verdict(case: Case, name: str, probe: Probe, old_now: Probe | None) -> Prob
     if not is_untried and old_now.is_rejected and _has_same_rights(case, name):
         return probe  # The old password would have these doubts too.
     known = case.last_working[name]
-    if known is None and is_untried and name in case.proven:
-        known = Probe(name, ProbeResult.WORKS)
+    if is_untried and not old_now.is_rejected:  # A rejected login has passed the steps before the password.
+        unreached = tuple(doubt for doubt in probe.doubts if doubt not in old_now.ruled_out)
+        known = Probe(name, ProbeResult.WORKS, doubts=unreached)
     if known is not None and before is not None:
         known = replace(known, doubts=known.doubts + before.doubts)
     earlier = (each for each in (known, case.evidence[name]) if each is not None)
@@ -166,7 +170,8 @@ def _with_rights(case: Case, name: str, probe: Probe, old_now: Probe | None) -> 
     if _has_same_rights(case, name) and known == case.old[name]:
         return probe, ""
     cause = next(rights.losses(rights.granted(known.rights), probe.rights, new), "")
-    if cause and fresh and rights.is_same_database(old, new) and not rights.is_same_account(old, new):
+    is_other_user = rights.is_same_database(old, new) and not rights.is_same_account(old, new)
+    if cause and fresh and is_other_user and case.is_compared:
         return replace(probe, result=ProbeResult.FAILS, address=", ".join(new.addresses), cause=cause), ""
     cause = next(rights.losses(known.rights, probe.rights, new), "")
     is_outdated = fresh is None and old.login is not None and bool(probe.rights)

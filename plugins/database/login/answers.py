@@ -71,6 +71,7 @@ class Answer(NamedTuple):
     server_marks: tuple[str, ...] = ()
     is_locked: bool = False
     rights: tuple[tuple[str, str], ...] = ()
+    ruled_out: tuple[str, ...] = ()
 
 
 ANSWERS = Answer(CANNOT_BE_TRIED, "it answers, but no login was tried")

@@ -14,6 +14,9 @@ from typing import Any
 from .answers import CANNOT_BE_TRIED, Answer, Question, doubtful
 
 _LISTS = ("sslcrl", "sslcrldir", "ssl-crl", "ssl-crlpath")
+_NO_FILE = "a file of its TLS settings does not exist"
+_NO_FILE_FOR_USER = f"{_NO_FILE}, or the unit's user cannot read it"
+DOUBTS_ABOUT_FILES = (_NO_FILE, _NO_FILE_FOR_USER)
 _UNREADABLE = Answer(CANNOT_BE_TRIED, "the agent cannot read a file of its TLS settings")
 
 
@@ -79,10 +82,10 @@ def unreadable_file(question: Question) -> Answer | None:
     if all(os.access(path, os.R_OK) for path in _files(question)):
         return None
     if question.is_as_application:
-        return doubtful("a file of its TLS settings does not exist, or the unit's user cannot read it")
+        return doubtful(_NO_FILE_FOR_USER)
     if all(map(os.path.exists, _files(question))):
         return _UNREADABLE
-    return doubtful("a file of its TLS settings does not exist")
+    return doubtful(_NO_FILE)
 
 
 def has_file_only_for_root(question: Question) -> bool:

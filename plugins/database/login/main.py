@@ -77,6 +77,8 @@ def _answer(question: Question) -> Answer:
         answer = _combined(answer, clients[1](question))
     if _is_socket_denied(answer, question):
         return doubtful("the unit's user may not open its socket")
+    if answer.result == FAILS and not host.unreadable_file(question):
+        return answer._replace(ruled_out=host.DOUBTS_ABOUT_FILES)
     if answer.result == WORKS and not question.is_as_application and host.has_file_only_for_root(question):
         if question.has_own_user:
             return answer._replace(doubts=(*answer.doubts, _ONLY_FOR_ROOT))

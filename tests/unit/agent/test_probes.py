@@ -58,7 +58,7 @@ class Database:
 
     def _probe(self, address, login):
         if address not in self.addresses:
-            return Probe("database", FAILS, address, "connection refused")
+            return Probe("database", FAILS, address, "connection refused", ruled_out=("no file",))
         if login is None:
             return Probe("database", CANNOT_BE_TRIED, address, "it answers")
         self.logins.append((address, login["password"]))
@@ -189,6 +189,14 @@ def test_an_outage_releases_no_value_that_stops_at_a_step(host, outage):
     host.restart()
     assert "no file" in str(host.waits())
     assert not host.put(host="db2", password=host.database.password).findings.warnings
+
+
+def test_a_step_that_needs_the_server_counts_only_for_a_change_from_before_the_outage(host):
+    make_untried(host, {"db3", "db4"}, "an unknown CA")
+    host.waits(host="db3")
+    host.database.addresses = set()
+    host.waits()
+    assert host.put(host="db4").findings.warnings and "db4" in host.file
 
 
 def test_an_outage_holds_no_value_for_a_step_at_which_the_value_in_force_has_stopped(host):
