@@ -132,12 +132,15 @@ class ContainerService:
 
     def reload(self, applied: Applied, action: str) -> str:
         """Make the container load its files. Returns a line for the log."""
-        container = engine.find(self.name)
+        container, needs_start = engine.find(self.name), False
         if container:
             crashes.reset(container)
             if old_mount := self._old_mount(container, applied.files):
                 logger.warning("%s: restarting %s: %s", self.resource.name, self.name, old_mount)
-        if container and container.pid and not self._needs_start(container, applied):
+            needs_start = bool(old_mount) or any(
+                self._is_environment(container, dest) for dest in applied.changed or applied.files
+            )
+        if container and container.pid and not needs_start:
             pid, signal = self._reloader(container) or (container.pid, "")
             if action.startswith("signal:"):
                 signal = action.removeprefix("signal:").removeprefix("SIG")
@@ -157,7 +160,7 @@ class ContainerService:
         )
         if container is None or not (state.is_running or (state.activity is Activity.FAILED and has_run)):
             return f"{state.name}: not running, so it is not reloaded"
-        if owner_of(container).creates and self._needs_start(container, applied):
+        if owner_of(container).creates and needs_start:
             self._run(compose_command(container))
             return f"{state.name}: created again by compose"
         self._run((container.engine, "restart", container.id))
@@ -226,12 +229,6 @@ class ContainerService:
             if pid and (plugin in self.resource.plugins or pid == container.pid) and procfs.children(pid):
                 return pid, _SIGNALS[plugin]
         return None
-
-    def _needs_start(self, container: Container, applied: Applied) -> bool:
-        """Whether the files take effect only at a start: variables, or a mount that was replaced."""
-        return bool(self._old_mount(container, applied.files)) or any(
-            self._is_environment(container, dest) for dest in applied.changed or applied.files
-        )
 
     def _old_mount(self, container: Container, dests: Iterable[str]) -> str:
         """Return why the running container no longer sees one of these files, or ""."""

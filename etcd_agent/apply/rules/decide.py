@@ -349,13 +349,12 @@ def _for_missed_reload(situation: Situation, at_rest: AtRest) -> Step | None:
         error = ReloadError(f"{name} has not loaded the files after {seen.missed_reloads} reloads")
         return steps.FailReload(error, count=seen.missed_reloads)
     step = _if_reload_is_allowed(situation, steps.DoMissedReload)
-    is_restart = any(each.outdated and not each.can_reload for each in at_rest.services)
-    if not (is_other_reload or is_restart) or not isinstance(step, steps.DoMissedReload):
+    if not is_other_reload or not isinstance(step, steps.DoMissedReload):
         return step
-    if not seen.has_slot:  # an edited file reaches all hosts of a group at once, so they take turns
+    if not seen.has_slot:  # an edited resource file reaches all hosts of a group at once, so they take turns
         return steps.AskForSlot() if seen.waiting is None else steps.End(seen.waiting)
     noted = probation.before_first_load(record, situation.manifest, at_rest, situation.policy)
-    return steps.Save(noted) if is_other_reload and noted != record else step
+    return step if noted == record else steps.Save(noted)
 
 
 def _bring_record_up_to_date(situation: Situation, at_rest: AtRest) -> Step | None:

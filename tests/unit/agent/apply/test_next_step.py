@@ -155,11 +155,7 @@ CASES = {
         follow_up(ON_PROBATION, CRASHED, has_way_back=False),
     ],
     "a service still lacks the files after two reloads": [follow_up(UNCHECKED, OUTDATED, missed_reloads=2)],
-    "a running service lacks the files": [
-        follow_up(UNCHECKED, OUTDATED, missed_reloads=1, **NO_SLOT),
-        follow_up(UNCHECKED, replace(OUTDATED, can_reload=False)),
-        follow_up(UNCHECKED, replace(OUTDATED, can_reload=False), **NO_SLOT),
-    ],
+    "a running service lacks the files": [follow_up(UNCHECKED, OUTDATED, missed_reloads=1, **NO_SLOT)],
     "no reload of today's `[reload]` has covered the files": [
         follow_up(OTHER_RELOAD),
         follow_up(OTHER_RELOAD, **NO_SLOT),
