@@ -21,18 +21,6 @@ from etcd_fleet.protocol.logins import LOGINS
 from etcd_fleet.protocol.paths import Paths, host_key, key_part
 from etcd_fleet.state.policies import write_policy
 
-_RECORDS_OF_A_RESOURCE = (
-    "good",
-    "state",
-    "history",
-    "keys",
-    "exposed",
-    "failed",
-    "settings",
-    "undo",
-    "promote",
-)
-
 
 def is_permitted(client: Client, config: AgentConfig) -> bool:
     """Whether the login may write the agent's records, and the policy of a new group. Raises EtcdError."""
@@ -71,8 +59,7 @@ def leave(client: Client, config: AgentConfig) -> None:
     if has_dead_host or client.get_prefix(paths.folder("member"), count_only=True).count:
         return
     for name in names:
-        keys = [paths.key(kind, name) for kind in _RECORDS_OF_A_RESOURCE]
-        keys.append(f"{_copies(config)}{key_part(name)}")
+        keys = [*paths.of_resource(name), f"{_copies(config)}{key_part(name)}"]
         client.txn(success=[*map(ops.delete, keys), *(ops.delete_prefix(f"{key}/") for key in keys)])
 
 

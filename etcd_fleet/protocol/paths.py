@@ -58,6 +58,22 @@ class Paths:
         """Return the prefix of all keys of one kind."""
         return f"{self.top}{kind}/"
 
+    def of_resource(self, resource: str) -> list[str]:
+        """Return the keys at or below which a resource has records without a lease."""
+        kinds = (
+            "good",
+            "held",
+            "state",
+            "history",
+            "keys",
+            "exposed",
+            "failed",
+            "settings",
+            "undo",
+            "promote",
+        )
+        return [self.key(kind, resource) for kind in kinds]
+
     # --- written by hosts ---
 
     def member(self, member: str) -> str:
