@@ -10,7 +10,7 @@ import re
 import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import NamedTuple
 
 from etcd_agent.process import procfs
@@ -49,7 +49,7 @@ _lock = threading.Lock()
 _processes: dict[tuple[int, int], _Process] = {}
 
 
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=4)
 def parse(mountinfo: str) -> tuple[Mount, ...]:
     """Return the mounts in a text of /proc/PID/mountinfo."""
     rows = (line.split(" ") for line in mountinfo.split("\n"))
@@ -117,6 +117,7 @@ def _pids_by_mounted_names(period: float) -> dict[frozenset[str], list[int]]:
     except OSError:
         return {}
     groups: dict[frozenset[str], list[int]] = {}
+    names_in = cache(_names)  # Only for this scan, because each new container has another text.
     with _lock:
         for ended in _processes.keys() - present:
             del _processes[ended]
@@ -124,12 +125,11 @@ def _pids_by_mounted_names(period: float) -> dict[frozenset[str], list[int]]:
             known = _processes.get(key)
             if known is None or not known.is_settled:
                 age_s = now_s - procfs.start_ticks(key[0]) / os.sysconf("SC_CLK_TCK")
-                known = _processes[key] = _Process(age_s > _SETUP_S, _names(_read(key[0])))
+                known = _processes[key] = _Process(age_s > _SETUP_S, names_in(_read(key[0])))
             groups.setdefault(known.names, []).append(key[0])
     return groups
 
 
-@lru_cache(maxsize=256)
 def _names(mountinfo: str) -> frozenset[str]:
     return frozenset(os.path.basename(mount.root) for mount in parse(mountinfo))
 

@@ -2,6 +2,7 @@
 
 import json
 import random
+import tracemalloc
 
 import pytest
 from etcd_agent_plugins.common import envfile
@@ -147,3 +148,17 @@ def test_a_login_gets_the_paths_of_the_host(monkeypatch):
     assert (tried.settings["key"], tried.login["password"]) == ("/srv/tls/key", "/a")
     assert json.loads(tried.login["parameters"]) == {"sslkey": "/srv/tls/key", "sslpassword": "/b"}
     assert untried.cause == "/x is not mounted from the host"
+
+
+def test_the_mounts_of_ended_containers_take_no_memory(monkeypatch):
+    monkeypatch.setattr(mounts, "_processes", {})
+    tracemalloc.start()
+    try:
+        for scan in range(30):
+            table = "\n".join(f"1 0 8:1 /{scan}-{n} /at/{n} rw" for n in range(1000))
+            monkeypatch.setattr(mounts, "_read", lambda pid, table=table: table)
+            mounts._processes.clear()
+            assert f"{scan}-0" in next(iter(mounts._pids_by_mounted_names(-scan)))
+        assert tracemalloc.get_traced_memory()[0] < 4 << 20
+    finally:
+        tracemalloc.stop()
