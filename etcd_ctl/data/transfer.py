@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
@@ -39,6 +39,7 @@ from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import AT, chosen
 
 _NAMED = 10
+_MOST_GUESSED_BYTES = 1 << 20
 _NESTED_FORMS = {
     "yaml": "yaml",
     "yml": "yaml",
@@ -247,7 +248,9 @@ def apply(
                 present |= stored(client, (key for key in wanted if key.startswith(left_out)))
             else:
                 present = stored(client, wanted)
-            kept = _unread_keys(listing, selection.prefix, present.keys() - wanted.keys())
+            kept = _unread_keys(
+                listing, selection.prefix, present.keys() - wanted.keys(), recursive=recursive
+            )
             # Without --recursive, scripts of earlier releases expect their deletion.
             leased = {key: kv for key, kv in present.items() if recursive and kv.lease and key not in wanted}
             changes = [
@@ -316,7 +319,7 @@ def _is_excluded(patterns: Sequence[bytes], prefix: bytes, key: bytes) -> bool:
     )
 
 
-def _unread_keys(listing: Listing, prefix: bytes, keys: set[bytes]) -> set[bytes]:
+def _unread_keys(listing: Listing, prefix: bytes, keys: set[bytes], *, recursive: bool) -> set[bytes]:
     """Return those of the keys that lie in an unread subfolder, or that a skipped file names."""
     if not keys:
         return set()
@@ -325,10 +328,26 @@ def _unread_keys(listing: Listing, prefix: bytes, keys: set[bytes]) -> set[bytes
     named = {
         start + key
         for file in listing.skipped
-        for key in _keys_named(file)
+        for key in _keys_named(file) or (_keys_in_any_format(file) if recursive else ())
         for start in (b"", prefix, top + listing.key_folder(file.parent))
     }
     return {key for key in keys if key in named or key.startswith(folders)}
+
+
+def _keys_in_any_format(file: Path) -> Iterator[bytes]:
+    """Yield the keys that a small file could hold, because its suffix may be mistyped."""
+    from etcd_common.documents import nested_formats  # imported here: YAML is slow to load
+
+    with suppress(OSError):
+        if not file.is_file() or file.stat().st_size > _MOST_GUESSED_BYTES:
+            return
+        content = file.read_bytes()
+        for suffix in PARSERS:
+            with suppress(InputError):
+                yield from keys_of(f"{file.name}.{suffix}", content, lambda doubt: None)
+        for form in set(_NESTED_FORMS.values()):
+            with suppress(TextError):
+                yield from nested_formats.read(form, content, "drop", lambda doubt: None, ())
 
 
 def _keys_named(file: Path) -> Iterable[bytes]:

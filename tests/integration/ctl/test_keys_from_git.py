@@ -91,6 +91,9 @@ def test_whole_keys_do_not_get_their_folder(client):
         (".db/a.yml", "host: 1", ".db/host", "-R"),
         ("../elsewhere/a.yml", "host: 1", "link/host", "-R"),
         ("README", "the link is broken", "link/host", "-R"),
+        ("a.yam", "a: {b: 1}", "a/b", "-R --nested"),
+        ("a.txt", "[a]\nb = 1", "a/b", "-R --nested"),
+        ("a", "/shop/host: 1", "host", "-R"),
         (".env", "HOST=1", "HOST", ""),
     ],
 )
