@@ -12,9 +12,11 @@ from typing import Any
 from etcd_agent.adopt import group_access, sandbox_check
 from etcd_agent.adopt.confd import guards, installed, switch
 from etcd_agent.adopt.confd.installed import Confd
+from etcd_agent.adopt.confd.lag import GroupProgress
 from etcd_agent.adopt.confd.proposal import Proposal, differences, propose
 from etcd_agent.adopt.draft import Draft
 from etcd_agent.adopt.place import AgentPlace
+from etcd_agent.apply.preview import Preview
 from etcd_agent.cli import agent_setup, preview
 from etcd_agent.cli.support import store_of
 from etcd_agent.cli.terminal import echo, progress, section
@@ -76,7 +78,8 @@ def _adopt(place: AgentPlace, options: Mapping[str, Any]) -> None:
             "restart confd, and try again. Nothing was changed"
         )
     proposal = _with_permitted_settings(proposal, options)
-    _require_last_good_files(proposal)
+    rollouts = GroupProgress()
+    _require_last_good_files(proposal, rollouts)
     with progress("trying the sites"):
         proposal, lines = guards.with_guards(proposal)
     texts = switch.files_of(proposal, confd)
@@ -85,7 +88,7 @@ def _adopt(place: AgentPlace, options: Mapping[str, Any]) -> None:
     section("Files:", [f"{'change' if os.path.exists(path) else 'create':11s}{path}" for path in texts])
     question = "Stop confd, and start the agent?" if place.is_packaged else "Write these files?"
     agent_setup.ask(question, dry_run=options["dry_run"], yes=options["yes"])
-    _require_last_good_files(proposal)  # Keys may have changed during the question.
+    _require_last_good_files(proposal, rollouts)  # Keys may have changed during the question.
     _switch(proposal, confd, texts)
     section("From now on, edit templates and resources here:", [Draft(place, proposal.agent_text).confdir])
     section("To go back:", [f"{place.command} adopt confd --undo"])
@@ -134,11 +137,13 @@ def _with_permitted_settings(proposal: Proposal, options: Mapping[str, Any]) -> 
     return proposal
 
 
-def _require_last_good_files(proposal: Proposal) -> None:
+def _require_last_good_files(proposal: Proposal, rollouts: GroupProgress) -> None:
     """Raise CheckError if the group would give this host older files than confd has written."""
-    with proposal.loaded() as config:
+    with proposal.loaded() as config, progress("waiting for rollouts"):
         group = config.rollout.group
-        older = differences(config, read_last_good_keys) if group else []
+        older = (
+            rollouts.unaccepted(config, partial(differences, config, read_last_good_keys)) if group else []
+        )
     if older:
         preview.show(older)
         raise CheckError(
@@ -187,11 +192,13 @@ def _undo(place: AgentPlace, options: Mapping[str, Any]) -> None:
     if config and (later := [each.source for each in config.resources if each.source not in record.files]):
         raise ConfigError(f"{later[0]} is not from confd, and would end with the agent: remove it first")
     os.environ.update(record.variables)
-    if stopped := [
-        each for each in (differences(config) if config else ()) if each.plan and each.plan.actions
-    ]:
+    with progress("waiting for rollouts"):
+        stopped = GroupProgress().unaccepted(config, partial(_pending_changes, config)) if config else []
+    if stopped:
         preview.show(stopped)
-        raise CheckError("confd would apply these changes at once, untested: correct the keys first")
+        raise CheckError(
+            "confd would apply these changes at once, untested: correct the keys first, or the templates"
+        )
     section(
         "Files:",
         [f"{'remove' if old is None else 'restore':11s}{path}" for path, old in record.files.items()],
@@ -199,6 +206,10 @@ def _undo(place: AgentPlace, options: Mapping[str, Any]) -> None:
     agent_setup.ask("Go back to confd?", dry_run=options["dry_run"], yes=options["yes"])
     switch.undo(place, record, config, partial(_leave, config))
     echo(f"Started {record.unit}." if record.unit and place.is_packaged else "Start confd as before.")
+
+
+def _pending_changes(config: AgentConfig) -> list[Preview]:
+    return [each for each in differences(config) if each.plan and each.plan.actions]
 
 
 def _leave(config: AgentConfig | None) -> None:

@@ -74,7 +74,9 @@ def _with_reload_outside(proposal: Proposal, resource: Resource, text: str) -> s
         return text
     words = [*_OUTSIDE, f"--property=TimeoutStartSec={resource.reload.timeout_s:g}"]
     if proposal.variables:
-        words.append(f"--property=EnvironmentFile={private_path(proposal.place, 'environment')}")
+        # A copy of the resource also works on a host without that file, unless the command names a variable.
+        optional = "-" if proposal.variables.keys().isdisjoint(re.findall(r"\w+", command)) else ""
+        words.append(f"--property=EnvironmentFile={optional}{private_path(proposal.place, 'environment')}")
     words += ["/bin/sh", "-c", command.replace("$", "$$")]  # systemd would expand variables itself
     text = re.sub(r"(?im)^\s*(\[template\]|reload_cmd)", lambda name: name[0].lower(), text)
     return with_settings(_editable(text, resource.source), {"template.reload_cmd": words}, resource.source)

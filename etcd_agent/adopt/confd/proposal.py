@@ -16,6 +16,7 @@ from typing import Any
 
 from etcd_agent.adopt import settings_files
 from etcd_agent.adopt.confd.installed import Confd
+from etcd_agent.adopt.confd.lag import lasting
 from etcd_agent.adopt.draft import Draft
 from etcd_agent.adopt.place import AgentPlace
 from etcd_agent.apply.preview import Change, Preview, preview_of
@@ -84,7 +85,11 @@ def propose(place: AgentPlace, confd: Confd, options: Mapping[str, Any]) -> tupl
                 tried.append((reading, differences(config)))
             if not tried[-1][1]:
                 return tried[-1]
-    return min(tried, key=lambda pair: len(pair[1]))
+    nearest, different = min(tried, key=lambda pair: sum(1 if each.plan else 2 for each in pair[1]))
+    if any(each.plan for each in different):  # A key may have changed during the comparison.
+        with nearest.loaded() as config:
+            different = lasting(partial(differences, config))
+    return nearest, different
 
 
 def _with_and_without_owners(proposal: Proposal) -> Iterator[Proposal]:

@@ -3,6 +3,8 @@
 import signal
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -102,6 +104,41 @@ def test_a_host_never_joins_a_group_that_would_take_its_files_back(web, store_ur
     with second.running():
         assert run_ctl(store_url, "rollout", "status", "web", "--wait").returncode == 0
     assert not (web.folder / "reloads").exists()
+
+
+def test_hosts_move_and_go_back_while_a_program_keeps_writing(web, store_url):
+    first, stop = Host(web, store_url), threading.Event()
+    (web.folder / "confd/templates/count").write_text('{{if exists "/n"}}{{getv "/n"}}{{end}}.')
+    resource = web.folder / "confd/conf.d/shop.toml"
+
+    def let_confd_write(name):
+        resource.write_text(f'[template]\nsrc = "count"\ndest = "{web.folder}/{name}"\nkeys = ["/n"]\n')
+        (web.folder / name).write_text(".")
+
+    def write():
+        for number in range(int(WAIT_S)):
+            web.client.put("/prod/n", str(number))
+            (web.folder / "second.txt").write_text(f"{number}.")  # as confd
+            if stop.wait(2):
+                return
+
+    second = Host(web, store_url, name="second")
+    let_confd_write("first.txt")
+    assert first.adopt("--group", "busy")[0] == 0
+    let_confd_write("second.txt")
+    with first.running(), ThreadPoolExecutor() as pool:
+        assert run_ctl(store_url, "group", "set", "busy", "--bake", "5s").returncode == 0
+        pool.submit(write)
+        try:
+            wait_until(lambda: (web.folder / "first.txt").read_text() != ".", "the first write")
+            status, said, errors = second.adopt("--group", "busy")
+            assert status == 0, said + errors
+            second.resource.write_text(second.resource.read_text().replace("second.txt", "behind.txt"))
+            (web.folder / "behind.txt").write_text(".")
+            status, said, errors = second.adopt("--undo")
+            assert status == 0, said + errors
+        finally:
+            stop.set()
 
 
 @pytest.mark.parametrize("owner", ['owner = "nobody"', 'Owner = "unknown"\ngroup = "unknown"'])
