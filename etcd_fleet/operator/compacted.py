@@ -20,8 +20,9 @@ def substitutes(client: Client, group: Group) -> dict[str, str]:
     found = {}
     for resource, state in group.resources.items():
         stopped = [(advice_about(group, resource, part), part.changes) for part in state.held.parts]
-        if state.progress.is_open and state.progress.cause:
-            stopped.append((state.progress.next, state.progress.changes))
+        if (rollout := state.progress).is_open and rollout.cause:
+            at_fault = tuple(each for each in rollout.changes if each.revision in rollout.suspects)
+            stopped.append((rollout.next, at_fault or rollout.changes))
         for advice, changes in stopped:
             if not (is_revert(advice) or advice.endswith("--keys")) or not _is_compacted(
                 client, group, changes

@@ -44,9 +44,12 @@ def subtree_reads(
     A permission for the prefix ``/app/`` leaves out the key ``/app``, which seldom exists. So a caller that
     is refused tries again without the roots.
     """
+    options: ops.RangeOptions = {"revision": revision, "keys_only": keys_only}
+    if keys_only:  # Otherwise etcd 3.7 answers from its index, which lacks the leases.
+        options |= {"sort_target": "VALUE", "sort_order": "ASCEND"}
     reads = []
     for root in roots:
         if with_roots:
-            reads.append(ops.get(root, revision=revision, keys_only=keys_only))
-        reads.append(ops.get_prefix(f"{root}/", revision=revision, keys_only=keys_only))
+            reads.append(ops.get(root, **options))
+        reads.append(ops.get_prefix(f"{root}/", **options))
     return reads

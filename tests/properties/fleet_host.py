@@ -79,7 +79,7 @@ class Disk:
     def observe(self):
         current, is_unfinished = self.current, self.target is not None
         if current is None:
-            return HostFiles(is_unfinished=is_unfinished)
+            return HostFiles(is_unfinished=is_unfinished, old_files_fail=self.old_files_fail)
         is_missing, keys = self.files is None, current.keys
         return HostFiles(
             repr(current.files),
@@ -101,7 +101,7 @@ class Host:
         self.zone = world.random.choice("ab")
         self.disks = {each: Disk() for each in world.resources}
         self.clock_offset_s, self.joined_at = 0, world.now
-        self.is_service_running = True
+        self.is_service_running, self.has_broken_reload = True, False
         self.keys = ("/app", "/services")
         self.member = None
         self.configure(urgent)
@@ -340,7 +340,7 @@ class Host:
             return CheckError("invalid")
         records, failing = self.member.tracked[name].records, self.world.failing(disk.files)
         if step.kind is ApplyKind.CHANGE:
-            records.note_failing(failing)
+            records.note_failing({"the site"} if self.has_broken_reload else failing)
             if (error := self.world.probe(self, files)) and not self._is_forced(name, error.targets):
                 turn = None if records.status.waits_for else (yield from self._acquire(name, 0, claims=False))
                 return turn or error
@@ -357,7 +357,7 @@ class Host:
                 return PassOutcome(WRITTEN, snapshot.revision)
             yield
         disk.target = None
-        disk.old_files_fail = is_gated and self.world.is_outage(files)
+        disk.old_files_fail = self.has_broken_reload or (is_gated and self.world.is_outage(files))
         if disk.old_files_fail or (has(files, "bad") and not service and files["a"] not in self.world.mended):
             disk.current = disk.current and self._with_urgent_keys(step.resource, disk.current)
             disk.held = () if disk.old_files_fail else (files, content.keys)

@@ -131,6 +131,10 @@ class MemoryStore:
             kvs = [keys.get(key) for key in names[bisect_left(names, start) : bisect_left(names, end)]]
         else:
             kvs = [keys.get(start)]
+        if (
+            body.get("keys_only") and body.get("sort_target") != "VALUE"
+        ):  # Like etcd 3.7, it omits the leases.
+            kvs = [KeyValue(kv.key, b"", kv.create_revision, kv.mod_revision, kv.version) for kv in kvs if kv]
         return RangeResult(self.revision, tuple(filter(None, kvs)), False, 0, 1)
 
 

@@ -67,7 +67,14 @@ class Admission:
             else:
                 unexposed.append(member)
         candidates = self._choose_among_exposed(exposed) + self._choose_to_expose(unexposed)
+        if self._is_last and not all(map(self._lacks_files, self._tally.ready)):
+            # Their failure would keep the change from the hosts that work.
+            candidates = [member for member in candidates if not self._lacks_files(member)]
         return keeping_grant + candidates[:room]
+
+    def _lacks_files(self, member: str) -> bool:
+        """Whether the member is new, and has not been able to load the last good state."""
+        return not self._observed.statuses[member].applied and not self._is_first_rollout
 
     def _has_valid_grant(self, member: str) -> bool:
         """Whether a grant is out for this rollout and for the member's present ticket."""
@@ -110,7 +117,7 @@ class Admission:
         if self._must_exposed_go_first():
             return []
         if self._has_better_tester():
-            unexposed = [member for member in unexposed if not self._is_stopped(member)]
+            unexposed = [member for member in unexposed if not self._cannot_test(member)]
         preferred = [member for member in unexposed if member in self._preferred]
         others = [member for member in unexposed if member not in self._preferred]
         places_for_others = self.vacancies - len(preferred)
@@ -124,12 +131,12 @@ class Admission:
         tally = self._tally
         if self._is_last or self._is_first_rollout or tally.has_passed:
             return False
-        return not all(map(self._is_stopped, tally.unfinished))
+        return not all(map(self._cannot_test, tally.unfinished))
 
-    def _is_stopped(self, member: str) -> bool:
-        """Whether the member's service is down for a reason that no change repairs."""
+    def _cannot_test(self, member: str) -> bool:
+        """Whether the member's service is down for a reason that no change repairs, or has no files."""
         status = self._observed.statuses[member]
-        return status.is_down and not status.failing
+        return self._lacks_files(member) or (status.is_down and not status.failing)
 
     def _must_exposed_go_first(self) -> bool:
         """Whether nobody has baked the present version, and a busy exposed member has not begun with it."""
@@ -153,7 +160,7 @@ class Admission:
             status = self._observed.statuses[member]
             is_canary = record.host in self._observed.policy.canary
             ranks[member] = (
-                self._is_stopped(member),
+                self._cannot_test(member),
                 not is_canary,
                 not status.failing,
                 seen_in_zone[record.zone],

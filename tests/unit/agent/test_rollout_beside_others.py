@@ -1,0 +1,51 @@
+"""A rollout beside a program's leases, a broken new host, and a compaction."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from etcd_agent.model.settings import Report
+from etcd_fleet.operator.compacted import substitutes
+from etcd_fleet.operator.queries import read_group
+from etcd_fleet.operator.waiting import GroupObserver
+from tests.properties.fleet_host import PATHS
+from tests.unit.agent.test_rollout_rules import group, having
+
+
+def test_a_lease_that_expires_fails_no_wait(monkeypatch):
+    world = group(hosts=3, canaries=1)
+    world.client.put("/app/instance", "", world.client.lease(2).lease_id)
+    world.put("/app/a", "new")
+    clock = SimpleNamespace(
+        monotonic=lambda: world.now, time=lambda: world.now, sleep=lambda _: world.run(0.5)
+    )
+    monkeypatch.setattr("etcd_fleet.operator.waiting.time", clock)
+    assert GroupObserver(world.client, PATHS, Report().prefix).wait(limit_s=100)[1] == []
+
+
+@pytest.mark.parametrize("hosts", [2, 3, 5])
+@pytest.mark.parametrize("max_failures", [0, 1])
+def test_a_new_host_that_has_never_worked_keeps_no_change_from_the_others(hosts, max_failures):
+    world = group(hosts=hosts, canaries=1, max_concurrent=1, max_failures=max_failures)
+    world.join(has_layer=False)
+    world.hosts[-1].has_broken_reload = True
+    world.run(10)
+    for value in ("new", "next", "third"):
+        world.put("/app/a", value)
+        world.run(60)
+        assert len(set(having(world, value)) - {f"h{hosts}"}) == hosts
+        assert f"repair h{hosts}" in read_group(world.client, PATHS).resources["app"].progress.next
+    world.hosts[-1].has_broken_reload = False
+    world.hosts[-1].wake("app")  # as the scheduler does after a failed pass
+    world.run(100)
+    assert len(having(world, "third")) == hosts + 1
+
+
+def test_after_a_compaction_the_advice_names_only_the_key_at_fault():
+    world = group(hosts=3, canaries=1)
+    for key, kind in (("/app/a", "bad"), ("/app/b", "good")):
+        world.put(key, kind)
+        world.run(20)
+    world.compact()
+    (advice,) = substitutes(world.client, read_group(world.client, PATHS)).values()
+    assert "/app/a" in advice and "/app/b" not in advice
