@@ -249,10 +249,11 @@ def test_the_notices_of_third_party_code(computer: Computer) -> None:
     crates = computer.read("/usr/share/licenses/etcd-py/NOTICE-crates.txt")
     assert "Tokio Contributors" in crates and "Microsoft Corporation" in crates
     assert "preact" in computer.read("/usr/share/licenses/etcd-py/NOTICE-console.txt")
-    for package in PACKAGES.split():
+    assert "bundled(" not in computer.shell("rpm -q --provides etcd-pyctl")
+    for package in set(PACKAGES.split()) - {"etcd-pyctl"}:
         index = "".join(map(computer.read, computer.shell(f"rpm -qL {package} | grep NOTICE").split()))
         bundled = re.findall(r"bundled\(\w+\((.+)\)\) = (.+)", computer.shell(f"rpm -q --provides {package}"))
-        assert bundled or package == "etcd-pyctl"
+        assert bundled
         for name, version in bundled:
             assert f"{name} {version}:".replace("_", "-") in index.lower().replace("_", "-")
 

@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests import markdown
+from tests.etcd_programs import programs
 from tests.packages.booted.computer import Computer, Make
 from tests.packages.booted.network import Network
 from tests.waiting import SCENARIO_S, WAIT_S
@@ -329,7 +330,7 @@ def test_moving_from_etcd(computers: list[Computer]) -> None:
     """The machine of the removed member runs etcd, with a unit and a data directory as those of EL. The other
     three, which have their settings from the last test, import a copy of that directory."""
     old = computers[3]
-    program = shutil.which("etcd")
+    program = programs("etcd").get("3.4")
     assert program is not None, "etcd is missing; scripts/setup.sh names its package"
     shutil.copy(program, old.root / "usr/bin/etcd")
     old.write("/etc/systemd/system/etcd.service", ETCD_UNIT)
