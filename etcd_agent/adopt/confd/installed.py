@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import shlex
+import socket
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,6 +21,7 @@ from etcd_fleet.setup import host
 
 _USUAL_FILE = "/etc/confd/confd.toml"
 _PROGRAM = re.compile(r"confd(-[0-9v].*)?")
+_OF_HOST = re.compile(r"[\w./:-]*%H[\w./:-]*")
 _PATHS = ("confdir", "client_cakeys", "client_cert", "client_key")
 
 
@@ -73,6 +75,16 @@ def _unit_of(pid: int) -> str:
     return found[1] if found and is_own else ""
 
 
+def host_assignments(unit: str) -> dict[str, str]:
+    """Return the variables that the unit derives from the host's name, as the unit writes them."""
+    with contextlib.suppress(OSError, ValueError):
+        if unit and (fragment := host.unit_property(unit, "FragmentPath")):
+            lines = unit_files.settings_at_next_start(unit.removesuffix(".service"), fragment, (), {})
+            written = _assignments(shlex.split(" ".join(unit_files.values_of(lines, "Environment"))))
+            return {name: value for name, value in written.items() if _OF_HOST.fullmatch(value)}
+    return {}
+
+
 def _of_unit() -> Iterator[Confd]:
     """Yield the confd that confd.service would start, if there is such a unit."""
     fragment = host.unit_property("confd", "FragmentPath") if os.path.isdir("/run/systemd/system") else ""
@@ -82,6 +94,7 @@ def _of_unit() -> Iterator[Confd]:
         lines = unit_files.settings_at_next_start("confd", fragment, (), {})
         paths = (Path(each.lstrip("-")) for each in unit_files.values_of(lines, "EnvironmentFile"))
         environment = _assignments(shlex.split(" ".join(unit_files.values_of(lines, "Environment"))))
+        environment = {name: value.replace("%H", socket.gethostname()) for name, value in environment.items()}
         for path in filter(Path.exists, paths):
             for name, value in re.findall(r"(?m)^\s*(\w+)=(.*)", path.read_text()):
                 environment[name] = " ".join(shlex.split(value))

@@ -150,4 +150,7 @@ def _converted(
         for name, value in confd.environment.items()
         if name in named and not _OF_SYSTEMD.fullmatch(name)
     }
-    return Proposal(place, text, conversion.files, password, variables, conversion.notes)
+    notes = list(conversion.notes)
+    if variables:
+        notes.append(f"the agent gets these variables of this host's confd: {', '.join(sorted(variables))}")
+    return Proposal(place, text, conversion.files, password, variables, notes)

@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import time
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
@@ -14,7 +15,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from etcd_agent.adopt import sandbox_check, settings_files
-from etcd_agent.adopt.confd.installed import Confd
+from etcd_agent.adopt.confd.installed import Confd, host_assignments
 from etcd_agent.adopt.confd.proposal import Proposal, private_path
 from etcd_agent.adopt.draft import Draft
 from etcd_agent.adopt.place import AgentPlace
@@ -70,7 +71,10 @@ def files_of(proposal: Proposal, confd: Confd) -> dict[str, str]:
     if proposal.password:
         texts[str(private_path(place, "password"))] = f"{proposal.password}\n"
     if proposal.variables:
-        escaped = {name: re.sub(r'["\\$`]', r"\\\g<0>", value) for name, value in proposal.variables.items()}
+        of_host = _host_variables(proposal, confd)
+        lines += (f"Environment={name}={value}" for name, value in of_host.items())
+        fixed = {name: value for name, value in proposal.variables.items() if name not in of_host}
+        escaped = {name: re.sub(r'["\\$`]', r"\\\g<0>", value) for name, value in fixed.items()}
         path = str(private_path(place, "environment"))
         texts[path] = "".join(f'{name}="{value}"\n' for name, value in escaped.items())
         lines.append(f"EnvironmentFile={path}")
@@ -81,6 +85,19 @@ def files_of(proposal: Proposal, confd: Confd) -> dict[str, str]:
         path = f"/etc/systemd/system/{confd.unit}.d/zz-etcd-py-agent.conf"
         texts[path] = _KEEP_STOPPED.format(command=place.command, record=Record.path(place))
     return texts
+
+
+def _host_variables(proposal: Proposal, confd: Confd) -> dict[str, str]:
+    """Return the variables that keep their ``%H``, so that a copy of the files fits another host.
+
+    A reload command gets its variables from the file, which knows no specifiers.
+    """
+    resources = "\n".join(text for name, text in proposal.files.items() if name.startswith("conf.d/"))
+    return {
+        name: value
+        for name, value in host_assignments(confd.unit).items()
+        if proposal.variables.get(name) == value.replace("%H", socket.gethostname()) and name not in resources
+    }
 
 
 def write(proposal: Proposal, confd: Confd, texts: Mapping[str, str]) -> None:

@@ -82,8 +82,12 @@ def start_confd(computer, login):
     backends = (f"server {{ listen {port}; return {answer}; }}\n" for port, answer in ANSWERS.items())
     computer.write("/etc/nginx/conf.d/backends.conf", "".join(backends))
     for name, (dest, reload, text) in SERVICES.items():
-        computer.write(dest, "# zone a\n" + text.replace("SERVER", "127.0.0.1:8001"))
-        template = '# {{getenv "ZONE"}}\n' + text.replace("SERVER", f'{{{{getv "/{name}/server"}}}}')
+        computer.write(
+            dest, f"# zone a {computer.shell('hostname')}" + text.replace("SERVER", "127.0.0.1:8001")
+        )
+        template = '# {{getenv "ZONE"}} {{getenv "NODE"}}\n' + text.replace(
+            "SERVER", f'{{{{getv "/{name}/server"}}}}'
+        )
         computer.write(f"/etc/confd/templates/{name}.tmpl", template)
         computer.write(
             f"/etc/confd/conf.d/{name}.toml",
@@ -96,7 +100,7 @@ def start_confd(computer, login):
     computer.write("/etc/default/confd", f'OPTIONS="{LOGINS[login]}"\nZONE="zone a"\n')
     computer.write(
         "/etc/systemd/system/confd.service",
-        "[Service]\nEnvironmentFile=/etc/default/confd\n"
+        "[Service]\nEnvironment=NODE=%H\nEnvironmentFile=/etc/default/confd\n"
         f"ExecStart=/usr/local/bin/confd -watch -node {URL} $OPTIONS\n",
     )
     computer.shell("systemctl restart nginx confd")
@@ -146,6 +150,12 @@ def test_mistakes_reach_no_host_and_an_undo_outlasts_a_compaction(deployment, na
     deployment.succeed(f"etcdctl compact {revision}; etcd-pyctl rollout undo web --keys --yes")
     deployment.await_answer(name, "blue")
     deployment.succeed("etcd-pyctl rollout status web --wait")
+
+
+def test_a_copy_of_the_settings_would_not_carry_the_name_of_the_host(deployment):
+    m1 = deployment.site["m1"]
+    assert "NODE" not in m1.read("/etc/etcd-py-agent/agent.login/environment")
+    assert "Environment=NODE=%H" in m1.shell("systemctl cat etcd-py-agent")
 
 
 def test_a_host_goes_back_to_confd_and_is_adopted_from_its_stopped_unit(deployment):
