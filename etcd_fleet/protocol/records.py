@@ -234,6 +234,8 @@ class HostStatus(SparseRecord):
     """The first writes that it has last rolled back after their bake time. A deletion has the revision 0."""
     crash: str = field(default="", kw_only=True)
     """The error of that rollback."""
+    refused_write: int = field(default=0, kw_only=True)
+    """The revision without which the refused version passes a dry run; 0 if that is not known."""
 
     # Its parts
     patterns: tuple[PartPattern, ...] = field(default=(), kw_only=True)

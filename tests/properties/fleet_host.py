@@ -102,6 +102,7 @@ class Host:
         self.disks = {each: Disk() for each in world.resources}
         self.clock_offset_s, self.joined_at = 0, world.now
         self.is_service_running, self.has_broken_reload = True, False
+        self.has_broken_check = False
         self.keys = ("/app", "/services")
         self.member = None
         self.configure(urgent)
@@ -336,7 +337,7 @@ class Host:
             return PassOutcome(HELD, snapshot.revision, error="unhealthy")
         if is_gated and disk.old_files_fail and self.world.is_outage(disk.files):
             return PassOutcome(HELD, snapshot.revision, error="unhealthy", verdict=Verdict.SUSPECT)
-        if has(files, "invalid"):
+        if has(files, "invalid") or self.has_broken_check:
             return CheckError("invalid")
         records, failing = self.member.tracked[name].records, self.world.failing(disk.files)
         if step.kind is ApplyKind.CHANGE:

@@ -1,4 +1,4 @@
-"""Dry runs of single parts: which part is refused, and whether a held part passes by now."""
+"""Dry runs of single parts and writes: which is refused, and whether a held part passes by now."""
 
 from __future__ import annotations
 
@@ -15,10 +15,12 @@ from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.outcomes import is_refusal
 from etcd_fleet.protocol.codes import ApplyKind, State
 from etcd_fleet.protocol.parts import with_linked_parts
-from etcd_fleet.protocol.records import HeldPart
+from etcd_fleet.protocol.records import Change, HeldPart
 
 _MOST_PARTS = 20
 """If more parts have changed, all are blamed. The tests of the held parts then release the good parts."""
+_MOST_WRITES = 5
+"""Each write costs a dry run, which delays the report of the refusal."""
 _RETEST_S = 30.0
 """A rendering or a check can depend on the host, such as on a file that is still to be deployed."""
 
@@ -48,6 +50,17 @@ class PartTester:
                         accepted = candidate
                         del errors[part]
         return tuple(stopped_by(result, part, present) for part, result in errors.items())
+
+    def refused_write(
+        self, writes: Sequence[Change], good: HostVersion
+    ) -> Generator[ApplyStep, PassResult, int]:
+        """Return the revision of the newest write without which the present version passes, or 0."""
+        if 1 < len(writes) <= _MOST_WRITES:
+            for write in reversed(writes):
+                candidate = self._versions.present.with_keys_of(good.entries, write.keys)
+                if not isinstance((yield self._step(candidate, probes=False)), AgentError):
+                    return write.revision
+        return 0
 
     def test_held(self, names: Collection[str]) -> Generator[ApplyStep, PassResult, None]:
         """Test the held parts of these names that are due, and note each part that passes as released."""

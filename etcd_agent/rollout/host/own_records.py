@@ -301,6 +301,7 @@ class OwnRecords:
             failing=None,
             repaired=(),
             blamed=(),
+            refused_write=0,
         )
         self.withdraw_request(new_ticket=self.attempt is None)
 
@@ -403,6 +404,10 @@ class OwnRecords:
         """Say which stopped parts have a last good target that accepts no connection."""
         if set(names) != set(self.status.dead_parts):
             self.status = replace(self.status, dead_parts=tuple(sorted(names)))
+
+    def note_refused_write(self, revision: int) -> None:
+        """Name the write that causes the refusal of the present version."""
+        self.status = replace(self.status, refused_write=revision)
 
     def note_blamed(self, parts: tuple[HeldPart, ...]) -> None:
         """Say for which parts the host refuses the present version."""

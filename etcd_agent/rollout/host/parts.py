@@ -52,6 +52,15 @@ class HostParts:
             return status.blamed  # The version is the same, so the dry runs would be too.
         return (yield from self._tester.refused(changed_parts(good, present, status.patterns), result, good))
 
+    def refused_write(self, result: PassResult, kind: ApplyKind) -> Generator[ApplyStep, PassResult, int]:
+        """Return the revision for which a resource without parts is refused; 0 if that is not known."""
+        status, good = self._records.status, self._versions.good
+        if status.patterns or good is None or kind is not ApplyKind.CHANGE or not is_refusal(result):
+            return 0
+        if status.state == HostState.REFUSED:
+            return status.refused_write  # The version is the same, so the dry runs would be too.
+        return (yield from self._tester.refused_write(status.changes, good))
+
     def end_pass(self, result: PassResult, before: HostStatus) -> Steps:
         """Test the held parts that are due, and return the result with all held parts.
 

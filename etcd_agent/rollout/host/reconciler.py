@@ -266,6 +266,7 @@ class Reconciler:
             yield from self._apply_plan(self._plan_urgent_keys())
         if not has_kind(result, WRITTEN) and records.attempt is None:
             blamed = yield from self.parts.blamed_for(result, kind)
+            records.note_refused_write((yield from self.parts.refused_write(result, kind)))
             records.conclude(self._versions.named, kind, result)
             records.note_blamed(blamed if records.status.error else ())
             self.is_at_base = kind is ApplyKind.CHANGE and records.status.state != HostState.DONE

@@ -49,3 +49,25 @@ def test_after_a_compaction_the_advice_names_only_the_key_at_fault():
     world.compact()
     (advice,) = substitutes(world.client, read_group(world.client, PATHS)).values()
     assert "/app/a" in advice and "/app/b" not in advice
+
+
+def test_the_failing_check_of_a_new_host_is_no_reason_for_an_undo():
+    world = group(hosts=2, canaries=1)
+    world.join(has_layer=False)
+    world.hosts[-1].has_broken_check = True
+    world.run(10)
+    world.put("/hosts/h2/app/a", "own")
+    world.run(60)
+    assert "repair h2" in read_group(world.client, PATHS).resources["app"].progress.next
+
+
+@pytest.mark.parametrize("kinds", [("good", "invalid"), ("invalid", "good")])
+def test_the_advice_spares_a_good_change_that_came_together_with_a_refused_change(kinds):
+    world = group(hosts=3, canaries=1)
+    for key, kind in zip(("/app/a", "/app/b"), kinds, strict=True):
+        revision = world.client.put(key, world.unique(kind)).revision
+        world.changed()
+        if kind == "invalid":
+            expected = f"etcd-pyctl revert --change {revision} --yes"
+    world.run(20)
+    assert read_group(world.client, PATHS).resources["app"].progress.next == expected

@@ -16,11 +16,15 @@ def refine(decision: Decision) -> None:
     progress, undo = decision.progress, decision.command("undo")
     if progress.overtaken or (progress.is_running and progress.blamed):
         return  # The suspects go with the blamed parts.
+    if progress.next.startswith(undo) and _fails_only_on_new_hosts(decision):
+        advice = f"repair {progress.failed[0]}, where no files have worked yet; see its agent's journal"
+        decision.progress = replace(progress, next=advice, suspects=())
+        return
     if not progress.next.startswith(undo) or not progress.keys or not progress.cause:
         decision.progress = replace(progress, suspects=()) if progress.suspects else progress
         return
     is_by_person = decision.stored.undo is not None and decision.stored.undo.by != "on_failure"
-    suspects = () if is_by_person or progress.templates else _suspects(progress)
+    suspects = () if is_by_person or progress.templates else _suspects(progress, _refused_writes(decision))
     old_value_fails = progress.old_value_fails or any(part.is_old_target_dead for part in progress.blamed)
     if not is_by_person and (earlier := late_failures.still_in_doubt(decision)):
         advice = f"wait, and look again: if the crashes go on, their cause is rollout #{earlier}"
@@ -34,15 +38,40 @@ def refine(decision: Decision) -> None:
     decision.progress = replace(progress, next=advice, suspects=suspects)
 
 
-def _suspects(progress: Progress) -> tuple[int, ...]:
+def _fails_only_on_new_hosts(decision: Decision) -> bool:
+    """Whether all hosts that fail have not been able to load the last good state either."""
+    observed, progress = decision.observed, decision.progress
+    if (
+        not progress.failed
+        or progress.is_undone
+        or decision.blaming_failures
+        or not decision.stored.last_good
+    ):
+        return False
+    without_files = {
+        observed.host_of(member) for member, each in observed.statuses.items() if not each.applied
+    }
+    return without_files.issuperset(progress.failed)
+
+
+def _refused_writes(decision: Decision) -> set[int]:
+    return {status.refused_write for status in decision.observed.statuses.values() if status.error} - {0}
+
+
+def _suspects(progress: Progress, refused: set[int]) -> tuple[int, ...]:
     """Return the revisions at fault, if the rollout has other changes too.
 
-    Those are the writes to keys that have stopped a rollout before, or else those that no host has baked.
+    Those are the writes that hosts have found to be ``refused``, or else those to keys that have stopped a
+    rollout before, or else those that no host has baked.
     """
     changes = [change for change in progress.changes if not set(change.keys).isdisjoint(progress.keys)]
     last_writes = {key: change.revision for change in changes for key in change.keys}
     in_force = set(last_writes.values())
-    at_fault = in_force.intersection(progress.stopped_changes) or in_force.difference(progress.passed_changes)
+    at_fault = (
+        in_force & refused
+        or in_force.intersection(progress.stopped_changes)
+        or in_force.difference(progress.passed_changes)
+    )
     keys = {key for key, revision in last_writes.items() if revision in at_fault}
     writes = {change.revision for change in changes if not keys.isdisjoint(change.keys)}
     writes = at_fault | writes.difference(progress.passed_changes)

@@ -140,7 +140,7 @@ def stop_failed_rollout(decision: Decision, tally: Tally) -> None:
         text += f", where the service {_FAILS_ANYWAY}"
     decision.wait_notice = WaitNotice(WaitReason.HALTED, text)
     decision.set_phase(
-        RolloutPhase.HALTED, Reason.ROLLED_BACK, f"{text}: {cause.error}", advice=_advice(decision)
+        RolloutPhase.HALTED, Reason.ROLLED_BACK, f"{text}: {cause.error}", advice=decision.command("undo")
     )
 
 
@@ -157,21 +157,9 @@ def await_service(decision: Decision) -> bool:
     decision.wait_notice = WaitNotice(WaitReason.BLOCKED, f"blocked: {text}")
     hosts = sorted(each.host for each in failing)
     decision.set_phase(
-        RolloutPhase.BLOCKED, Reason.SERVICE_FAILS, text, advice=_advice(decision), waiting=hosts
+        RolloutPhase.BLOCKED, Reason.SERVICE_FAILS, text, advice=decision.command("undo"), waiting=hosts
     )
     return True
-
-
-def _advice(decision: Decision) -> str:
-    """Advise an undo, unless the failing hosts are new, and could not load the last good state either."""
-    observed = decision.observed
-    without_files = {
-        observed.host_of(member) for member, each in observed.statuses.items() if not each.applied
-    }
-    are_new = bool(decision.failures) and without_files.issuperset(decision.failures)
-    if are_new and decision.stored.last_good and not decision.blaming_failures:
-        return f"repair {min(decision.failures)}, where no files have worked yet; see its agent's journal"
-    return decision.command("undo")
 
 
 def obey_halt(decision: Decision, halt: Halt) -> None:
