@@ -15,7 +15,7 @@ import pytest
 from etcd_ctl.v2 import users as users_v2
 from tests.ctl import run_ctl
 from tests.limits import CTL_V2_FLAGS, expiring
-from tests.servers import EtcdPy, Server, start_server
+from tests.servers import EtcdPy, Server, etcdctl_path, start_server
 from tests.waiting import WAIT_S
 
 SESSION = """
@@ -143,7 +143,7 @@ def without_times(text: str) -> str:
 
 
 def test_the_output_is_that_of_etcdctl(server: Server, tmp_path: Path) -> None:
-    program = shutil.which("etcdctl")
+    program = etcdctl_path()
     if program is None:
         pytest.skip("etcdctl is not installed")
     environment = {**os.environ, "ETCDCTL_API": "2", "ETCDCTL_ENDPOINTS": server.url}
@@ -168,7 +168,7 @@ def without_names(text: str, server: Server) -> list[str]:
 
 def test_the_commands_on_members_are_those_of_etcdctl(tmp_path: Path) -> None:
     """The last one leaves a cluster without a quorum."""
-    program = shutil.which("etcdctl")
+    program = etcdctl_path()
     if program is None:
         pytest.skip("etcdctl is not installed")
     for folder in ("one", "two"):
@@ -188,7 +188,7 @@ def test_the_commands_on_members_are_those_of_etcdctl(tmp_path: Path) -> None:
 
 
 def test_the_commands_on_users_are_those_of_etcdctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    program, flags = shutil.which("etcdctl"), ["--bcrypt-cost=4"]
+    program, flags = etcdctl_path(), ["--bcrypt-cost=4"]
     if program is None:
         pytest.skip("etcdctl is not installed")
     with EtcdPy(tmp_path, name="one", flags=flags) as one, EtcdPy(tmp_path, name="two", flags=flags) as two:
