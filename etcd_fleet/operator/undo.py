@@ -106,8 +106,9 @@ def _repeats_keys(rollout: Progress, history: Sequence[Progress]) -> bool:
         if each.resource == rollout.resource and each.number < rollout.number and each.is_open_or_completed
     ][-2:]
     goes_well = (rollout.is_running or not rollout.is_open) and not rollout.is_undone
-    is_busy = rollout.is_pinned or any(each.is_pinned for each in earlier)
-    if not (is_busy and goes_well and rollout.keys and earlier) or rollout.templates:
+    # A person's burst of writes pins a rollout too, but not three in a row.
+    is_busy = len(earlier) == 2 and all(each.is_pinned for each in (*earlier, rollout))
+    if not (is_busy and goes_well and rollout.keys) or rollout.templates:
         return False
     return all(set(rollout.keys) <= set(each.keys) for each in earlier)
 

@@ -7,6 +7,7 @@ import pytest
 from etcd_agent.model.settings import Report
 from etcd_fleet.operator.compacted import substitutes
 from etcd_fleet.operator.queries import read_group
+from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.operator.waiting import GroupObserver
 from tests.properties.fleet_host import PATHS
 from tests.unit.agent.test_rollout_rules import group, having
@@ -71,3 +72,23 @@ def test_the_advice_spares_a_good_change_that_came_together_with_a_refused_chang
             expected = f"etcd-pyctl revert --change {revision} --yes"
     world.run(20)
     assert read_group(world.client, PATHS).resources["app"].progress.next == expected
+
+
+@pytest.mark.parametrize("pause_s", [1, 100])
+def test_an_undo_after_a_burst_of_writes_takes_back_only_the_later_change(pause_s):
+    world = group(hosts=3, canaries=1, bake_s=10.0)
+
+    def latest():
+        return read_group(world.client, PATHS).resources["app"].progress
+
+    for key in ("/app/b", "/app/a"):
+        world.put(key, "burst")
+        world.run(4)
+    for _ in range(100):
+        world.run(1 if latest().is_open else 0)
+    burst = latest()
+    assert burst.is_pinned and not burst.is_open
+    world.run(pause_s)
+    world.put("/app/a", "mistake")
+    world.run(4)
+    assert plan_undo(read_group(world.client, PATHS)) == {"app": burst.number}
