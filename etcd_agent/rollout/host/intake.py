@@ -85,9 +85,8 @@ class Intake:
         if not up_to or newest.revision <= max(up_to, named.revision) or newest.template != named.template:
             return False
         written = self._deferred = differing_keys(named.staged, newest.staged)
-        if (
-            phase != RolloutPhase.IN_PROGRESS
-        ):  # What a lagging host has missed of the rollout is no correction.
+        if phase != RolloutPhase.IN_PROGRESS:
+            # What a lagging host has missed of the rollout is no correction.
             staged = newest.staged
             missed = {key for key in written if key in staged and staged[key].mod_revision <= up_to}
             written, carried = [key for key in written if key not in missed], missed.union(carried)

@@ -7,8 +7,11 @@ from dataclasses import replace
 from etcd_agent.rollout.coordinator.rules import late_failures
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_fleet.protocol.advice import revert, write_anew
+from etcd_fleet.protocol.codes import Reason
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES
+
+_OF_FAILING_HOSTS = (Reason.HOST_REFUSES, Reason.SERVICE_FAILS, Reason.ROLLED_BACK, Reason.UNTESTED)
 
 
 def refine(decision: Decision) -> None:
@@ -43,7 +46,7 @@ def _fails_only_on_new_hosts(decision: Decision) -> bool:
     observed, progress = decision.observed, decision.progress
     if (
         not progress.failed
-        or progress.is_undone
+        or progress.reason_code not in _OF_FAILING_HOSTS
         or decision.blaming_failures
         or not decision.stored.last_good
     ):
