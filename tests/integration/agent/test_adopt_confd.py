@@ -23,6 +23,7 @@ from tests.unit.agent.support import write_tree
 from tests.waiting import WAIT_S, wait_until
 
 KEY = "/prod/shop/server"
+WRITE_EVERY_S = 2
 
 
 class Host:
@@ -119,7 +120,7 @@ def test_hosts_move_and_go_back_while_a_program_keeps_writing(web, store_url):
         for number in range(int(WAIT_S)):
             web.client.put("/prod/n", str(number))
             (web.folder / "second.txt").write_text(f"{number}.")  # as confd
-            if stop.wait(2):
+            if stop.wait(WRITE_EVERY_S):
                 return
 
     second = Host(web, store_url, name="second")

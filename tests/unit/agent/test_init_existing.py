@@ -62,7 +62,7 @@ class Host:
         """Apply a password, without a database to try it on."""
         path = self.folder / "etc/conf.d/database.toml"
         text = path.read_text()
-        path.write_text(text.replace("\n[probe]\n", "\n"))
+        path.write_text(text.replace("\n[probe]\n", "\n").replace("\ncompare = true\n", "\n"))
         config = agent_file.load(f"{self.folder}/etc/agent.toml")
         path.write_text(text)
         keys = snapshot_with(NO_KEYS, {"/app/databases/main": DSN.format(password).encode()})
@@ -103,7 +103,9 @@ def test_a_script_can_repeat_the_init_of_an_earlier_release(host: Host) -> None:
     assert host.init("database", target, "--no-plan")[0] == 0
     path = host.folder / "etc/conf.d/database.toml"
     lines = (
-        line for line in path.read_text().splitlines(keepends=True) if not line.startswith(("#", "[probe]"))
+        line
+        for line in path.read_text().splitlines(keepends=True)
+        if not line.startswith(("#", "[probe]", "compare"))
     )
     path.write_text(earlier := "".join(lines))
     host.file("shop.env", "DATABASE_URL=a\n")

@@ -11,6 +11,7 @@ from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.operator.waiting import GroupObserver
 from tests.properties.fleet_host import PATHS
 from tests.unit.agent.test_rollout_rules import group, having
+from tests.waiting import WAIT_S
 
 
 def test_a_lease_that_expires_fails_no_wait(monkeypatch):
@@ -21,7 +22,7 @@ def test_a_lease_that_expires_fails_no_wait(monkeypatch):
         monotonic=lambda: world.now, time=lambda: world.now, sleep=lambda _: world.run(0.5)
     )
     monkeypatch.setattr("etcd_fleet.operator.waiting.time", clock)
-    assert GroupObserver(world.client, PATHS, Report().prefix).wait(limit_s=100)[1] == []
+    assert GroupObserver(world.client, PATHS, Report().prefix).wait(limit_s=WAIT_S)[1] == []
 
 
 @pytest.mark.parametrize("hosts", [2, 3, 5])
