@@ -3,6 +3,7 @@
     <prefix>/request/<id>         {key, value}, both in base64; written by the console, with a lease
                                   or {changes: [{key, value}]}, where a value of null is a deletion
                                   or {proposal, number}: the key of a proposal in base64, and its number
+                                  each may have {prefix, exclude}: the keys whose values are to be masked
     <prefix>/group/<group>/<id>   the same, for the hosts of one group, with only the keys that they read
     <prefix>/answer/<host>/<id>   {resources: [{name, diff, error}]}, with a lease of ``ANSWER_TTL_S``
 
@@ -17,6 +18,7 @@ import json
 import logging
 import random
 import shlex
+import stat
 import threading
 from base64 import b64decode
 from collections import defaultdict
@@ -27,6 +29,7 @@ from typing import Any
 from etcd_agent.apply.applier import GroupHolds, ResourceApplier
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.apply.service.probe_memory import ProbeMemory
+from etcd_agent.masking.redact import Secrets
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, grant_command, read_resource
@@ -35,7 +38,8 @@ from etcd_agent.store.public_errors import SENSITIVE
 from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing, PermissionDenied
 from etcd_client._tools.proposal_format import Proposal, decode, folder_of, stored_prefix
 from etcd_client.internal_keys import PROPOSALS
-from etcd_fleet.protocol.codec import parse_object
+from etcd_fleet.protocol.codec import load, parse_object
+from etcd_fleet.protocol.exclusion import Exclusion
 from etcd_fleet.protocol.paths import host_key, plan_requests
 from etcd_fleet.protocol.records import MAX_ERROR
 from etcd_fleet.protocol.subtrees import overlap
@@ -92,9 +96,37 @@ def change_of(proposal: Proposal) -> Change:
     return Change(values, [key_text(change.key) for change in proposal.changes if change.value is None])
 
 
-def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
+def undeclared_secrets(preview: Preview, change: Change, exclusion: Exclusion) -> Secrets | None:
+    """Return the stored values that may be secrets, and that the change leaves alone. None without any.
+
+    These are the excluded keys; and all other keys, if not every user of the host may read a changed file.
+    """
+    entries = preview.snapshot.entries if preview.snapshot else {}
+    actions = preview.plan.actions if preview.plan else ()
+    files = [file for action in actions for file in (action.before, action.after) if file]
+    is_private = any(not file.mode & stat.S_IROTH for file in files)
+    hidden = {key for key in entries.keys() - change.keys if is_private or exclusion.covers(key)}
+    if not hidden:
+        return None
+    # Pieces of a hidden address would otherwise mask the similar address that the change is about.
+    shown = [*change.values.values(), *(entries[key].value for key in entries.keys() - hidden)]
+    return Secrets(
+        lambda: (entries[key].value for key in hidden),
+        lambda: (*entries, *(action.dest for action in actions), *map(key_text, shown)),
+    )
+
+
+def _masked_diff(text: str, secrets: Secrets) -> str:
+    """Mask each line of a diff, except for its sign and the numbers of lines."""
+    return "\n".join(
+        line if line.startswith(("@", "#", "\\")) else line[:1] + secrets.masked(line[1:])
+        for line in text.split("\n")
+    )
+
+
+def document_of(preview: Preview, *, has_secrets: bool, undeclared: Secrets | None = None) -> dict[str, Any]:
     """Return one resource's part of an answer: its diff and its error, cut short and without secrets."""
-    plan, error = preview.plan, str(preview.error or preview.held)[:MAX_ERROR]
+    plan, error = preview.plan, str(preview.error or preview.held)
     if plan is None:
         text = ""
     elif has_secrets:
@@ -103,8 +135,12 @@ def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
         )
     else:
         text = preview.diff(plan)
-    if len(text) > MAX_DIFF:
-        text = f"{text[:MAX_DIFF]}\n# {len(text) - MAX_DIFF} more characters are not shown\n"
+    omitted = len(text) - MAX_DIFF
+    text, error = text[:MAX_DIFF], error[:MAX_ERROR]
+    if undeclared:
+        text, error = _masked_diff(text, undeclared), undeclared.masked(error)
+    if omitted > 0:
+        text += f"\n# {omitted} more characters are not shown\n"
     return {
         "name": preview.resource.name,
         "diff": text,
@@ -183,16 +219,17 @@ class PlanResponder:
         # The request may have been withdrawn while earlier ones were answered.
         if client.get(request.key) is None:
             return
+        exclusion = load(Exclusion, request.value)
         if named := parse_proposal_request(request.value):
-            documents = self._plan_proposal(*named)
+            documents = self._plan_proposal(*named, exclusion)
         else:
-            documents = self._plan(parse_request(request.value) or Change())
+            documents = self._plan(parse_request(request.value) or Change(), exclusion)
         if documents:
             key = answers_prefix(config).encode() + request.key.removeprefix(requests_prefix(config).encode())
             answer = json.dumps({"resources": documents}, separators=(",", ":"))
             client.put(key, answer, lease=client.lease(ANSWER_TTL_S).lease_id)
 
-    def _plan_proposal(self, key: bytes, number: int) -> list[dict[str, Any]]:
+    def _plan_proposal(self, key: bytes, number: int, exclusion: Exclusion) -> list[dict[str, Any]]:
         """Plan a proposal if it is still the one that was asked about, or say that it may not be read."""
         try:
             found = self._store.client.get(key)
@@ -207,9 +244,11 @@ class PlanResponder:
                 for resource in self._config.resources
                 if any(overlap(top, root) for root in resource.ranges)
             ][:MAX_RESOURCES]
-        return self._plan(change_of(decode(found))) if found and found.mod_revision == number else []
+        return (
+            self._plan(change_of(decode(found)), exclusion) if found and found.mod_revision == number else []
+        )
 
-    def _plan(self, change: Change) -> list[dict[str, Any]]:
+    def _plan(self, change: Change, exclusion: Exclusion) -> list[dict[str, Any]]:
         """Return the answer of each resource that reads a key of the change."""
         config = self._config
         resources = {resource.name: resource for key in change.keys for resource in readers(config, key)}
@@ -219,20 +258,25 @@ class PlanResponder:
         applier = self._new_applier()
         read = partial(read_resource, self._store, config.schema_prefix)
         try:
-            return [
-                document_of(
-                    preview_of(
-                        applier,
-                        resource,
-                        read,
-                        change,
-                        declared=declared,
-                        through_store=self._probes[resource.name],
-                        group_holds=self._group_holds,
-                    ),
-                    has_secrets=applier.has_secrets(resource),
+            previews = (
+                preview_of(
+                    applier,
+                    resource,
+                    read,
+                    change,
+                    declared=declared,
+                    through_store=self._probes[resource.name],
+                    group_holds=self._group_holds,
                 )
                 for resource in list(resources.values())[:MAX_RESOURCES]
+            )
+            return [
+                document_of(
+                    preview,
+                    has_secrets=applier.has_secrets(preview.resource),
+                    undeclared=undeclared_secrets(preview, change, exclusion),
+                )
+                for preview in previews
             ]
         finally:
             applier.stop()

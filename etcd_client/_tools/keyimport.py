@@ -56,6 +56,7 @@ def whole_keys(
     None to find that out. folders: by file, what stands between the prefix and its relative keys.
     """
     found: dict[bytes, bytes] = {}
+    sources: dict[bytes, str] = {}
     for file, keys in files.items():
         # `export` cuts the prefix from the names of variables, and from no other keys.
         is_relative = kind == "relative" or form_of(file) == "env"
@@ -71,8 +72,8 @@ def whole_keys(
             if not name:
                 raise InputError(f"{file}: a key is empty")
             if name in found:
-                raise InputError(f"{file}: {printable(key)} is in another file, too")
-            found[name] = value
+                raise InputError(f"{file}: {printable(key)} is in another file, too: {sources[name]}")
+            found[name], sources[name] = value, file
     return found
 
 

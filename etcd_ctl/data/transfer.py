@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
 
@@ -19,7 +18,7 @@ from etcd_client._tools.keyimport import Lookup, form_of, keys_of, whole_keys
 from etcd_client.changeset import KeyChange, plan, stored
 from etcd_client.client import Client
 from etcd_client.errors import InputError, PermissionDenied
-from etcd_client.types import KeyValue, to_bytes
+from etcd_client.types import KeyValue
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
@@ -37,6 +36,8 @@ from etcd_ctl.formats import write
 from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import AT, chosen
+from etcd_fleet.protocol.entries import key_text
+from etcd_fleet.protocol.exclusion import Exclusion
 
 _NAMED = 10
 _MOST_GUESSED_BYTES = 1 << 20
@@ -230,7 +231,12 @@ def apply(
         is_flat = not nested or (source != path and form_of(source.name) == "env")
         files[str(source)] = read(source) if is_flat else _read_nested(source, quotes, profiles, warn)
     folders = {str(source): listing.key_folder(source.parent) for source in listing.files if prefix}
-    is_excluded = partial(_is_excluded, list(map(to_bytes, excluded)), selection.prefix)
+    exclusion = Exclusion(key_text(selection.prefix), tuple(excluded))
+    delivery = replace(delivery, exclusion=exclusion if excluded else None)
+
+    def is_excluded(key: bytes) -> bool:
+        return exclusion.covers(key_text(key))
+
     as_json = dry_run and settings.write_out == "json"
     if prune and not any(files.values()):
         text = f"{path}: has no keys, so --prune would delete all keys below {prefix}"
@@ -307,16 +313,6 @@ def apply(
         )
     if exit_code:
         raise click.exceptions.Exit(DIFFERENT)
-
-
-def _is_excluded(patterns: Sequence[bytes], prefix: bytes, key: bytes) -> bool:
-    """Whether a pattern names the key or a folder above the key, with the prefix or without."""
-    relative = key.removeprefix(prefix).removeprefix(b"/")
-    return any(
-        fnmatchcase(name + b"/", pattern.replace(b"[", b"[[]").rstrip(b"/") + b"/*")
-        for pattern in patterns
-        for name in (key, relative, b"/" + relative)
-    )
 
 
 def _unread_keys(listing: Listing, prefix: bytes, keys: set[bytes], *, recursive: bool) -> set[bytes]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from etcd_client._tools.proposal_format import Proposal
 from etcd_client.client import Client
@@ -12,19 +12,28 @@ from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import REJECTED, Failure
 from etcd_fleet.operator.errors import NotApplicable
-from etcd_fleet.operator.plans import ResourcePlan, ask_hosts
+from etcd_fleet.operator.plans import Answer, ResourcePlan, ask_hosts
+from etcd_fleet.operator.queries import read_hosts
 from etcd_fleet.operator.stored_keys import Values
+from etcd_fleet.protocol.codes import State
+from etcd_fleet.protocol.exclusion import Exclusion
 
 _SHOWN = 5
 
 
-def check_on_hosts(client: Client, agents_prefix: str, values: Values, proposal: Proposal | None) -> None:
+def check_on_hosts(
+    client: Client,
+    agents_prefix: str,
+    values: Values,
+    proposal: Proposal | None,
+    exclusion: Exclusion | None = None,
+) -> None:
     """Print the hosts' plans on standard error. Raises Failure if one refuses, or none answers."""
     # Only the proposal's readers learn its values from this request.
     request = {"proposal": base64_text(proposal.key), "number": proposal.number} if proposal else None
     try:
         with waiting("asking the hosts"):
-            answers, silent = ask_hosts(client, agents_prefix, values, request)
+            answers, silent = ask_hosts(client, agents_prefix, values, request, exclusion)
     except NotApplicable as error:
         raise Failure(str(error)) from error
     hosts_by_plan: dict[ResourcePlan, list[str]] = {}
@@ -46,8 +55,25 @@ def check_on_hosts(client: Client, agents_prefix: str, values: Values, proposal:
     for reason in reasons:
         echo(f"Warning: {reason}", err=True)
     if refusing := sorted({host for plan, hosts in hosts_by_plan.items() if plan.error for host in hosts}):
+        if failing := _failing_already(client, agents_prefix, answers):
+            echo(
+                f"Warning: failing without this change too: {_named(failing)}; see `etcd-pyctl fleet`",
+                err=True,
+            )
         raise Failure(f"the change is refused by {_named(refusing)}; nothing was written", REJECTED)
     echo(f"checked on {counted(len(answers), 'host')}", err=True)
+
+
+def _failing_already(client: Client, agents_prefix: str, answers: Mapping[str, Answer]) -> list[str]:
+    """Return the hosts on which a resource that refuses the change has failed with the stored keys."""
+    return [
+        host.name
+        for host in read_hosts(client, f"{agents_prefix}/status")
+        if any(
+            plan.error and host.resources.get(plan.name, {}).get("state") == State.FAILED
+            for plan in answers.get(host.name, Answer()).resources
+        )
+    ]
 
 
 def _named(hosts: Sequence[str]) -> str:

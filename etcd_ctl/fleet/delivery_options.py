@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from etcd_client.internal_keys import AGENTS
 from etcd_ctl.settings import Settings
+
+if TYPE_CHECKING:
+    from etcd_fleet.protocol.exclusion import Exclusion
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,3 +26,4 @@ class DeliveryOptions:
     require_all: bool = False
     files_before: dict[tuple[str, str], object] = field(default_factory=dict)
     """The hashes of the hosts' files before the write. `Delivery.before` fills it in."""
+    exclusion: Exclusion | None = None

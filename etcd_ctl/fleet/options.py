@@ -54,7 +54,7 @@ class Delivery(DeliveryOptions):
         if self.check:
             from etcd_ctl.fleet.check import check_on_hosts
 
-            check_on_hosts(client, self.agents_prefix, values, proposal)
+            check_on_hosts(client, self.agents_prefix, values, proposal, self.exclusion)
 
     def after(
         self, client: Client, changes: Iterable[KeyChange], revision: int = 0, *, is_proposal: bool = False

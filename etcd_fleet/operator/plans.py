@@ -7,7 +7,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import NamedTuple
 from urllib.parse import unquote
 
@@ -21,6 +21,7 @@ from etcd_fleet.operator.waiting import Patience
 from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.entries import key_text
+from etcd_fleet.protocol.exclusion import Exclusion
 from etcd_fleet.protocol.paths import plan_requests
 from etcd_fleet.protocol.reports import HostReports, keys_read
 
@@ -69,7 +70,11 @@ def request_for(values: Values) -> dict[str, object]:
 
 
 def ask_hosts(
-    client: Client, agents_prefix: str, values: Values, proposal: Mapping[str, object] | None = None
+    client: Client,
+    agents_prefix: str,
+    values: Values,
+    proposal: Mapping[str, object] | None = None,
+    exclusion: Exclusion | None = None,
 ) -> Plans:
     """Send the requests, and wait for each host that reports to read the keys and to answer requests.
 
@@ -84,6 +89,8 @@ def ask_hosts(
         folder: proposal or request_for({key: value for key, value in values.items() if key in audience.keys})
         for folder, audience in audiences.items()
     }
+    if exclusion:
+        requests = {folder: {**request, **asdict(exclusion)} for folder, request in requests.items()}
     answers: dict[str, Answer] = {}
     reasons: dict[str, str] = {}
     if requests:

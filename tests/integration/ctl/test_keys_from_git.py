@@ -68,7 +68,7 @@ def test_a_tree_of_nested_files(client):
     assert keys(client) == {"a/b": "1", "db/c/d": "2", "db/eu/E": "3"}
     assert "db/x.txt is not read" in told and ".ci.yml is not read" in told
     write({"twice.yml": "db: {c: {d: 5}}"})
-    assert "is in another file" in apply(client, "-R --nested", 1).stderr
+    assert "is in another file, too: production/" in apply(client, "-R --nested", 1).stderr
 
 
 def test_whole_keys_do_not_get_their_folder(client):
@@ -164,8 +164,51 @@ def test_a_role_without_the_record_can_apply(tmp_path, monkeypatch):
     assert "1 changes made" in done.stdout and "/_agents/applied/shop/" in done.stderr
 
 
+def start_host(fleet, folder, template, mode="0644"):
+    resource = folder / "h00/conf.d/app.toml"
+    text = resource.read_text().replace('"/app"', '"/shop"')
+    resource.write_text(text.replace("[[template]]", f'[[template]]\nmode = "{mode}"'))
+    (folder / "h00/templates/app.j2").write_text(template)
+    fleet.start("h00")
+
+
+@pytest.mark.parametrize(
+    ("mode", "options", "shown"),
+    [
+        ("0644", "", "ann:hunter2%21"),
+        ("0644", "--exclude pass* --exclude standby", "ann:***"),
+        ("0644", "--exclude /shop/password --propose", "ann:***"),
+        ("0640", "", "***:***"),
+    ],
+)
+def test_plans_mask_excluded_keys_and_the_other_values_of_private_files(
+    client, url, tmp_path, mode, options, shown
+):
+    stored = {"user": "ann", "password": "hunter2!", "host": "192.0.2.1", "standby": "192.0.2.9"}
+    for name, value in stored.items():
+        client.put(f"/shop/{name}", value)
+    template = "{{ getv('/shop/user') }}:{{ getv('/shop/password') | urlencode }}@{{ getv('/shop/host') }}\n"
+    write({"app.yaml": "user: ann\nhost: 192.0.2.2"})
+    with AgentFleet(tmp_path, 1, [url], "plan.enabled = true\n") as fleet:
+        start_host(fleet, tmp_path, template, mode)
+        wait_until(lambda: run_ctl(url, "fleet").stdout.endswith("1 APPLIED\n"), "the report")
+        done = run_ctl(url, *f"apply production --prefix /shop/ --check --yes {options}".split())
+    assert done.returncode == 0 and f"-{shown}@192.0.2.1\n+{shown}@192.0.2.2\n" in done.stderr, done
+
+
+def test_a_refusal_names_the_host_that_fails_without_the_change(client, url, tmp_path):
+    with AgentFleet(tmp_path, 1, [url], "plan.enabled = true\n") as fleet:
+        start_host(fleet, tmp_path, "{{ getv('/shop/pool') }}")
+        client.put("/shop/other", "1")
+        wait_until(lambda: run_ctl(url, "fleet").stdout.endswith("1 FAILED\n"), "the report")
+        assert "without this change too: h00" in run_ctl(url, "put", "/shop/a", "1", "--check").stderr
+        assert run_ctl(url, "put", "/shop/pool", "1", "--check", "--wait").returncode == 0
+        refused = run_ctl(url, "del", "/shop/pool", "--check")
+    assert "is refused by h00" in refused.stderr and "without this change" not in refused.stderr
+
+
 def test_the_pipeline_of_the_page(client, url, tmp_path):
-    options, review, merge, nightly, mark, revert = (
+    options, export, review, merge, nightly, mark, revert = (
         block.text for block in blocks(read("docs/how-to/git.md"))
     )
 
@@ -188,11 +231,11 @@ def test_the_pipeline_of_the_page(client, url, tmp_path):
     client.put("/shop/pool", "1")
     client.put("/shop/db/password", "secret")
     with AgentFleet(tmp_path, 1, [url], "plan.enabled = true\n") as fleet:
-        resource = tmp_path / "h00/conf.d/app.toml"
-        resource.write_text(resource.read_text().replace('"/app"', '"/shop"'))
-        (tmp_path / "h00/templates/app.j2").write_text("{{ getv('/shop/pool') }}")
-        fleet.start("h00")
+        start_host(fleet, tmp_path, "{{ getv('/shop/pool') }}")
         wait_until(lambda: run_ctl(url, "fleet").stdout.endswith("1 APPLIED\n"), "the report")
+        command, file = export.strip().split(" > ")
+        write({file.removeprefix("production/"): run(command)})
+        run(nightly)
         run("git init")
         commit(10)
         assert "+10" in run(review) and fleet.content("h00") == "1"
