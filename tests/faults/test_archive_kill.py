@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import signal
 import threading
 import time
@@ -108,11 +109,14 @@ def test_any_state_can_be_restored(tmp_path: Path) -> None:
     flags = ("--archive-dir", str(archived), "--snapshot-count", "100000")
     server = LiveServer(tmp_path, flags=flags)
     ledger: dict[bytes, Write] = {}
+    outages = []
     with server:
         wait_until(lambda: archive.bases(str(archived)), "a base copy")
         for number in range(ROUNDS):
             ledger |= run_round(server, number, draw)
+            killed_s = time.time()
             server.start()
+            outages.append((killed_s - LATENESS_S, time.time() + LATENESS_S))
         last = last_revision(server)
         end_s = time.time()
         wait_until(lambda: covers(archived, end_s), "the archive is complete")
@@ -126,9 +130,15 @@ def test_any_state_can_be_restored(tmp_path: Path) -> None:
         assert all(changed <= revision for _, changed in state.values())
     for _ in range(RESTORES):
         at_s = draw.uniform(first.time_ms / 1000, end_s)
-        state = restored(work, archived, time_ms=int(at_s * 1000))
-        check(state, ledger, [made for made in acknowledged if made.acknowledged_s < at_s - LATENESS_S])
-        assert all(ledger[value].begun_s <= at_s for value, _ in state.values())
+        try:
+            earliest = latest = restored(work, archived, time_ms=int(at_s * 1000))
+        except archive.NotInArchive as refusal:
+            # After a slow restart, the last writes before the kill have no time. The offers must enclose it.
+            assert "was stopped" in str(refusal) and any(begin <= at_s <= end for begin, end in outages)
+            offers = list(map(int, re.findall(r"--to-revision (\d+)", str(refusal))))
+            earliest, latest = (restored(work, archived, revision=offers[at]) for at in (0, -1))
+        check(latest, ledger, [made for made in acknowledged if made.acknowledged_s < at_s - LATENESS_S])
+        assert all(ledger[value].begun_s <= at_s for value, _ in earliest.values())
     (found,), problems = ranges(str(archived))
     assert found.end_ms >= end_s * 1000 and problems == []
 
