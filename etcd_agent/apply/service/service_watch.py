@@ -93,4 +93,9 @@ class ServiceWatch:
             now = self._observer.look(seen.resource, seen.applied)
         except AgentError:
             return True  # the pass reports it
-        return [(each.activity, each.pid) for each in now] != [(s.activity, s.pid) for s in seen.states]
+        return _summary(now) != _summary(seen.states)
+
+
+def _summary(states: States) -> list[tuple[object, ...]]:
+    """Return what tells two looks apart. A unit that keeps crashing can be down at each look."""
+    return [(state.activity, state.pid, state.restarts) for state in states]
