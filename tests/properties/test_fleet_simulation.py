@@ -169,6 +169,10 @@ def test_each_rule_about_parts_is_missed(owner, rule, answer, story, finding, mo
             getattr(fleet_parts, story)(seed)
 
 
+def test_the_blame_outlasts_a_halt_whose_failure_is_outdated():
+    fleet_parts.slow_hosts_forget_no_blame(495)
+
+
 def test_a_late_crash_of_the_canary_stops_hosts_that_still_wait():
     world = fleet_programs.Programs(0, Rollout("web", canaries=1, bake_s=3.0, lease_ttl_s=fleet_host.TTL_S))
     world.crash_after_s = 10

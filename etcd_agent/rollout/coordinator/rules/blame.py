@@ -82,6 +82,9 @@ def of_failures(decision: Decision, failures: Iterable[HostFailure]) -> tuple[He
 
 
 def _of_rollback(decision: Decision) -> tuple[HeldPart, ...]:
+    # Newer keys outdate the failures before the halt ends, although they may correct nothing.
+    if not decision.failures:
+        return decision.progress.blamed
     failures = decision.blaming_failures
     return (of_failures(decision, failures) or _all_parts(decision)) if failures else ()
 
