@@ -28,7 +28,8 @@ from tests.waiting import WAIT_S, wait_until
 NAME = "中x\x1b]0;t\x07\x1b[8m\x9b2J\u202e\r\nFORGED"
 KEY = f"/app/{NAME}"
 RAW = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202e]|^FORGED", re.MULTILINE)
-OWN_STYLES = re.compile("\x1b\\[(0|1|3[0-9])m|\x1b\\[K|\r(?=\n(?!FORGED))")
+OWN_STYLES = re.compile("\x1b\\[(0|1|3[0-9])m|(?<=\\d s)\r\x1b\\[K\r?|\x1b\\[K|\r(?=\n(?!FORGED))")
+"""Colours, ends of lines, and the returns of the progress line, which a slow command shows."""
 RESOURCE = """[resource]
 keys = ["/app", "/env"]
 [[template]]
