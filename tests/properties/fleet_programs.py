@@ -193,8 +193,9 @@ def heartbeats_cause_no_writes(seed):
     before = world.store.revision - world.count
     world.run(120)
     writes = world.store.revision - world.count - before
-    # Each minute a status, and a copy in place of another.
-    most = 0 if has_lease else 3 * 3 * len(world.hosts)
+    most = (
+        0 if has_lease else 3 * 3 * len(world.hosts)
+    )  # Each minute a status, and a copy in place of another.
     assert writes <= most, f"the agents answer heartbeats with {writes} writes"
     assert world.succeeds_in_waiting(15), f"--wait never ends: {world.operator}"
     world.put("/hosts/h1/app/a", "own")
