@@ -12,6 +12,7 @@ from urllib.parse import unquote
 from etcd_client import KeyValue
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codec import load
+from etcd_fleet.protocol.codes import HostState
 from etcd_fleet.protocol.group_policy import GroupPolicy
 from etcd_fleet.protocol.key_lists import completed
 from etcd_fleet.protocol.parts import HeldParts
@@ -91,7 +92,13 @@ class ResourceState:
 
     def is_off_last_good(self, member: str) -> bool:
         """Whether the member runs another version of any root that has a last good one."""
-        applied = self.statuses[member].applied
+        status = self.statuses[member]
+        applied = status.applied
+        if status.is_quiet and status.state == HostState.DONE and not status.error:
+            present = {root_of(subtree_id): version.name for subtree_id, version in status.subtrees.items()}
+            # It has those files already. Its answer would name a newer heartbeat, and so on without end.
+            if all(self.good_name(root) == name for root, name in present.items()):
+                applied = {**applied, **present}
         return any(self.good_name(root) not in ("", name) for root, name in applied.items())
 
     def versions_after_undo(self, root: str, to: int) -> tuple[Version, ...]:

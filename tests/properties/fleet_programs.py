@@ -193,9 +193,8 @@ def heartbeats_cause_no_writes(seed):
     before = world.store.revision - world.count
     world.run(120)
     writes = world.store.revision - world.count - before
-    most = (
-        0 if has_lease else 3 * 3 * len(world.hosts)
-    )  # Each minute a status, and a copy in place of another.
+    # Each minute a status, and a copy in place of another.
+    most = 0 if has_lease else 3 * 3 * len(world.hosts)
     assert writes <= most, f"the agents answer heartbeats with {writes} writes"
     assert world.succeeds_in_waiting(15), f"--wait never ends: {world.operator}"
     world.put("/hosts/h1/app/a", "own")

@@ -120,6 +120,10 @@ def test_programs_write_keys(story, seed):
     story(seed)
 
 
+def test_an_accepted_heartbeat_asks_for_no_further_status():
+    fleet_programs.heartbeats_cause_no_writes(52)
+
+
 def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():
     fleet_programs.a_steady_writer_spreads_no_mistake(53)
 
