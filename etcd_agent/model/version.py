@@ -132,7 +132,7 @@ class HostVersion:
         """
         patterns = urgent_patterns(self.resource) if patterns is None else patterns
         may_have_none = patterns == (LEASED,) and not (self.has_urgent_keys or newest.has_urgent_keys)
-        if not patterns or may_have_none or self.seen == newest.seen:
+        if not patterns or may_have_none or (self.seen == newest.seen and not self._later_keys):
             return self
         seen, now, roots = self.seen, newest.entries, self.resource.ranges
         if roots != newest.resource.ranges:  # The agent follows no other keys.
@@ -145,7 +145,17 @@ class HostVersion:
             seen |= revisions_of(split_urgent(now, patterns).staged)
         old, new = KeysAt(self.revision, self.entries), KeysAt(newest.revision, now)
         entries = with_urgent_changes(old, seen, new, patterns, lambda at: read(roots, at), rollout)
+        # No comparison of the two revisions shows a key that has come and gone between them.
+        deleted = within(split_urgent(self._later_keys, patterns).urgent, roots).keys() - now.keys()
+        if deleted:
+            entries = {key: entry for key, entry in entries.items() if key not in deleted}
         return replace(self, entries=entries, revision=newest.revision, seen=newest.seen)
+
+    @cached_property
+    def _later_keys(self) -> Entries:
+        """Its entries that were created after its revision. A rollback takes such urgent keys along."""
+        unseen = self.entries.keys() - self.seen.keys()
+        return {key: self.entries[key] for key in unseen if self.entries[key].mod_revision > self.revision}
 
     def with_keys_of(self, other: Entries, keys: Collection[str]) -> HostVersion:
         """Return the version with these keys as ``other`` has them, or lacks them."""

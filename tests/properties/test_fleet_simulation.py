@@ -124,6 +124,10 @@ def test_an_accepted_heartbeat_asks_for_no_further_status():
     fleet_programs.heartbeats_cause_no_writes(52)
 
 
+def test_a_key_that_came_with_a_rollback_can_be_deleted_at_once():
+    fleet_programs.failovers_come_at_any_time(272)
+
+
 def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():
     fleet_programs.a_steady_writer_spreads_no_mistake(53)
 
