@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import stat
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -13,13 +14,15 @@ from etcd_agent.apply.service.probes import Decision, describe_wait
 from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import AgentError, ReplacedStoreError, unexpected
 from etcd_agent.masking import redact
+from etcd_agent.masking.undeclared_secrets import undeclared_secrets
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.selinux.denials import Denial
 from etcd_agent.store.keyspace import in_subtree
 from etcd_client._tools.secrets import Secrets
 from etcd_client.types import to_bytes
-from etcd_fleet.protocol.entries import keys_with_other_values
+from etcd_fleet.protocol.entries import differing_keys, keys_with_other_values
+from etcd_fleet.protocol.exclusion import Exclusion
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,17 +56,21 @@ class Preview:
     denials: Sequence[Denial] = ()
     waits: str = ""
     """Why the change would wait for a probe. It is among the warnings of the plan too."""
+    undeclared: redact.Secrets | None = None
+    """Further values that the diff masks, because the plan leaves the host."""
 
     def diff(self, plan: Plan) -> str:
         """Of the plan, or of a part of it, without secrets."""
-        hidden = self.hidden
-        if hidden is None:
+        hidden = [secrets for secrets in (self.hidden, self.undeclared) if secrets]
+        if not hidden:
             return diff(plan)
 
         def shown(line: str, *, is_removed: bool) -> str:
             if is_removed and self.hides_old:
                 return f"{redact.MASK}\n"
-            masked = hidden.masked(line)  # a secret of several lines includes their line feeds
+            masked = line
+            for secrets in hidden:
+                masked = secrets.masked(masked)  # a secret of several lines includes their line feeds
             return f"{masked}\n" if line.endswith("\n") and not masked.endswith("\n") else masked
 
         return diff(plan, shown)
@@ -85,20 +92,22 @@ def preview_of(
     declared: Secrets | None = None,
     through_store: ProbeMemory | None = None,
     group_holds: GroupHolds | None = None,
+    exclusion: Exclusion | None = None,
 ) -> Preview:
     """``read`` returns the keys of a resource. ``declared``: what to mask. All errors are in the result.
 
     ``probe`` is false for made-up values, whose addresses may be anyone's. ``through_store``: as
     for ``ResourceApplier.probe``. A change is planned without the held parts that it leaves alone.
+    ``exclusion`` is given for a plan that leaves the host.
     """
-    preview = Preview(resource)
+    preview, on_disk = Preview(resource), Content()
     try:
         stored = read(resource)
         preview = replace(preview, snapshot=stored)
         snapshot, notes = _keys_after(change, stored, applier, resource, group_holds)
-        manifest = applier.manifest(resource)
+        on_disk = applier.manifest(resource).on_disk
         if declared is not None and declared.declared:
-            preview = _with_secrets(preview, declared, (stored, snapshot), manifest.on_disk)
+            preview = _with_secrets(preview, declared, (stored, snapshot), on_disk)
         try:
             made = applier.plan(resource, snapshot)
         except ReplacedStoreError as refusal:  # whoever is to accept the store wants to see what follows
@@ -122,10 +131,10 @@ def preview_of(
                 preview = _with_probes(preview, made, decision)
     except Exception as error:  # an error must not hide the other resources
         known = error if isinstance(error, AgentError) else unexpected(error)
-        return replace(
+        preview = replace(
             preview, error=type(known)(preview.hidden.masked(str(known))) if preview.hidden else known
         )
-    return preview
+    return _with_undeclared(preview, change, exclusion, on_disk) if exclusion else preview
 
 
 def _keys_after(
@@ -166,3 +175,23 @@ def _with_secrets(
         return preview
     hidden = redact.Secrets(lambda: parts, lambda: (key for key, _ in entries))
     return replace(preview, hidden=hidden, hides_old=hides_old or not written.hash)
+
+
+def _with_undeclared(preview: Preview, change: Change, exclusion: Exclusion, written: Content) -> Preview:
+    """Hide the excluded keys; and all that the change leaves alone, if not every user may read a file."""
+    if (stored := preview.snapshot) is None:
+        return preview
+    actions = preview.plan.actions if preview.plan else ()
+    files = [file for action in actions for file in (action.before, action.after) if file]
+    is_private = any(not file.mode & stat.S_IROTH for file in files)
+    others = {*stored.entries, *written.keys}.difference(change.keys)
+    hidden = {key for key in others if is_private or exclusion.covers(key)}
+    if not hidden:
+        return preview
+    outdated = hidden.intersection(written.keys, differing_keys(written.keys, stored.revisions()))
+    paths = [action.dest for action in actions]
+    return replace(
+        preview,
+        undeclared=undeclared_secrets(stored.entries, hidden, change.values.values(), paths),
+        hides_old=preview.hides_old or bool(outdated) or not written.hash,
+    )

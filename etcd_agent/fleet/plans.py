@@ -18,7 +18,6 @@ import json
 import logging
 import random
 import shlex
-import stat
 import threading
 from base64 import b64decode
 from collections import defaultdict
@@ -29,7 +28,6 @@ from typing import Any
 from etcd_agent.apply.applier import GroupHolds, ResourceApplier
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.apply.service.probe_memory import ProbeMemory
-from etcd_agent.masking.redact import Secrets
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, grant_command, read_resource
@@ -96,35 +94,7 @@ def change_of(proposal: Proposal) -> Change:
     return Change(values, [key_text(change.key) for change in proposal.changes if change.value is None])
 
 
-def undeclared_secrets(preview: Preview, change: Change, exclusion: Exclusion) -> Secrets | None:
-    """Return the stored values that may be secrets, and that the change leaves alone. None without any.
-
-    These are the excluded keys; and all other keys, if not every user of the host may read a changed file.
-    """
-    entries = preview.snapshot.entries if preview.snapshot else {}
-    actions = preview.plan.actions if preview.plan else ()
-    files = [file for action in actions for file in (action.before, action.after) if file]
-    is_private = any(not file.mode & stat.S_IROTH for file in files)
-    hidden = {key for key in entries.keys() - change.keys if is_private or exclusion.covers(key)}
-    if not hidden:
-        return None
-    # Pieces of a hidden address would otherwise mask the similar address that the change is about.
-    shown = [*change.values.values(), *(entries[key].value for key in entries.keys() - hidden)]
-    return Secrets(
-        lambda: (entries[key].value for key in hidden),
-        lambda: (*entries, *(action.dest for action in actions), *map(key_text, shown)),
-    )
-
-
-def _masked_diff(text: str, secrets: Secrets) -> str:
-    """Mask each line of a diff, except for its sign and the numbers of lines."""
-    return "\n".join(
-        line if line.startswith(("@", "#", "\\")) else line[:1] + secrets.masked(line[1:])
-        for line in text.split("\n")
-    )
-
-
-def document_of(preview: Preview, *, has_secrets: bool, undeclared: Secrets | None = None) -> dict[str, Any]:
+def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
     """Return one resource's part of an answer: its diff and its error, cut short and without secrets."""
     plan, error = preview.plan, str(preview.error or preview.held)
     if plan is None:
@@ -137,8 +107,8 @@ def document_of(preview: Preview, *, has_secrets: bool, undeclared: Secrets | No
         text = preview.diff(plan)
     omitted = len(text) - MAX_DIFF
     text, error = text[:MAX_DIFF], error[:MAX_ERROR]
-    if undeclared:
-        text, error = _masked_diff(text, undeclared), undeclared.masked(error)
+    if preview.undeclared:
+        error = preview.undeclared.masked(error)
     if omitted > 0:
         text += f"\n# {omitted} more characters are not shown\n"
     return {
@@ -267,15 +237,12 @@ class PlanResponder:
                     declared=declared,
                     through_store=self._probes[resource.name],
                     group_holds=self._group_holds,
+                    exclusion=exclusion,
                 )
                 for resource in list(resources.values())[:MAX_RESOURCES]
             )
             return [
-                document_of(
-                    preview,
-                    has_secrets=applier.has_secrets(preview.resource),
-                    undeclared=undeclared_secrets(preview, change, exclusion),
-                )
+                document_of(preview, has_secrets=applier.has_secrets(preview.resource))
                 for preview in previews
             ]
         finally:

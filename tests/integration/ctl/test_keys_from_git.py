@@ -196,6 +196,27 @@ def test_plans_mask_excluded_keys_and_the_other_values_of_private_files(
     assert done.returncode == 0 and f"-{shown}@192.0.2.1\n+{shown}@192.0.2.2\n" in done.stderr, done
 
 
+@pytest.mark.parametrize(
+    ("value", "expression"),
+    [("one %s\ntwo", "%s"), ('{"password": "%s"}', "json(%s).password")],
+)
+def test_plans_mask_an_excluded_value_that_the_host_still_has(client, url, tmp_path, value, expression):
+    client.put("/shop/pool", "1")
+    client.put("/shop/password", value % "hunter2!")
+    write({"app.yaml": "pool: 20"})
+    template = "{{ getv('/shop/pool') }} {{ " + expression % "getv('/shop/password')" + " }}\n"
+    with AgentFleet(tmp_path, 1, [url], "plan.enabled = true\n") as fleet:
+        start_host(fleet, tmp_path, template)
+        wait_until(lambda: run_ctl(url, "fleet").stdout.endswith("1 APPLIED\n"), "the report")
+        client.delete("/shop/pool")  # The host cannot render the next password.
+        client.put("/shop/password", value % "swordfish")
+        done = run_ctl(
+            url, "apply", "production", "--prefix=/shop/", "--exclude=password", "--check", "--yes"
+        )
+    assert done.returncode == 0 and "+20 ***" in done.stderr, done
+    assert "hunter" not in done.stderr and "sword" not in done.stderr, done
+
+
 def test_a_refusal_names_the_host_that_fails_without_the_change(client, url, tmp_path):
     with AgentFleet(tmp_path, 1, [url], "plan.enabled = true\n") as fleet:
         start_host(fleet, tmp_path, "{{ getv('/shop/pool') }}")
