@@ -158,6 +158,18 @@ def test_a_copy_of_the_settings_would_not_carry_the_name_of_the_host(deployment)
     assert "Environment=NODE=%H" in m1.shell("systemctl cat etcd-py-agent")
 
 
+def test_a_reload_needs_no_file_of_variables_that_it_does_not_name(deployment):
+    m1, variables = deployment.site["m1"], "/etc/etcd-py-agent/agent.login/environment"
+    before = m1.shell("cat /run/lb.pid")
+    m1.shell(f"mv {variables} /srv/variables")
+    try:
+        m1.shell("etcd-py-agent apply lb --force")
+        m1.wait_for(f"grep -vx {before.strip()} /run/lb.pid")
+    finally:
+        m1.shell(f"mv /srv/variables {variables}")
+    deployment.succeed("etcd-pyctl rollout status web --wait")
+
+
 def test_a_host_goes_back_to_confd_and_is_adopted_from_its_stopped_unit(deployment):
     m3 = deployment.site["m3"]
     m3.refuses("systemctl start confd; systemctl is-active confd")
