@@ -3,7 +3,8 @@
 Unlike a time, the count hardly depends on the machine's other load, so it can be compared with that of
 another release. The programs run under valgrind's callgrind, which counts all threads and child processes,
 but not the kernel. Only the load is counted, not the start. The exit status is 1 if a row needs a tenth more
-than with the programs of `--against`.
+than with the programs of `--against`. The agent reads the mounts of each new process, so its row needs a
+machine on which few processes start.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ import re
 import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from functools import cache, lru_cache
+from functools import lru_cache
 from typing import NamedTuple
 
 from etcd_agent.process import procfs
@@ -40,13 +40,45 @@ class FileMount(NamedTuple):
     is_stale: bool
 
 
-class _Process(NamedTuple):
-    is_settled: bool
-    names: frozenset[str]
+_Entry = tuple[str, int]
+"""A name in /proc, and its inode, which tells a process from an earlier process with the same ID."""
+
+
+class _Processes:
+    """The last parts of the sources of each process's mounts. A scan reads only the new processes."""
+
+    def __init__(self) -> None:
+        self._entries: set[_Entry] = set()
+        self._names: dict[_Entry, frozenset[str]] = {}
+        self._settles_at: dict[_Entry, float] = {}
+        self._names_by_text: dict[str, frozenset[str]] = {}
+
+    def scan(self) -> dict[_Entry, frozenset[str]]:
+        """Return the names for each process. Raises OSError without /proc."""
+        now_s = time.clock_gettime(time.CLOCK_BOOTTIME)
+        with os.scandir("/proc") as entries:
+            present = {(entry.name, entry.inode()) for entry in entries}
+        for entry in self._entries ^ present:
+            if entry not in present:
+                self._names.pop(entry, None)
+                self._settles_at.pop(entry, None)
+            elif entry[0].isdecimal():
+                started_s = procfs.start_ticks(int(entry[0])) / os.sysconf("SC_CLK_TCK")
+                self._settles_at[entry] = started_s + _SETUP_S
+        self._entries = present
+        # Older texts are dropped, because each new container has another text.
+        earlier, self._names_by_text = self._names_by_text, {}
+        for entry, settles_at in list(self._settles_at.items()):
+            text = _read(entry[0])
+            names = self._names_by_text.get(text) or earlier.get(text) or _names(text)
+            self._names[entry] = self._names_by_text[text] = names
+            if now_s > settles_at:
+                del self._settles_at[entry]
+        return self._names.copy()
 
 
 _lock = threading.Lock()
-_processes: dict[tuple[int, int], _Process] = {}
+_processes = _Processes()
 
 
 @lru_cache(maxsize=4)
@@ -89,8 +121,7 @@ def is_replaced(pid: int, source: str, point: str) -> bool:
 
 def of_files(dests: Iterable[str]) -> Iterator[FileMount]:
     """Yield the mounts of these files as single files."""
-    by_names = _pids_by_mounted_names(time.monotonic() // _SCAN_S)
-    mounted = frozenset[str]().union(*by_names)
+    mounted, by_process = _mounted_names(time.monotonic() // _SCAN_S)
     for dest in dests:
         name = os.path.basename(os.path.realpath(dest) if os.path.islink(dest) else dest)
         if name not in mounted:
@@ -99,7 +130,7 @@ def of_files(dests: Iterable[str]) -> Iterator[FileMount]:
         if any(mount.point == real for mount in own):
             continue  # A rename fails then, and says why.
         origin = _origin(own, real)
-        for pid in (pid for names, pids in by_names.items() if name in names for pid in pids):
+        for pid in sorted(int(entry[0]) for entry, names in by_process.items() if name in names):
             theirs = _of(pid)
             for mount in (each for each in theirs if (each.device, each.root) == origin):
                 # ReadOnlyPaths= mounts a file onto itself, and a rename simply ends that mount.
@@ -108,30 +139,18 @@ def of_files(dests: Iterable[str]) -> Iterator[FileMount]:
 
 
 @lru_cache(maxsize=1)
-def _pids_by_mounted_names(period: float) -> dict[frozenset[str], list[int]]:
-    """Group the processes by the last parts of their mounts' sources. Only new processes are read."""
-    now_s = time.clock_gettime(time.CLOCK_BOOTTIME)
+def _mounted_names(period: float) -> tuple[frozenset[str], dict[_Entry, frozenset[str]]]:
+    """Return the last parts of the mounts' sources: those of all processes, and those of each."""
     try:
-        with os.scandir("/proc") as entries:
-            present = {(int(entry.name), entry.inode()) for entry in entries if entry.name.isdecimal()}
+        with _lock:
+            by_process = _processes.scan()
     except OSError:
-        return {}
-    groups: dict[frozenset[str], list[int]] = {}
-    names_in = cache(_names)  # Only for this scan, because each new container has another text.
-    with _lock:
-        for ended in _processes.keys() - present:
-            del _processes[ended]
-        for key in sorted(present):
-            known = _processes.get(key)
-            if known is None or not known.is_settled:
-                age_s = now_s - procfs.start_ticks(key[0]) / os.sysconf("SC_CLK_TCK")
-                known = _processes[key] = _Process(age_s > _SETUP_S, names_in(_read(key[0])))
-            groups.setdefault(known.names, []).append(key[0])
-    return groups
+        by_process = {}
+    return frozenset[str]().union(*set(by_process.values())), by_process
 
 
 def _names(mountinfo: str) -> frozenset[str]:
-    return frozenset(os.path.basename(mount.root) for mount in parse(mountinfo))
+    return frozenset(mount.root.rpartition("/")[2] for mount in parse(mountinfo))
 
 
 def _origin(mounts: Sequence[Mount], path: str) -> tuple[str, str] | None:
@@ -148,11 +167,11 @@ def _of(pid: int | str) -> tuple[Mount, ...]:
 
 def _read(pid: int | str) -> str:
     try:
-        with open(f"/proc/{pid}/mountinfo", "rb") as file:
+        with open(f"/proc/{pid}/mountinfo", "rb", buffering=0) as file:
             return os.fsdecode(file.read())
     except OSError:
         return ""
 
 
 def _plain(field: str) -> str:
-    return _ESCAPE.sub(lambda found: chr(int(found[1], 8)), field)
+    return _ESCAPE.sub(lambda found: chr(int(found[1], 8)), field) if "\\" in field else field

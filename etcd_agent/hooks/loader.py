@@ -18,7 +18,6 @@ import sys
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NoReturn
@@ -137,7 +136,7 @@ class PluginSet:
         try:
             if isinstance(record.instance, AgentError):
                 raise record.instance
-            with _contained():
+            with _Contained():
                 instance = load()
             _check_api(instance)
             self._register(record, instance)
@@ -322,6 +321,11 @@ class PluginSet:
         callers = self._callers
         if hook not in callers:
             callers[hook] = list(self._single_callers(hook))
+        resource = arguments.get("resource")
+        if not (
+            surroundings.is_container() or (isinstance(resource, Resource) and resource.reload.container)
+        ):
+            return ((record, partial(alone, **arguments)) for record, alone in callers[hook])
         return ((record, partial(_in_surroundings, alone, **arguments)) for record, alone in callers[hook])
 
     def _single_callers(self, hook: str) -> Iterator[tuple[PluginRecord, Any]]:
@@ -336,7 +340,7 @@ class PluginSet:
         started_s = time.monotonic()
         record.calls += 1
         try:
-            with _contained():
+            with _Contained():
                 return call()
         except Exception as error:
             record.errors += 1
@@ -356,19 +360,20 @@ def _in_surroundings(hook: Any, /, **arguments: Any) -> Any:
         return hook(**arguments)
 
 
-@contextmanager
-def _contained() -> Iterator[None]:
-    """Wraps a plugin's code: an attempt to end the agent becomes a RuntimeError."""
-    outer = getattr(_here, "process", 0)
-    _here.process = os.getpid()
-    try:
-        yield
-    except (Exception, Interrupted):
-        raise
-    except BaseException as error:
-        raise RuntimeError(f"it tried to end the agent ({type(error).__name__}: {error})") from error
-    finally:
-        _here.process = outer
+class _Contained:
+    """Wraps a plugin's code: an attempt to end the agent becomes a RuntimeError.
+
+    A pass has about 80 calls of hooks, and a generator would cost more than most of them.
+    """
+
+    def __enter__(self) -> None:
+        self._outer = getattr(_here, "process", 0)
+        _here.process = os.getpid()
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        _here.process = self._outer
+        if error is not None and not isinstance(error, Exception | Interrupted):
+            raise RuntimeError(f"it tried to end the agent ({type(error).__name__}: {error})") from error
 
 
 def _exit(status: int) -> NoReturn:

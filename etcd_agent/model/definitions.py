@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from dataclasses import asdict, replace
+from dataclasses import fields, replace
 from fnmatch import fnmatchcase
 from glob import escape
 from itertools import product
@@ -19,13 +19,14 @@ from etcd_fleet.protocol.subtrees import LEASED, KeySubtree, subtree_at
 
 Definition = dict[str, Any]
 _SETTINGS = ("prefix", "keys", "trigger", "is_confd", "outside_keys", "layers", "layer_patterns")
+_OF_TEMPLATES = tuple(each.name for each in fields(Template))
 
 
 def definition_of(resource: Resource) -> Definition:
     """Return the parts of a resource that shape its files, in a form that can be saved as JSON."""
     return {
         **{name: getattr(resource, name) for name in _SETTINGS},
-        "templates": [asdict(template) for template in resource.templates],
+        "templates": [{name: getattr(each, name) for name in _OF_TEMPLATES} for each in resource.templates],
         "sources": resource.sources,
         "plugins": resource.plugins,
         "urgent": resource.rollout.urgent,

@@ -1,7 +1,9 @@
 """What the agent concludes from mount tables, descriptions of containers, and environment files."""
 
 import json
+import os
 import random
+import subprocess
 import tracemalloc
 
 import pytest
@@ -151,14 +153,29 @@ def test_a_login_gets_the_paths_of_the_host(monkeypatch):
 
 
 def test_the_mounts_of_ended_containers_take_no_memory(monkeypatch):
-    monkeypatch.setattr(mounts, "_processes", {})
+    monkeypatch.setattr(mounts, "_SETUP_S", float("inf"))
+    processes = mounts._Processes()
     tracemalloc.start()
     try:
         for scan in range(30):
             table = "\n".join(f"1 0 8:1 /{scan}-{n} /at/{n} rw" for n in range(1000))
             monkeypatch.setattr(mounts, "_read", lambda pid, table=table: table)
-            mounts._processes.clear()
-            assert f"{scan}-0" in next(iter(mounts._pids_by_mounted_names(-scan)))
+            assert f"{scan}-0" in next(iter(processes.scan().values()))
         assert tracemalloc.get_traced_memory()[0] < 4 << 20
     finally:
         tracemalloc.stop()
+
+
+def test_a_process_is_read_until_its_mounts_are_made_and_forgotten_at_its_end(monkeypatch):
+    def names_with(source, now_s):
+        monkeypatch.setattr(mounts, "_read", lambda pid: f"1 0 8:1 /{source} /at rw")
+        monkeypatch.setattr(mounts.time, "clock_gettime", lambda clock: now_s)
+        return [names for (pid, _), names in processes.scan().items() if int(pid) == child.pid]
+
+    processes = mounts._Processes()
+    # The open folder keeps its inode when memory is short.
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child, os.scandir(f"/proc/{child.pid}"):
+        assert names_with("a", 0) == [{"a"}]
+        assert names_with("b", float("inf")) == [{"b"}]
+        assert names_with("c", float("inf")) == [{"b"}]
+    assert names_with("d", float("inf")) == []
