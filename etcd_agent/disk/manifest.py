@@ -11,6 +11,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import groupby
 from json.encoder import encode_basestring_ascii as quoted
 from typing import Any
 
@@ -142,9 +143,12 @@ class Manifest:
 def json_line(document: Mapping[str, Any]) -> bytes:
     """One line of JSON. Its values may be dataclasses."""
     parts: list[bytes] = []
-    for name, value in document.items():
-        text = value.as_json if isinstance(value, Content) else json.dumps(value, default=fields_of).encode()
-        parts += (b", " if parts else b"{", json.dumps(name).encode(), b": ", text)
+    for are_contents, items in groupby(document.items(), lambda item: isinstance(item[1], Content)):
+        if are_contents:
+            for name, content in items:
+                parts += (b", " if parts else b"{", quoted(name).encode(), b": ", content.as_json)
+        else:
+            parts += (b", " if parts else b"{", json.dumps(dict(items), default=fields_of)[1:-1].encode())
     return b"".join((*parts, b"}\n"))
 
 

@@ -69,7 +69,7 @@ class StateFolder:
 
     @contextlib.contextmanager
     def in_pass(self) -> Iterator[None]:
-        """During the context, read manifest and record again only after a ``save``.
+        """During the context, read manifest and record again only for a ``save``.
 
         A pass asks for them at each step, and no other agent writes them (``StateLock``).
         """
@@ -134,11 +134,13 @@ class StateFolder:
     def save(self, manifest: Manifest, record: ServiceRecord) -> None:
         """Write manifest and record durably, as far as they have changed."""
         try:
-            self._save(manifest, record)
-        finally:
+            self._stored = saved = self._save(manifest, record)
+        except BaseException:
             self._forget_reading()
+            raise
+        self._read_once = lambda: saved
 
-    def _save(self, manifest: Manifest, record: ServiceRecord) -> None:
+    def _save(self, manifest: Manifest, record: ServiceRecord) -> _Stored:
         before = self._read_stored()
         if before.side_texts:
             before = self._migrate(before)
@@ -160,7 +162,7 @@ class StateFolder:
         for name, text, old_text in reversed(writes) if record.is_reload_pending else writes:
             if text is not None and text != old_text:
                 self._write(name, text)
-        self._stored = _Stored(manifest_text, service_text, {}, manifest, record)
+        return _Stored(manifest_text, service_text, {}, manifest, record)
 
     def save_record(self, record: ServiceRecord) -> ServiceRecord:
         """Write the record durably if it has changed, and return it."""

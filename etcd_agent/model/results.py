@@ -311,6 +311,8 @@ class PassOutcome:
         return self.verdict is Verdict.SERVICE
 
     def with_findings(self, **found: Any) -> PassOutcome:
+        if all(getattr(self.findings, name) is value for name, value in found.items()):
+            return self
         return replace(self, findings=replace(self.findings, **found))
 
 

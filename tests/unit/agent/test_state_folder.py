@@ -36,13 +36,14 @@ def folder_in(path, files):
     return StateFolder(files, str(path), "app", Owners([], lambda resource: ()))
 
 
-def test_a_pass_reads_again_only_after_a_write(tmp_path):
+def test_a_pass_reads_again_only_for_a_write(tmp_path):
     state = folder_in(tmp_path, files := Counting())
     with state.in_pass():
         assert state.record() == state.record() == ServiceRecord()
         assert files.reads["manifest.json"] == 1
         state.save_record(OWED)
         assert state.record() == OWED
+        assert files.reads["manifest.json"] == 2
 
 
 def test_a_change_between_passes_is_read(tmp_path):
