@@ -35,12 +35,14 @@ from tests.properties.fleet_team import simulate_team
 from tests.properties.fleet_world import simulate
 
 SEEDS = int(os.environ.get("FLEET_SEEDS", "50"))
+FIRST_SEED = int(os.environ.get("FLEET_FIRST_SEED", "0"))
+"""Only for the longest test, which `make test-release` runs in two parts."""
 RARE_SEEDS = (4932, 4973)
 """A write for one exposed host during a pause; a deployment to a host that has no files yet."""
 RESTARTS_AT_A_RETRY = (504, 966)
 
 
-@pytest.mark.parametrize("seed", sorted({*range(SEEDS), *RARE_SEEDS}))
+@pytest.mark.parametrize("seed", sorted({*range(FIRST_SEED, FIRST_SEED + SEEDS), *RARE_SEEDS}))
 def test_the_guarantees_hold(seed: int) -> None:
     (simulate_team if seed % 5 == 4 else simulate)(seed)
 
