@@ -120,8 +120,13 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     )
     rewritten = undone[-1].rewritten_keys if undone else ()
     steady = [key for key in keys if is_pinned or key in rewritten]
-    keys = sorted(set(keys) - _puts_after(present, covered_revision, steady).keys())
-    _refuse_later_writes(keys, present, covered_revision, read)
+    put_again = list(_puts_after(present, covered_revision, steady))
+    keys = sorted(set(keys) - _changed_after(put_again, present, covered_revision, read))
+    if changed := _changed_after(keys, present, covered_revision, read):
+        names = ", ".join(sorted(changed)[:MOST_NAMES])
+        raise KeysNotRestored(
+            f"{names}: written after the rollout. The hosts go back, but no key was put back"
+        )
 
     if keys:  # Without a put of its trigger the hosts would not follow.
         triggers = {subtree_of(version.subtree).trigger for version in versions.values()}
@@ -187,21 +192,20 @@ def _newest_revision_seen(group: Group, resource: str, roots: Collection[str], *
     )
 
 
-def _refuse_later_writes(keys: Sequence[str], present: Entries, revision: int, read: ReadHistory) -> None:
-    """Raise KeysNotRestored if any of the keys was changed after the revision.
+def _changed_after(keys: Sequence[str], present: Entries, revision: int, read: ReadHistory) -> set[str]:
+    """Return those of the keys that were changed after the revision.
 
     A put of the same value does not count, as far as the history still shows that.
     """
+    if not keys:
+        return set()
     earlier = read(revision)
     later_puts = _puts_after(present, revision, keys)
     if not earlier and later_puts:  # The revision is compacted, but the one before those puts may not be.
         earlier = read(min(later_puts.values()) - 1)
     earlier = earlier or present
     changed = {*keys_with_other_values(earlier, present), *_puts_after(earlier, revision, keys)}
-    if names := ", ".join(sorted(changed.intersection(keys))[:MOST_NAMES]):
-        raise KeysNotRestored(
-            f"{names}: written after the rollout. The hosts go back, but no key was put back"
-        )
+    return changed.intersection(keys)
 
 
 def _puts_after(entries: Entries, revision: int, keys: Sequence[str]) -> Revisions:

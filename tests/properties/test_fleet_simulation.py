@@ -32,7 +32,7 @@ from etcd_fleet.state.last_good import LastGoodStore
 from tests.properties import fleet_host, fleet_parts, fleet_programs
 from tests.properties.fleet_failures import simulate_failures
 from tests.properties.fleet_team import simulate_team
-from tests.properties.fleet_world import simulate
+from tests.properties.fleet_world import World, simulate
 
 SEEDS = int(os.environ.get("FLEET_SEEDS", "50"))
 FIRST_SEED = int(os.environ.get("FLEET_FIRST_SEED", "0"))
@@ -128,6 +128,25 @@ def test_an_accepted_heartbeat_asks_for_no_further_status():
 
 def test_a_key_that_came_with_a_rollback_can_be_deleted_at_once():
     fleet_programs.failovers_come_at_any_time(272)
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_put_of_the_same_value_keeps_no_corrected_key_out_of_an_undo(is_compacted):
+    world = World(0, Rollout("web", 1, bake_s=1.0, canaries=1, lease_ttl_s=fleet_host.TTL_S), 3, ("app",))
+    world.roll_out()
+    before = world.keys, world.files("app")
+    world.other_author()
+    for _ in range(3):
+        world.put("/app/a", "invalid")
+        world.settle(6)
+    world.roll_out()
+    if is_compacted:
+        world.compact()
+    world.same_value()
+    world.settle(6)
+    world.undo(keys=True)
+    world.settle()
+    assert (world.keys, world.files("app")) == before
 
 
 def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():
