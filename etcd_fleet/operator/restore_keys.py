@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from shlex import quote
 
 from etcd_client import Client, changelog, changeset
@@ -93,7 +93,7 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     """
     versions = _versions_to_restore(group, resource, to)
     store = LastGoodStore(client, group.paths, resource, group.resources[resource].progress.copies)
-    read = partial(store.history, versions.keys())
+    read = cache(partial(store.history, versions.keys()))
     revision = read_revision(client, group.paths)
     present = read(revision) or {}
     good = _good_entries(store, versions, KeysAt(revision, present))
@@ -120,13 +120,8 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     )
     rewritten = undone[-1].rewritten_keys if undone else ()
     steady = [key for key in keys if is_pinned or key in rewritten]
-    put_again = list(_puts_after(present, covered_revision, steady))
-    keys = sorted(set(keys) - _changed_after(put_again, present, covered_revision, read))
-    if changed := _changed_after(keys, present, covered_revision, read):
-        names = ", ".join(sorted(changed)[:MOST_NAMES])
-        raise KeysNotRestored(
-            f"{names}: written after the rollout. The hosts go back, but no key was put back"
-        )
+    keys = sorted(set(keys) - _overwritten_after(steady, present, covered_revision, read))
+    _refuse_later_writes(keys, present, covered_revision, read)
 
     if keys:  # Without a put of its trigger the hosts would not follow.
         triggers = {subtree_of(version.subtree).trigger for version in versions.values()}
@@ -192,20 +187,34 @@ def _newest_revision_seen(group: Group, resource: str, roots: Collection[str], *
     )
 
 
-def _changed_after(keys: Sequence[str], present: Entries, revision: int, read: ReadHistory) -> set[str]:
-    """Return those of the keys that were changed after the revision.
+def _overwritten_after(keys: Sequence[str], present: Entries, revision: int, read: ReadHistory) -> set[str]:
+    """Return those of the keys for which the history shows a put of another value after the revision."""
+    put_again = list(_puts_after(present, revision, keys))
+    if not put_again:
+        return set()
+    earlier = _entries_before_puts(put_again, present, revision, read)
+    return set(put_again).intersection(keys_with_other_values(earlier, present))
+
+
+def _refuse_later_writes(keys: Sequence[str], present: Entries, revision: int, read: ReadHistory) -> None:
+    """Raise KeysNotRestored if any of the keys was changed after the revision.
 
     A put of the same value does not count, as far as the history still shows that.
     """
-    if not keys:
-        return set()
-    earlier = read(revision)
-    later_puts = _puts_after(present, revision, keys)
-    if not earlier and later_puts:  # The revision is compacted, but the one before those puts may not be.
-        earlier = read(min(later_puts.values()) - 1)
-    earlier = earlier or present
+    earlier = _entries_before_puts(keys, present, revision, read)
     changed = {*keys_with_other_values(earlier, present), *_puts_after(earlier, revision, keys)}
-    return changed.intersection(keys)
+    if names := ", ".join(sorted(changed.intersection(keys))[:MOST_NAMES]):
+        raise KeysNotRestored(
+            f"{names}: written after the rollout. The hosts go back, but no key was put back"
+        )
+
+
+def _entries_before_puts(keys: Sequence[str], present: Entries, revision: int, read: ReadHistory) -> Entries:
+    """Read the entries at the revision, or else before the keys' later puts; ``present`` if both are gone."""
+    earlier = read(revision)
+    if not earlier and (later_puts := _puts_after(present, revision, keys)):
+        earlier = read(min(later_puts.values()) - 1)
+    return earlier or present
 
 
 def _puts_after(entries: Entries, revision: int, keys: Sequence[str]) -> Revisions:

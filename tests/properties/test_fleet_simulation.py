@@ -25,6 +25,10 @@ from etcd_agent.rollout.coordinator.rules.slots import assignments_of
 from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.quiet import StatusPace
+from etcd_fleet.operator.errors import KeysNotRestored
+from etcd_fleet.operator.queries import read_group
+from etcd_fleet.operator.restore_keys import plan_restore
+from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.protocol.group_policy import GroupPolicy
 from etcd_fleet.protocol.subtrees import split_urgent
 from etcd_fleet.state.group import ResourceState
@@ -130,8 +134,8 @@ def test_a_key_that_came_with_a_rollback_can_be_deleted_at_once():
     fleet_programs.failovers_come_at_any_time(272)
 
 
-@pytest.mark.parametrize("is_compacted", [False, True])
-def test_a_put_of_the_same_value_keeps_no_corrected_key_out_of_an_undo(is_compacted):
+def after_a_corrected_rollout():
+    """Return a group that has rolled out a key which was written several times, and its earlier state."""
     world = World(0, Rollout("web", 1, bake_s=1.0, canaries=1, lease_ttl_s=fleet_host.TTL_S), 3, ("app",))
     world.roll_out()
     before = world.keys, world.files("app")
@@ -140,6 +144,12 @@ def test_a_put_of_the_same_value_keeps_no_corrected_key_out_of_an_undo(is_compac
         world.put("/app/a", "invalid")
         world.settle(6)
     world.roll_out()
+    return world, before
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_put_of_the_same_value_keeps_no_corrected_key_out_of_an_undo(is_compacted):
+    world, before = after_a_corrected_rollout()
     if is_compacted:
         world.compact()
     world.same_value()
@@ -147,6 +157,16 @@ def test_a_put_of_the_same_value_keeps_no_corrected_key_out_of_an_undo(is_compac
     world.undo(keys=True)
     world.settle()
     assert (world.keys, world.files("app")) == before
+
+
+def test_an_undo_names_a_corrected_key_whose_later_put_is_compacted():
+    world, _ = after_a_corrected_rollout()
+    world.same_value()
+    world.settle(6)
+    world.compact()
+    group = read_group(world.client, fleet_host.PATHS)
+    with pytest.raises(KeysNotRestored, match="/app/a: written after the rollout"):
+        plan_restore(world.client, group, plan_undo(group))
 
 
 def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():
