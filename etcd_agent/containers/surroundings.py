@@ -53,6 +53,11 @@ def is_container() -> bool:
     return _name.get() is not None
 
 
+def involves_container(resource: Resource | None) -> bool:
+    """Whether the present service or this resource's service is in a container. Else ``of`` is needless."""
+    return is_container() or (isinstance(resource, Resource) and bool(resource.reload.container))
+
+
 def container() -> Container | None:
     """Return the container, or its last description; None if none was ever seen. Raises ReloadError."""
     name = _name.get()

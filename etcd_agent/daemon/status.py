@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
 
-from etcd_agent.disk.manifest import fields_of
 from etcd_agent.errors import FilesError
+from etcd_agent.model.fields import fields_of
 from etcd_agent.model.protection import Protection
 from etcd_agent.model.results import ResourceStatus, State
 from etcd_common.display import printable

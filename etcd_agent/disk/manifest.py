@@ -15,6 +15,8 @@ from itertools import groupby
 from json.encoder import encode_basestring_ascii as quoted
 from typing import Any
 
+from etcd_agent.model.fields import fields_of
+
 
 class Phase(enum.StrEnum):
     """How far an apply has come. The values are stored."""
@@ -150,14 +152,6 @@ def json_line(document: Mapping[str, Any]) -> bytes:
         else:
             parts += (b", " if parts else b"{", json.dumps(dict(items), default=fields_of)[1:-1].encode())
     return b"".join((*parts, b"}\n"))
-
-
-def fields_of(value: Any) -> dict[str, Any]:
-    """The fields of a dataclass, also as ``default`` of ``json.dumps``.
-
-    ``dataclasses.asdict`` copies everything below them, which takes much longer.
-    """
-    return {name: getattr(value, name) for name in value.__dataclass_fields__}
 
 
 def content_from(document: dict[str, Any]) -> Content:

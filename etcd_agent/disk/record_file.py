@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from etcd_agent.disk.manifest import Manifest, Phase, content_from, fields_of, json_line
+from etcd_agent.disk.manifest import Manifest, Phase, content_from, json_line
 from etcd_agent.disk.record import (
     FailedAttempts,
     FailedReload,
@@ -24,6 +24,7 @@ from etcd_agent.disk.record import (
     ServiceRecord,
 )
 from etcd_agent.model.blame import Baseline
+from etcd_agent.model.fields import fields_of
 from etcd_agent.model.service import Owed
 
 FORMAT = 2

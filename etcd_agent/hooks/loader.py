@@ -321,10 +321,7 @@ class PluginSet:
         callers = self._callers
         if hook not in callers:
             callers[hook] = list(self._single_callers(hook))
-        resource = arguments.get("resource")
-        if not (
-            surroundings.is_container() or (isinstance(resource, Resource) and resource.reload.container)
-        ):
+        if not surroundings.involves_container(arguments.get("resource")):
             return ((record, partial(alone, **arguments)) for record, alone in callers[hook])
         return ((record, partial(_in_surroundings, alone, **arguments)) for record, alone in callers[hook])
 

@@ -8,25 +8,25 @@ from __future__ import annotations
 
 import hashlib
 import json
-from dataclasses import fields, replace
+from dataclasses import replace
 from fnmatch import fnmatchcase
 from glob import escape
 from itertools import product
 from typing import Any
 
+from etcd_agent.model.fields import fields_of
 from etcd_agent.model.settings import Resource, Template
 from etcd_fleet.protocol.subtrees import LEASED, KeySubtree, subtree_at
 
 Definition = dict[str, Any]
 _SETTINGS = ("prefix", "keys", "trigger", "is_confd", "outside_keys", "layers", "layer_patterns")
-_OF_TEMPLATES = tuple(each.name for each in fields(Template))
 
 
 def definition_of(resource: Resource) -> Definition:
     """Return the parts of a resource that shape its files, in a form that can be saved as JSON."""
     return {
         **{name: getattr(resource, name) for name in _SETTINGS},
-        "templates": [{name: getattr(each, name) for name in _OF_TEMPLATES} for each in resource.templates],
+        "templates": list(map(fields_of, resource.templates)),
         "sources": resource.sources,
         "plugins": resource.plugins,
         "urgent": resource.rollout.urgent,
