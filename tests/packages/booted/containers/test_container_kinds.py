@@ -16,7 +16,9 @@ ENTRY_POINT = Path(__file__).parents[4] / "packaging/container/agent-entrypoint.
 def m1(deployment):
     yield deployment.site["m1"]
     print(deployment.site["m1"].shell("journalctl -u etcd-py-agent -o cat -n 20"))
-    deployment.site["m1"].shell("rm -f /etc/etcd-py-agent/conf.d/*.toml; podman rm -af -t 0")
+    # podman fails to remove a container that ends at that moment, such as that of the agent's check.
+    remove = "podman rm -af -t 0"
+    deployment.site["m1"].shell(f"rm -f /etc/etcd-py-agent/conf.d/*.toml; {remove} || {remove}")
 
 
 def init(computer, name, options):
