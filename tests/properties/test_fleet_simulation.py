@@ -169,6 +169,10 @@ def test_an_undo_names_a_corrected_key_whose_later_put_is_compacted():
         plan_restore(world.client, group, plan_undo(group))
 
 
+def test_a_slow_coordinator_ends_no_undo_beside_a_steady_writer():
+    fleet_programs.a_steady_writer_spreads_no_mistake(160)
+
+
 def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():
     fleet_programs.a_steady_writer_spreads_no_mistake(53)
 

@@ -12,10 +12,12 @@ def choose_present(
     records: OwnRecords, versions: KnownVersions, intake: Intake, now: float, *, is_v2: bool
 ) -> None:
     """Set the present version, and name it in the status. Raises EtcdError."""
-    is_open = intake.guidance.up_to or records.status.state != HostState.DONE
+    is_open = bool(intake.guidance.up_to) or records.status.state != HostState.DONE
     intake.count_writes(versions.newest, records.status.keys if is_open else (), now)
     has_named = records.status.state != HostState.STARTING
-    had_deferred = has_named and versions.named is not versions.present
+    # A further write can replace the status before the coordinator has read it and pinned the next rollout.
+    awaits_pin = records.status.has_deferred and is_open and not intake.guidance.up_to
+    had_deferred = has_named and (versions.named is not versions.present or awaits_pin)
     carried = records.status.keys if has_named else _resume_pinned_rollout(versions, intake, now)
     if carried is not None and intake.defers(versions.taken, versions.newest, carried, now):
         versions.take_up_to(intake.guidance.up_to)
