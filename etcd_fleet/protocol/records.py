@@ -504,6 +504,8 @@ class Guidance:
     """The parts that have stopped the open rollout, with their first keys."""
     tests: tuple[str, ...] = ()
     """The held and blamed parts that this member is to test from time to time."""
+    steady: tuple[str, ...] = ()
+    """Keys that a program kept writing before the rollout stopped. A host that baked has not seen that."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -126,13 +126,13 @@ def the_primary_dies_during_a_bake(seed):
     assert world.succeeds_in_waiting(10)
 
 
-def with_steady_writer(seed):
+def with_steady_writer(seed, is_new=False):
     """Returns the world, and the time of one rollout."""
     world = new_group(seed)
     world.put("/app/a", "good")
     rollout_s = world.time_until(world.operator.is_applied, 300)
     world.keep_writing("/app/weight", world.random.choice((0.5, 2, 2, 7)))
-    world.run(world.random.uniform(25, 2 * rollout_s))
+    world.run(3 * world.period_s + 1 if is_new else world.random.uniform(25, 2 * rollout_s))
     return world, rollout_s + 10  # Its time varies with the steps that hosts miss.
 
 
@@ -185,6 +185,20 @@ def a_steady_writer_spreads_no_mistake(seed):
     assert set(world.values("a")) == {world.keys["/app/a"]}, f"a correction is ignored: {world.operator}"
 
 
+def each_undo_holds_beside_a_new_writer(seed):
+    """The writer has begun a moment ago, and the correction of the first mistake is a mistake too."""
+    world, rollout_s = with_steady_writer(seed, is_new=True)
+    old = world.keys["/app/a"]
+    for _ in range(2):
+        world.put("/app/a", "unwanted")
+        world.time_until(lambda: world.keys["/app/a"] in world.reached, 2 * rollout_s)
+        assert world.operator.undo(keys=False)
+        world.run(25)
+        assert set(world.values("a")) == {old}, f"an undone value returns: {world.reached}"
+    world.put("/app/a", "good")
+    assert world.time_until(lambda: world.keys["/app/a"] in world.reached, 10) <= 10, "a correction waits"
+
+
 def heartbeats_cause_no_writes(seed):
     world = new_group(seed)
     has_lease = world.random.random() < 0.5
@@ -210,5 +224,6 @@ STORIES = (
     the_primary_dies_during_a_bake,
     a_steady_writer_starves_nobody,
     a_steady_writer_spreads_no_mistake,
+    each_undo_holds_beside_a_new_writer,
     heartbeats_cause_no_writes,
 )

@@ -173,6 +173,15 @@ def test_a_slow_coordinator_ends_no_undo_beside_a_steady_writer():
     fleet_programs.a_steady_writer_spreads_no_mistake(160)
 
 
+def test_a_person_who_needs_several_corrections_is_no_steady_writer():
+    world = fleet_programs.new_group(0)
+    world.put("/app/b", "good")
+    for kind in ("bad", "bad", "bad", "bad", "good"):
+        world.put("/app/a", kind)
+        assert world.time_until(lambda: world.keys["/app/a"] in world.reached, 6) <= 6
+        world.run(15)
+
+
 def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():
     fleet_programs.a_steady_writer_spreads_no_mistake(53)
 

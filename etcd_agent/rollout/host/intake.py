@@ -113,4 +113,8 @@ class Intake:
         return tuple(name for name, own in by_part.items() if 0 < len(self._without_steady(own)) < len(own))
 
     def _without_steady(self, keys: Collection[str]) -> set[str]:
-        return {key for key in keys if key not in self._writes or self._writes[key].times < _STEADY_WRITES}
+        return {key for key in keys if not self._is_steady(key)}
+
+    def _is_steady(self, key: str) -> bool:
+        writes = self._writes.get(key)
+        return writes is not None and (writes.times >= _STEADY_WRITES or key in self.guidance.steady)

@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.held_parts import testers
-from etcd_fleet.protocol.codes import HostState, RolloutPhase, RolloutResult
+from etcd_fleet.protocol.codes import HostState, RolloutPhase
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES, Guidance, HeldPart
 
@@ -33,7 +33,7 @@ def note_predecessor(decision: Decision, previous: Progress, asking: Sequence[st
             or any(each.rollout == previous.number for each in observed.exposures.values()),
             is_pinned=previous.is_pinned,
         )
-    elif previous.result == RolloutResult.COMPLETED and previous.is_pinned:
+    elif previous.is_pinned:
         has_waited = any(observed.statuses[member].has_deferred for member in asking)
         decision.progress = replace(decision.progress, is_pinned=has_waited)
 
@@ -45,7 +45,9 @@ def guide_members(decision: Decision) -> None:
     for_all = Guidance()
     if _pin_if_due(decision):
         phase = RolloutPhase.HALTED if decision.progress.is_undone else decision.progress.state
-        for_all = Guidance(up_to=_pinned_revision(decision), phase=phase)
+        for_all = Guidance(
+            up_to=_pinned_revision(decision), phase=phase, steady=_steady_keys(decision.progress)
+        )
     for_all = replace(for_all, blamed=tuple(map(_abridged, decision.progress.blamed[:MOST_NAMES])))
     tests = testers(decision)
     requested = group.revision_of(group.paths.refresh)
@@ -82,14 +84,25 @@ def _pin_if_due(decision: Decision) -> bool:
     progress, observed = decision.progress, decision.observed
     if not progress.is_open or progress.is_pinned:
         return progress.is_open
-    if (
-        not progress.is_running
-        or progress.is_undone
-        or any(map(observed.is_changing, observed.exposed_living))
-    ):
+    if not progress.is_running or progress.is_undone:
+        decision.progress = replace(progress, is_pinned=bool(_steady_keys(progress)))
+        return decision.progress.is_pinned
+    if any(map(observed.is_changing, observed.exposed_living)):
         return False
     decision.progress = replace(progress, is_pinned=progress.is_repeated)
     return progress.is_repeated or progress.replacements >= _MOST_REPLACEMENTS
+
+
+def _steady_keys(progress: Progress) -> tuple[str, ...]:
+    """Return the keys whose next write, by a program, would send out a failed or undone value again.
+
+    A person's corrections do not count: they replace stopped rollouts, not running rollouts.
+    """
+    has_stopped = progress.is_undone or (progress.has_failed and not progress.is_running)
+    if not (has_stopped and progress.replacements):
+        return ()
+    rewritten = progress.rewritten_keys
+    return tuple(sorted(rewritten)[:MOST_NAMES]) if set(progress.keys) - rewritten else ()
 
 
 def _pinned_revision(decision: Decision) -> int:
