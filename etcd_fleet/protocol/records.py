@@ -202,6 +202,8 @@ class HostStatus(SparseRecord):
     """It may have read newer keys that need no rollout. It names those late, or on request."""
     has_deferred: bool = field(default=False, kw_only=True)
     """The present version has writes that had to wait for the end of an earlier rollout."""
+    steady_keys: tuple[str, ...] = field(default=(), kw_only=True)
+    """The first keys of an unfinished rollout that a program is still writing."""
     is_down: bool = False
     """Its service did not run when it last looked."""
     keys: tuple[str, ...] = ()

@@ -192,6 +192,7 @@ def each_undo_holds_beside_a_new_writer(seed):
     for _ in range(2):
         world.put("/app/a", "unwanted")
         world.time_until(lambda: world.keys["/app/a"] in world.reached, 2 * rollout_s)
+        world.run(world.random.choice((0, 6)))
         assert world.operator.undo(keys=False)
         world.run(25)
         assert set(world.values("a")) == {old}, f"an undone value returns: {world.reached}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 
 import pytest
@@ -180,6 +181,17 @@ def test_a_person_who_needs_several_corrections_is_no_steady_writer():
         world.put("/app/a", kind)
         assert world.time_until(lambda: world.keys["/app/a"] in world.reached, 6) <= 6
         world.run(15)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_last_write_of_a_steady_key_is_delayed_by_an_undo_but_not_lost(seed):
+    world, rollout_s = fleet_programs.with_steady_writer(seed, is_new=True)
+    world.put("/app/b", "good")
+    world.time_until(lambda: world.keys["/app/b"] in world.values("b"), 2 * rollout_s)
+    assert world.operator.undo(keys=False)
+    world.writes_at = math.inf
+    world.put("/app/weight", "good")
+    assert world.time_until(lambda: world.keys["/app/weight"] in world.values("weight"), 45) <= 45
 
 
 def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():

@@ -107,6 +107,13 @@ class Intake:
         self.looks_again_at = rests_at if now < rests_at else math.inf
         return now < rests_at
 
+    def follow_steady_keys(self, keys: Collection[str], now: float) -> list[str]:
+        """Return those of the keys that a steady writer still writes, and look again when the first rests."""
+        rests_at = {key: self._writes[key].last_at + _REST_S for key in keys if self._is_steady(key)}
+        written = {key: at for key, at in rests_at.items() if now < at}
+        self.looks_again_at = min((self.looks_again_at, *written.values()))
+        return sorted(written)
+
     def busy_parts(self, keys: Collection[str], patterns: tuple[PartPattern, ...]) -> tuple[str, ...]:
         """Return the parts with both steady and other keys among these. No hold of them would last."""
         by_part = keys_by_part(keys, patterns) if patterns else {}

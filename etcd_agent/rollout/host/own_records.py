@@ -321,6 +321,11 @@ class OwnRecords:
                 )
         self.status = replace(self.status, subtrees=subtrees)
 
+    def note_steady_keys(self, keys: Sequence[str]) -> None:
+        """Name the keys that a program is still writing."""
+        if keys or self.status.steady_keys:
+            self.status = replace(self.status, steady_keys=tuple(keys[:MOST_NAMES]))
+
     def note_differences(self, present: HostVersion, baseline: HostVersion | None) -> None:
         """Name the keys that differ from the baseline, and the roots whose change this host cannot test."""
         keys = keys_with_other_values(baseline.entries if baseline else {}, present.entries)

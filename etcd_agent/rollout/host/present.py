@@ -13,7 +13,8 @@ def choose_present(
 ) -> None:
     """Set the present version, and name it in the status. Raises EtcdError."""
     is_open = bool(intake.guidance.up_to) or records.status.state != HostState.DONE
-    intake.count_writes(versions.newest, records.status.keys if is_open else (), now)
+    on_their_way = records.status.keys if is_open else ()
+    intake.count_writes(versions.newest, on_their_way, now)
     has_named = records.status.state != HostState.STARTING
     # A further write can replace the status before the coordinator has read it and pinned the next rollout.
     awaits_pin = records.status.has_deferred and is_open and not intake.guidance.up_to
@@ -23,6 +24,7 @@ def choose_present(
         versions.take_up_to(intake.guidance.up_to)
     else:
         versions.take_newest()
+    records.note_steady_keys(intake.follow_steady_keys(on_their_way, now))
     rolled_back = [part for part in versions.holds.parts if part.state == State.ROLLED_BACK]
     names = versions.leave_out_held_parts()
     records.begin_pass(versions.named, names, is_v2=is_v2, has_deferred=had_deferred)

@@ -221,7 +221,7 @@ def end_if_over(decision: Decision) -> bool:
     if held_parts.is_overtaken(decision, blamed):
         extend_to_other_resources(decision)
         held_parts.hold(decision, blamed)
-    elif not is_put_back and not _is_revised(decision):
+    elif not is_put_back and (not _is_revised(decision) or _has_only_steady_writes(decision)):
         return False
     elif blamed and not any(map(observed.wants_change, observed.statuses)):
         return False  # No member has shown yet which parts the newer write changes.
@@ -263,6 +263,25 @@ def _is_revised(decision: Decision) -> bool:
         _has_revised_keys(decision, member) or _has_revised_templates(decision, member)
         for member in decision.observed.up_to_date
     )
+
+
+def _has_only_steady_writes(decision: Decision) -> bool:
+    """Whether all writes since a pinned undo come from a steady writer, and other keys are still undone.
+
+    Members defer such writes, but a member can read a write before it has heard of the pin.
+    """
+    observed, progress = decision.observed, decision.progress
+    if not progress.is_pinned or observed.new_templates:
+        return False
+    steady = {key for status in observed.statuses.values() for key in status.steady_keys}
+    others = set(progress.keys) - steady
+    differing: set[str] = set()
+    untouched: set[str] = set()
+    for member in observed.up_to_date:
+        status = observed.statuses[member]
+        differing.update(status.keys)
+        untouched.update(*(each.keys for each in status.changes if each.revision <= progress.undo_revision))
+    return bool(steady and others) and differing - steady == untouched - steady == others
 
 
 def _has_revised_keys(decision: Decision, member: str) -> bool:
