@@ -100,6 +100,7 @@ class GroupObserver:
         ends_at, patience = time.monotonic() + limit_s, Patience()
         awaited: Values | None = None
         steady: set[str] = set()
+        reported: set[str] = set()
         while True:
             view = self.look()
             if not view.group.resources:
@@ -108,9 +109,11 @@ class GroupObserver:
                 )
             if awaited is None:
                 awaited, steady = self._stored.values_on_their_way(view.group), _steady_keys(view.group)
+                reported = _reported_steady_keys(view.group)
             self._stored.counts_leases = self._stored.ask_quiet_hosts(view.group)
             doubts = list(find_doubts(view.group, self._stored, view.reports))
             if patience.is_settled(doubts) or (doubts and time.monotonic() >= ends_at):
+                steady |= reported & _steady_keys(view.group)  # A new writer had no rollouts to show yet.
                 lost = sorted(set(overwritten_keys(self._client, awaited)) - steady)
                 return view, [*(Doubt(f"{key} was undone or replaced meanwhile") for key in lost), *doubts]
             patience.sleep()
@@ -124,3 +127,9 @@ def _steady_keys(group: Group) -> set[str]:
         if len(completed) == 2 and any(each.is_pinned for each in completed):
             keys |= set(completed[0].keys) & set(completed[1].keys)
     return keys
+
+
+def _reported_steady_keys(group: Group) -> set[str]:
+    """Return the keys that hosts have seen written several times in a row, perhaps by a person."""
+    statuses = (status for resource in group.resources for status in group.living(resource).values())
+    return {key for status in statuses for key in status.steady_keys}

@@ -1267,8 +1267,9 @@ def test_the_newest_write_of_a_steady_writer_does_not_keep_other_keys_from_going
     assert world.keys["/app/a"] == old and "/app/weight" in world.keys
 
 
-def test_a_wait_succeeds_beside_a_steady_writer(monkeypatch):
-    world = Programs(1, Rollout("web", canaries=1, bake_s=3.0, lease_ttl_s=9.0))
+@pytest.mark.parametrize("seed", range(3))
+def test_a_wait_succeeds_beside_a_steady_writer(monkeypatch, seed):
+    world = Programs(seed, Rollout("web", canaries=1, bake_s=3.0, lease_ttl_s=9.0))
     world.keep_writing("/app/weight", 2)
     world.run(40)
     world.put("/app/a", "new")
