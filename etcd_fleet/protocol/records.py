@@ -204,6 +204,8 @@ class HostStatus(SparseRecord):
     """The present version has writes that had to wait for the end of an earlier rollout."""
     steady_keys: tuple[str, ...] = field(default=(), kw_only=True)
     """The first keys of an unfinished rollout that a program is still writing."""
+    last_deletion: int = field(default=0, kw_only=True)
+    """With ``steady_keys``: no other key was deleted after this revision."""
     is_down: bool = False
     """Its service did not run when it last looked."""
     keys: tuple[str, ...] = ()

@@ -200,6 +200,19 @@ def each_undo_holds_beside_a_new_writer(seed):
     assert world.time_until(lambda: world.keys["/app/a"] in world.reached, 10) <= 10, "a correction waits"
 
 
+def an_undone_deletion_holds_beside_a_new_writer(seed):
+    world, rollout_s = with_steady_writer(seed, is_new=True)
+    old = world.keys["/app/a"]
+    world.client.delete_prefix("/app/a")
+    world.time_until(lambda: set(world.values("a")) != {old}, 2 * rollout_s)
+    world.run(world.random.choice((0, 6)))
+    assert world.operator.undo(keys=False)
+    world.run(25)
+    assert set(world.values("a")) == {old}, f"an undone deletion returns: {world.reached}"
+    world.put("/app/a", "good")
+    assert world.time_until(lambda: world.keys["/app/a"] in world.reached, 10) <= 10, "a correction waits"
+
+
 def heartbeats_cause_no_writes(seed):
     world = new_group(seed)
     has_lease = world.random.random() < 0.5
@@ -226,5 +239,6 @@ STORIES = (
     a_steady_writer_starves_nobody,
     a_steady_writer_spreads_no_mistake,
     each_undo_holds_beside_a_new_writer,
+    an_undone_deletion_holds_beside_a_new_writer,
     heartbeats_cause_no_writes,
 )

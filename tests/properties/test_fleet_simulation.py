@@ -194,6 +194,22 @@ def test_the_last_write_of_a_steady_key_is_delayed_by_an_undo_but_not_lost(seed)
     assert world.time_until(lambda: world.keys["/app/weight"] in world.values("weight"), 45) <= 45
 
 
+@pytest.mark.parametrize("seed", [22, 25])
+def test_a_host_that_has_not_heard_of_the_pin_ends_no_undo_of_a_deletion(seed):
+    fleet_programs.an_undone_deletion_holds_beside_a_new_writer(seed)
+
+
+@pytest.mark.parametrize("delay_s", [0, 1, 25])
+def test_a_deletion_corrects_an_undone_value_beside_a_new_writer(delay_s):
+    world, rollout_s = fleet_programs.with_steady_writer(delay_s, is_new=True)
+    world.put("/app/a", "unwanted")
+    world.time_until(lambda: world.keys["/app/a"] in world.reached, 2 * rollout_s)
+    assert world.operator.undo(keys=False)
+    world.run(delay_s)
+    world.client.delete_prefix("/app/a")
+    assert world.time_until(lambda: None in world.values("a"), 10) <= 10
+
+
 def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():
     fleet_programs.a_steady_writer_spreads_no_mistake(53)
 

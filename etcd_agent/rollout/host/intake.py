@@ -39,6 +39,8 @@ class Intake:
         self.guidance = Guidance()
         self.looks_again_at = math.inf
         """When deferred writes are to be taken, unless further writes follow."""
+        self.last_deletion = 0
+        """No key was deleted after this revision, except by a steady writer."""
         self._writes: dict[str, _Writes] = {}
         self._deferred: Collection[str] = ()
         self._last: Entries | None = None
@@ -68,6 +70,8 @@ class Intake:
         for key in written:
             times = self._writes[key].times if key in self._writes else 0
             self._writes[key] = _Writes(times + 1 if key in unfinished or times >= _STEADY_WRITES else 1, now)
+        if last is None or self._without_steady([key for key in written if key not in staged]):
+            self.last_deletion = newest.revision
 
     def resume(self, rollout: Progress, pinned: HostVersion, steady: Collection[str], now: float) -> None:
         """Take up a stopped rollout that was pinned before the agent's start."""

@@ -321,10 +321,12 @@ class OwnRecords:
                 )
         self.status = replace(self.status, subtrees=subtrees)
 
-    def note_steady_keys(self, keys: Sequence[str]) -> None:
-        """Name the keys that a program is still writing."""
+    def note_steady_keys(self, keys: Sequence[str], last_deletion: int) -> None:
+        """Name the keys that a program is still writing, and date the deletions of other keys."""
         if keys or self.status.steady_keys:
-            self.status = replace(self.status, steady_keys=tuple(keys[:MOST_NAMES]))
+            self.status = replace(
+                self.status, steady_keys=tuple(keys[:MOST_NAMES]), last_deletion=last_deletion if keys else 0
+            )
 
     def note_differences(self, present: HostVersion, baseline: HostVersion | None) -> None:
         """Name the keys that differ from the baseline, and the roots whose change this host cannot test."""

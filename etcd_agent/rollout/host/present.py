@@ -24,7 +24,7 @@ def choose_present(
         versions.take_up_to(intake.guidance.up_to)
     else:
         versions.take_newest()
-    records.note_steady_keys(intake.follow_steady_keys(on_their_way, now))
+    records.note_steady_keys(intake.follow_steady_keys(on_their_way, now), intake.last_deletion)
     rolled_back = [part for part in versions.holds.parts if part.state == State.ROLLED_BACK]
     names = versions.leave_out_held_parts()
     records.begin_pass(versions.named, names, is_v2=is_v2, has_deferred=had_deferred)

@@ -17,7 +17,7 @@ def list_changes(decision: Decision, asking: Sequence[HostStatus]) -> None:
     for status in asking:
         last_write = status.last_effective_write
         puts.update(change for change in status.changes if change.keys and change.revision <= last_write)
-        for key in _keys_without_revision(status):
+        for key in keys_without_revision(status):
             undated[key] = max(last_write, undated.get(key, 0))
 
     known = {change.revision for change in decision.progress.changes}
@@ -34,7 +34,7 @@ def list_changes(decision: Decision, asking: Sequence[HostStatus]) -> None:
     decision.progress = decision.progress.with_changes(found)
 
 
-def _keys_without_revision(status: HostStatus) -> set[str]:
+def keys_without_revision(status: HostStatus) -> set[str]:
     """Return the changed keys that are in no put: deleted ones, and all of an agent before 0.4.0."""
     return set(status.keys).difference(*(change.keys for change in status.changes))
 

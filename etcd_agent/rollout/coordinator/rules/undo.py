@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence, Set
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules import blame, held_parts
+from etcd_agent.rollout.coordinator.rules.change_list import keys_without_revision
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_fleet import legacy
@@ -281,6 +282,8 @@ def _has_only_steady_writes(decision: Decision) -> bool:
         status = observed.statuses[member]
         differing.update(status.keys)
         untouched.update(*(each.keys for each in status.changes if each.revision <= progress.undo_revision))
+        if 0 < status.last_deletion <= progress.undo_revision:
+            untouched.update(keys_without_revision(status))
     return bool(steady and others) and differing - steady == untouched - steady == others
 
 
