@@ -82,6 +82,12 @@ def subtree_at(root: str, patterns: tuple[str, ...], trigger: str) -> KeySubtree
     return KeySubtree(root, tuple(_patterns_alike(root, patterns)), trigger)
 
 
+def with_roots_of(own: Mapping[str, T], other: Mapping[str, T], roots: list[str]) -> dict[str, T]:
+    """Return ``own`` with the keys of ``other`` in place of its keys within these roots."""
+    replaced = within(own, roots)
+    return {key: value for key, value in own.items() if key not in replaced} | within(other, roots)
+
+
 def within(keys: Mapping[str, T], roots: Iterable[str]) -> dict[str, T]:
     """Return the part of a table whose keys are at or below any of the roots."""
     return {key: item for part in by_root(keys, roots).values() for key, item in part.items()}

@@ -26,6 +26,7 @@ from etcd_agent.rollout.coordinator.rules.slots import assignments_of
 from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.quiet import StatusPace
+from etcd_client import ops
 from etcd_fleet.operator.errors import KeysNotRestored
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.restore_keys import plan_restore
@@ -208,6 +209,36 @@ def test_a_deletion_corrects_an_undone_value_beside_a_new_writer(delay_s):
     world.run(delay_s)
     world.client.delete_prefix("/app/a")
     assert world.time_until(lambda: None in world.values("a"), 10) <= 10
+
+
+def test_a_held_transaction_stays_whole_beside_an_older_root():
+    fleet_parts.anything_happens(1131)
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_new_host_gets_the_last_good_servers_beside_an_older_root(is_held):
+    world = fleet_parts.Parts(0)
+    world.client.put("/services/0", "", world.lease)  # No rollout records this root again.
+    world.switch_site()
+    world.roll_out()
+    for number in range(2, 6):  # These servers come alone, and go in a rollout.
+        world.client.put(server := f"/app/servers/{world.keys['/app/site']}/{number}", "")
+        world.client.put(f"/services/{number}", "", world.lease)
+        world.client.txn(success=[ops.delete(server), ops.put("/app/b", world.unique("good"))])
+        world.roll_out()
+    servers = world.values("servers")[0]
+    if is_held:
+        world.switch_site()
+        world.run(5)
+        assert world.operator.undo(keys=False)
+        world.run(10)
+        world.expect(world.write(a="good"), "another part waits")
+        world.run(30)
+    world.write(c=None)
+    assert world.time_until(lambda: None in world.values("c"), 10) <= 10
+    world.join(has_layer=False)
+    world.run(5)
+    assert world.values("servers") == [servers] * len(world.hosts)
 
 
 def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():

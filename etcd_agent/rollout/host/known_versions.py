@@ -18,7 +18,7 @@ from etcd_fleet.protocol.codes import ApplyKind
 from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, in_subtree, revisions_of
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_CHANGES, Version
-from etcd_fleet.protocol.subtrees import KeySubtree, overlap, root_of, subtree_of, within
+from etcd_fleet.protocol.subtrees import KeySubtree, overlap, root_of, subtree_of, with_roots_of, within
 from etcd_fleet.protocol.template_names import templates_root
 from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
@@ -263,9 +263,11 @@ class KnownVersions:
         self, resource: Resource, template: str, state: ResourceState, running: HostVersion | None
     ) -> HostVersion | None:
         """Return the last good version with the present urgent keys; None if its values are gone."""
-        keys = self._read_good_keys(resource, state, running)
-        if keys is None:
+        found = self._read_good_keys(resource, state, running)
+        if found is None:
             return None
+        entries, revisions = found
+        keys = KeysAt(min(revisions.values(), default=self.present.revision), entries)
         has_held_parts = self.holds.parts or any(each[0].in_store for each in state.last_good.values())
         seen = self._stored_at(resource, keys) if has_held_parts else revisions_of(keys.entries)
         good = HostVersion(resource, template, keys.entries, keys.revision, seen=seen)
@@ -279,7 +281,23 @@ class KnownVersions:
         rollout = state.progress
         if rollout.is_open and rollout.is_cut and (good.has_urgent_keys or self.newest.has_urgent_keys):
             rollout = self.store.read_whole_rollout()
-        return self.with_present_urgent_keys(good, rollout if rollout.is_open else None)
+        open_rollout = rollout if rollout.is_open else None
+        updated = self.with_present_urgent_keys(good, open_rollout)
+        if good is running or updated is good or is_of_v2(self._snapshot):
+            return updated
+        # The history before a root's own revision would bring back keys that a rollout has deleted.
+        for revision in sorted(set(revisions.values()) - {keys.revision}):
+            later = good
+            if revision < self.present.revision:
+                seen = self._stored_at(resource, KeysAt(revision, entries))
+                if not has_held_parts:
+                    older = [root for root, at in revisions.items() if at < revision]
+                    seen = with_roots_of(good.seen, seen, older)
+                later = replace(good, revision=revision, seen=seen)
+                later = self.with_present_urgent_keys(later, open_rollout)
+            roots = [root for root, at in revisions.items() if at == revision]
+            updated = replace(updated, entries=with_roots_of(updated.entries, later.entries, roots))
+        return updated
 
     def _stored_at(self, resource: Resource, good: KeysAt) -> Revisions:
         """Return the keys that the store had beside last good keys that lack the changes of held parts."""
@@ -291,14 +309,14 @@ class KnownVersions:
 
     def _read_good_keys(
         self, resource: Resource, state: ResourceState, running: HostVersion | None
-    ) -> KeysAt | None:
-        """Return the last good keys of all subtrees, as of the oldest changed one; None if any is gone.
+    ) -> tuple[Entries, dict[str, int]] | None:
+        """Return the last good keys, and the revision of each recorded root's keys; None if any are gone.
 
         A subtree without a record stays as the host has it; on a new host it has the present keys.
         """
         present = self.present
         entries: dict[str, Entry] = {}
-        revision = present.revision
+        revisions: dict[str, int] = {}
         for subtree in subtrees_of(resource):
             if subtree.root not in state.last_good:
                 if running and subtree.root in running.resource.ranges:
@@ -316,9 +334,10 @@ class KnownVersions:
             if values is None:
                 return None
             entries.update(values)
+            revisions[subtree.root] = present.revision
             if values != subtree.select(present.entries_for(subtree)):
-                revision = min(revision, version.revision)
-        return KeysAt(revision, entries)
+                revisions[subtree.root] = min(present.revision, version.revision)
+        return entries, revisions
 
     def _present_without_rollout(self, root: str, rollout: Progress) -> Entries | None:
         """Return a new root's present keys, but the last good keys where an open rollout overlaps it.
