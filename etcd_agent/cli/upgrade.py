@@ -67,7 +67,7 @@ def downgrade(context: click.Context, release: str, dry_run: bool, yes: bool) ->
 
     \b
     Example:
-      etcd-py-agent downgrade 0.5.0
+      etcd-py-agent downgrade 0.6.0
     """
     logs.set_up("critical", "text")
     place = place_of(context)

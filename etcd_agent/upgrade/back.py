@@ -14,7 +14,7 @@ from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.upgrade.edits import Edits
 from etcd_agent.upgrade.settings_text import has_setting, without_setting
 
-RELEASES = ("0.4.0", "0.5.0")
+RELEASES = ("0.4.0", "0.5.0", "0.6.0")
 """The releases to which ``downgrade`` leads, the oldest first."""
 _COPY = ".before-downgrade"
 _DISABLED = ".disabled-by-downgrade"
