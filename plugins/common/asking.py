@@ -12,7 +12,7 @@ import socket
 import ssl
 import struct
 import time
-from collections.abc import Collection
+from collections.abc import AsyncIterator, Collection
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
@@ -27,6 +27,7 @@ _MOST_LOOKUPS = 8
 _MOST_REDIRECTS = 20  # as in browsers
 _MOST_BYTES = 16_384  # as much as a check of HAProxy reads
 _GREETING_S = 0.25
+_STEPS_OF_A_LIMIT = 20
 _STATUS = re.compile(rb"HTTP/1\.[01] ([1-9][0-9][0-9])\b")
 _URL_CHARACTERS = "/?&=%:@+,;[]*!$'()"
 # The agent's sandbox or its own limits, which say nothing about the server.
@@ -57,6 +58,29 @@ async def _ask_all(questions: set[Question], timeout_s: float, connect_s: float)
 
     await asyncio.gather(*(work() for _ in range(min(len(questions), _MOST_CONNECTIONS))))
     return answers
+
+
+@contextlib.asynccontextmanager
+async def _time_limit(limit_s: float) -> AsyncIterator[None]:
+    """Raise TimeoutError after the limit. A pause of the agent uses up only one step of the limit.
+
+    With a plain deadline, a busy host would blame a server for the time in which the agent did not run.
+    """
+    loop, step_s = asyncio.get_running_loop(), limit_s / _STEPS_OF_A_LIMIT
+
+    def count_down(steps: int) -> None:
+        nonlocal timer
+        if steps:
+            timer = loop.call_later(step_s, count_down, steps - 1)
+        else:
+            timeout.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as timeout:
+        timer = loop.call_later(step_s, count_down, _STEPS_OF_A_LIMIT - 1)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
 
 async def _final_answer(question: Question, timeout_s: float, connect_s: float) -> Answer:
@@ -105,7 +129,7 @@ async def _answer(question: Question, timeout_s: float, connect_s: float) -> Ans
                 await _finish_handshake_of_mysql(connection)
         return Answer(Grade.GOOD)
     try:
-        async with asyncio.timeout(timeout_s):
+        async with _time_limit(timeout_s):
             return await _exchange(connection, question, question.request)
     except TimeoutError:
         return Answer(Grade.NO_HTTP, f"no answer to {question.request} in {timeout_s:g} s")
@@ -135,7 +159,7 @@ async def _connected_to(family: int, place: Any, timeout_s: float) -> socket.soc
     connection = surroundings.network().new_socket(family)
     try:
         connection.setblocking(False)
-        async with asyncio.timeout(timeout_s):
+        async with _time_limit(timeout_s):
             await asyncio.get_running_loop().sock_connect(connection, place)
     except BaseException:
         connection.close()
@@ -201,7 +225,8 @@ async def _finish_handshake_of_mysql(connection: socket.socket) -> None:
     loop = asyncio.get_running_loop()
 
     async def receive() -> bytes:
-        return await asyncio.wait_for(loop.sock_recv(connection, 1024), _GREETING_S)
+        async with _time_limit(_GREETING_S):
+            return await loop.sock_recv(connection, 1024)
 
     with contextlib.suppress(OSError):  # Most servers wait for the client to begin.
         if (await receive())[3:5] != b"\0" + _MYSQL_VERSION:
