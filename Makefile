@@ -109,7 +109,7 @@ docs: ## build the manual as a site with navigation and search: build/site/html
 wheels: setup ## build the client library's own wheel, etcd-py-client: build/wheels
 	@packaging/client/build.sh build/wheels
 
-rpm: ## build the RPMs, and a signed repository of them: build/rpm/repository; ARCH=aarch64 builds for Arm
+rpm: setup-rpm ## build the RPMs, and a signed repository of them: build/rpm/repository; ARCH=aarch64 builds for Arm
 	@packaging/rpm/build.sh
 
 rpm-unoptimised: setup-packages ## build RPMs for tests, with the libraries of `make test`: build/rpm-unoptimised
@@ -118,10 +118,10 @@ rpm-unoptimised: setup-packages ## build RPMs for tests, with the libraries of `
 rpm-released: rpm-unoptimised ## build the RPMs of the latest release, for tests: build/releases
 	@$(PYTHON) -m tests.upgrade.packages latest
 
-srpm: ## build the source RPM, which can be rebuilt without a network: build/rpm/srpm
+srpm: setup-rpm ## build the source RPM, which can be rebuilt without a network: build/rpm/srpm
 	@packaging/rpm/build.sh source
 
-deb: rpm ## build the Debian packages from the RPMs, and a signed repository of them: build/deb/repository
+deb: setup-deb rpm ## build the Debian packages from the RPMs, and a signed repository of them: build/deb/repository
 	@packaging/deb/build.sh
 
 publish: ## add the built packages to repositories that keep earlier builds: TO=folder BASEURL=url SIGN_AS=key

@@ -223,7 +223,7 @@ if [ "${1:-}" != source ]; then
 fi
 cd "$tree" && . scripts/toolchains.sh && cd "$OLDPWD"
 if ! has_rust || ! has_node; then
-    say "expected Rust $RUST_VERSION and Node.js 20.19, or newer; run: scripts/setup.sh packages"
+    say "expected Rust $RUST_VERSION and Node.js 20.19, or newer; run: scripts/setup.sh rpm"
     exit 1
 fi
 check_architecture

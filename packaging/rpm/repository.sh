@@ -5,7 +5,7 @@ set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../signing.sh"
 for need in rpmsign:rpm-sign createrepo_c:createrepo_c; do
-    command -v "${need%:*}" >/dev/null || fail "${need%:*} is missing; run: scripts/setup.sh packages, or dnf install ${need#*:}"
+    command -v "${need%:*}" >/dev/null || fail "${need%:*} is missing; run: scripts/setup.sh rpm, or dnf install ${need#*:}"
 done
 repository=$(realpath -m "$1")
 shift

@@ -14,9 +14,9 @@ from tests.waiting import WAIT_S
 TOOLS = ("cut", "dirname", "grep", "paste", "sed", "sort")
 
 
-def setup(folder: Path, **programs: str) -> str:
-    """The one line of a setup for the demo that stops, as a user who is not root."""
-    for name in ("scripts/setup.sh", "scripts/toolchains.sh", "wire/Cargo.toml"):
+def setup(folder: Path, command: tuple[str, ...] = ("scripts/setup.sh", "demo"), **programs: str) -> str:
+    """The one line of a setup that stops, as a user who is not root."""
+    for name in ("Makefile", "scripts/setup.sh", "scripts/toolchains.sh", "wire/Cargo.toml"):
         (folder / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, folder / name)
     (folder / "bin").mkdir()
@@ -28,12 +28,12 @@ def setup(folder: Path, **programs: str) -> str:
         program.write_text(f"#!/bin/sh\n{text}\n")
         program.chmod(0o755)
     done = subprocess.run(
-        [folder / "scripts/setup.sh", "demo"], env={"PATH": str(folder / "bin"), "HOME": str(folder)},
+        command, cwd=folder, env={"PATH": str(folder / "bin"), "HOME": str(folder)},
         capture_output=True, text=True, timeout=WAIT_S, check=False,
     )  # fmt: skip
-    assert done.returncode == 1
+    assert done.returncode == (1 if command[0] == "scripts/setup.sh" else 2)
     assert not (folder / ".venv").exists()
-    [line] = done.stderr.splitlines()
+    [line] = (each for each in done.stderr.splitlines() if not each.startswith("make"))
     return line
 
 
@@ -57,6 +57,14 @@ def test_without_a_new_enough_rust_it_gives_the_command(tmp_path: Path, programs
     line = setup(tmp_path, **programs)
     assert "Rust 1." in line
     assert line.endswith(f"; run: {cure}")
+
+
+@pytest.mark.parametrize("target", ["rpm", "srpm", "deb"])
+def test_the_targets_that_build_packages_ask_for_their_tools(tmp_path: Path, target: str) -> None:
+    line = setup(tmp_path, (shutil.which("make"), target), apt_get="")
+    packages = line.partition("--no-install-recommends")[2].split()
+    assert {"rpm", "createrepo-c", "gnupg"} <= set(packages) and "chromium" not in packages
+    assert ("apt-utils" in packages) == (target == "deb")
 
 
 def test_the_checks_use_the_node_js_that_the_setup_has_installed(tmp_path: Path) -> None:
