@@ -41,14 +41,23 @@ test-quick:
 test-selection: setup-test-all ## each other kind of test once, as in CI: tests/levels/ci.toml
 	@scripts/test_crates.sh wire rows && TEST_LEVEL=ci scripts/test.sh rest
 
-test-release: setup-test ## all that CI leaves out, in parts; goes on where it stopped: PARTS="name ...", default all (root)
-	@set -f; $(PYTHON) -m tests.levels.release $(PARTS)
+test-release: setup-test ## each kind of test, judge and promise once; goes on where it stopped: PARTS="name ...", default all (root)
+	@set -f; $(PYTHON) -m tests.levels.run release $(PARTS)
+
+test-night: setup-test ## more seeds, the soak, the fuzzing and the other platforms: PARTS="name ...", default all (root)
+	@set -f; $(PYTHON) -m tests.levels.run night $(PARTS)
 
 test-all: setup-test-all ## the crates, real servers and services, faults, the console in a browser
 	@scripts/test_crates.sh wire rows benchmarks/loadgen && scripts/test.sh rest
 
-test-long: setup-test-all ## more seeds, kills and flipped bytes, and the agent's tests on etcd too: the parts long-*
-	@$(PYTHON) -m tests.levels.release 'long-*'
+test-long: setup-test-all ## more seeds, kills and flipped bytes, and the agent's tests on etcd too: the night's parts long-*
+	@$(PYTHON) -m tests.levels.run night 'long-*'
+
+released: setup-test
+	@$(PYTHON) -c 'from tests.upgrade.__main__ import checkout_of; checkout_of("latest")'
+
+released-optimised: setup-bench
+	@$(PYTHON) -m tests.upgrade.optimised
 
 test-upgrade: setup-test ## rolling upgrades from earlier commits, and going back: FROM="commit ...", default the releases
 	@$(PYTHON) -m tests.upgrade $(FROM)
@@ -56,8 +65,11 @@ test-upgrade: setup-test ## rolling upgrades from earlier commits, and going bac
 test-upgrade-short: setup-test ## one rolling upgrade under writes from the latest release
 	@$(PYTHON) -m tests.upgrade latest -- -k rolling_upgrade
 
-test-compatibility: setup-test-all ## the latest release's tests that differ from today's: PARTS="agent ...", default all
+test-compatibility: setup-test-all $(if $(PARTS),,test-ordinary-changes) ## the next target, and the latest release's tests that differ from today's: PARTS="agent ..." selects among those
 	@set -f; $(PYTHON) -m tests.compatibility $(PARTS) -- -n 4 --dist loadfile
+
+test-ordinary-changes: setup-test-all ## the same good changes through the latest release's agent and today's: ARGS="--old commit"
+	@$(PYTHON) -m tests.compatibility.ordinary $(ARGS)
 
 test-compatibility-short: setup-test-all ## their quick part: unit tests of agent and library, and the plugins' output
 	@$(PYTHON) -m tests.compatibility quick -- -n 2 --dist loadfile
@@ -135,6 +147,9 @@ machines-deployments: machines ## build the machines' layers with Patroni, pgbou
 	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; $(DEPLOYMENT_TESTS)/make_layer.sh "$$disks/base" "$$disks/deployments" $(PYTHON)
 	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; tests/packages/booted/make_services.sh "$$disks/base" "$$disks/certificates" certbot pebble
 
+machines-containers: machines ## build the machines' layer with podman, Docker's client and compose (root)
+	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; $(BOOTED)/containers/make_layer.sh "$$disks/base" "$$disks/containers"
+
 test-packages: machines deb ## install, run, upgrade and remove the packages on machines that are booted for it (root)
 	@$(PACKAGE_TESTS)
 
@@ -154,7 +169,7 @@ mysql: ## install MySQL into build/mysql with micromamba, unless MYSQL_BIN names
 test-deployments: mysql machines-deployments $(if $(UNOPTIMISED),rpm-unoptimised,rpm) ## real programs such as Patroni write the keys, under traffic: EVENTS="killed and halt" selects (root)
 	@$(ON_MACHINES) $(DEPLOYMENT_TESTS) -k "$(EVENTS)"
 
-test-containers: machines $(if $(UNOPTIMISED),rpm-unoptimised,rpm) ## services in containers of real podman, and the sidecar, on booted machines (root)
+test-containers: machines-containers $(if $(UNOPTIMISED),rpm-unoptimised,rpm) ## services in containers of real podman, and the sidecar, on booted machines (root)
 	@$(ON_MACHINES) $(BOOTED)/containers
 
 test-plugins: machines rpm ## each plugin with its real service, set up as init and its README say, on booted machines (root)
@@ -167,7 +182,7 @@ test-later-days: machines rpm ## the first hour's cluster through encryption, a 
 	@$(ON_MACHINES) $(LATER_TESTS)
 
 test-upgrading: machines rpm ## the manual's upgrade from the packages of earlier releases, and its way back (root)
-	@$(PYTHON) -m tests.upgrade.packages c8cd30a3 d20b7092 && $(ON_MACHINES) $(UPGRADING_TESTS)
+	@$(PYTHON) -m tests.upgrade.packages c8cd30a3 d20b7092 82167240 && $(ON_MACHINES) $(UPGRADING_TESTS)
 
 test-debian13: setup-packages deb ## the first hour, the judges and the Debian packages on Debian 13, with EL 10's systemd (root)
 	@tests/packages/booted/make_base.sh "$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}/debian13/base" trixie

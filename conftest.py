@@ -12,7 +12,12 @@ from hypothesis import HealthCheck, settings
 
 from tests import limits
 
-pytest_plugins = ("tests.levels.selection", "tests.levels.skips", "tests.levels.cpu_time")
+pytest_plugins = (
+    "tests.levels.selection",
+    "tests.levels.skips",
+    "tests.levels.cpu_time",
+    "tests.levels.pages",
+)
 
 # The agent forks processes for rendering. Where a test has used grpcio in the same process before, grpcio's
 # handlers of forks would hang or end the children.

@@ -5,7 +5,7 @@ cd "$(dirname "$0")/.."
 . scripts/toolchains.sh
 # They need neither root nor a service but nginx.
 quick='tests/unit tests/golden tests/properties tests/sim/test_sim.py tests/test_demo.py tests/test_docs.py tests/test_tidy.py'
-# `make test-long`, `make test-glibc`, `make test-arm` and tests/integration/server/test_encryption.py run these.
+# `make test-release`, `make test-glibc`, `make test-arm` and tests/integration/server/test_encryption.py run these.
 elsewhere='tests/integration/fleet/test_fleet_agents.py tests/packages/test_glibc.py tests/packages/test_arm.py tests/encryption'
 # Without it each process of pytest would compile all tests again.
 unset PYTHONDONTWRITEBYTECODE

@@ -33,9 +33,15 @@ jobs:
         with:
           persist-credentials: false
       - id: list
-        run: echo "names=$(grep -oP '^[a-z-]+(?= = )' tests/levels/release.toml | jq -Rcn '[inputs]')" >>"$GITHUB_OUTPUT"
+        run: echo "names=$(grep -oP '^\[\K[a-z0-9-]+' tests/levels/night.toml | jq -Rcn '[inputs]')" >>"$GITHUB_OUTPUT"
 
   release:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    uses: ./.github/workflows/make.yml
+    with:
+      command: make test-release || { cat build/release/*.log; false; }
+
+  night:
     needs: parts
     strategy:
       fail-fast: false
@@ -43,12 +49,12 @@ jobs:
         part: ${{ fromJSON(needs.parts.outputs.names) }}
     uses: ./.github/workflows/make.yml
     with:
-      command: make test-release PARTS=${{ matrix.part }} || { cat build/release/*.log; false; }
+      command: make test-night PARTS=${{ matrix.part }} || { cat build/night/*.log; false; }
 
   rpm:
     uses: ./.github/workflows/make.yml
     with:
-      command: make setup-packages rpm
+      command: make rpm
       keep: build/rpm/repository
 
   install:

@@ -29,7 +29,7 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - if: contains(inputs.command, 'PARTS=tools') || contains(inputs.command, 'PARTS=glibc') || contains(inputs.command, 'PARTS=logins') || contains(inputs.command, 'PARTS=deployments')
+      - if: contains(inputs.command, 'PARTS=tools') || contains(inputs.command, 'PARTS=glibc') || contains(inputs.command, 'test-release')
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

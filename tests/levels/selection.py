@@ -1,4 +1,8 @@
-"""A plugin of pytest that, with TEST_LEVEL=ci, leaves out the tests that ci.toml leaves to the release."""
+"""A plugin of pytest that leaves tests to a higher level.
+
+With TEST_LEVEL=release those are the repetitions with etcd as the store; with TEST_LEVEL=ci also the tests
+that ci.toml leaves to the release.
+"""
 
 import os
 import re
@@ -27,14 +31,19 @@ def is_repeated_on_etcd(test, all_tests):
     return twin != test and twin in all_tests
 
 
-def chosen_for_ci(tests):
-    """The IDs of the tests that CI runs."""
+def chosen_for_release(tests):
+    """The IDs of the tests that `make test-release` runs."""
     all_tests = set(tests)
     return {
         test
-        for test in filter(runs_in_ci, tests)
+        for test in tests
         if not is_repeated_on_etcd(test, all_tests) or any(is_below(test, name) for name in CI["each_store"])
     }
+
+
+def chosen_for_ci(tests):
+    """The IDs of the tests that CI runs."""
+    return set(filter(runs_in_ci, chosen_for_release(tests)))
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -48,7 +57,7 @@ def pytest_ignore_collect(collection_path, config):
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
-    if os.environ.get("TEST_LEVEL") == "ci":
-        chosen = chosen_for_ci([item.nodeid for item in items])
+    if choose := {"ci": chosen_for_ci, "release": chosen_for_release}.get(os.environ.get("TEST_LEVEL")):
+        chosen = choose([item.nodeid for item in items])
         config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in chosen])
         items[:] = [item for item in items if item.nodeid in chosen]

@@ -1,7 +1,7 @@
 """A plugin of pytest that fails a skipped test, unless its reason is listed here.
 
-It acts in `.ci/run` and `make test-release`. They install all that the tests need, so any other skip means
-that a test has stopped running without anyone having decided that.
+It acts in `.ci/run`, `make test-release` and `make test-night`. They install all that the tests need, so any
+other skip means that a test has stopped running without anyone having decided that.
 """
 
 import os

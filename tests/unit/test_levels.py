@@ -1,16 +1,18 @@
-"""The three levels of tests: what CI selects, its check of skips, its table of CPU times, and the runner of
-`make test-release`."""
+"""The levels of tests: what each selects, the check of skips, the table of CPU times, and the runner of
+`make test-release` and `make test-night`."""
 
 import os
 import re
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
 
-from tests.levels import release, selection
+from tests.levels import selection
+from tests.levels.run import Part, main, parts_of
 from tests.markdown import ROOT, read
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, result_of
 
 SAMPLE = """
 import pytest, subprocess, sys
@@ -31,19 +33,23 @@ def test_excused():
 """
 
 
-def run_sample(folder, level):
-    (folder / "test_sample.py").write_text(SAMPLE)
-    (folder / "test_whole_file.py").write_text("import pytest\npytest.importorskip('no_such_module')\n")
-    plugins = ["-p", "tests.levels.skips", "-p", "tests.levels.cpu_time", "--disable-plugin-autoload"]
+def run_pytest(folder, variables, *options):
     return subprocess.run(
-        [sys.executable, "-m", "pytest", "-ra", "--continue-on-collection-errors", *plugins],
+        [sys.executable, "-m", "pytest", "--disable-plugin-autoload", *options],
         cwd=folder,
-        env={"PYTHONPATH": str(ROOT), "TEST_LEVEL": level},
+        env={"PYTHONPATH": str(ROOT), **variables},
         capture_output=True,
         text=True,
         timeout=WAIT_S,
         check=False,
     )
+
+
+def run_sample(folder, level):
+    (folder / "test_sample.py").write_text(SAMPLE)
+    (folder / "test_whole_file.py").write_text("import pytest\npytest.importorskip('no_such_module')\n")
+    plugins = ["-p", "tests.levels.skips", "-p", "tests.levels.cpu_time"]
+    return run_pytest(folder, {"TEST_LEVEL": level}, "-ra", "--continue-on-collection-errors", *plugins)
 
 
 def test_ci_fails_an_unlisted_skip_and_counts_the_time_of_children(tmp_path):
@@ -76,15 +82,68 @@ def test_the_selection_names_only_what_exists():
         assert not test or f"def {test.partition('[')[0]}(" in read(path), name
 
 
+def test_the_release_leaves_only_the_repetitions_on_etcd_to_the_night(monkeypatch):
+    monkeypatch.setattr(selection, "CI", {"leave": ["t"], "keep": [], "each_store": ["t/s.py"]})
+    chosen = ["t/b.py::x[etcd-py]", "t/b.py::only[3.4]", "t/s.py::x[3.4]", "t/s.py::x[etcd-py]"]
+    assert selection.chosen_for_release([*chosen, "t/b.py::x[3.4]"]) == set(chosen)
+
+
 def test_each_target_of_tests_belongs_to_a_level():
     """A target that nothing runs decays."""
     targets = set(
         re.findall(r"^(test[a-z0-9-]*|fuzz|soak|bench-growth):.*##", read("Makefile"), re.MULTILINE)
     )
-    commands = [*release.PARTS.values(), *re.findall(r"^ *step .*", read(".ci/run"), re.MULTILINE)]
-    called = set(" ".join(commands).split())
-    # The release has test-all and test-long in several parts. test-install needs a container of EL.
-    assert targets - called == {"test-release", "test-all", "test-long", "test-install"}
+    commands = [part.run for level in ("release", "night") for part in parts_of(level).values()]
+    called = set(" ".join([*commands, *re.findall(r"^ *step .*", read(".ci/run"), re.MULTILINE)]).split())
+    # The levels have test-all and test-long in several parts. test-install needs a container of EL.
+    assert targets - called == {"test-release", "test-night", "test-all", "test-long", "test-install"}
+
+
+def test_no_part_of_the_release_builds_packages_beside_the_others():
+    for name, part in parts_of("release").items():
+        for target in re.findall(r"\bmake ([a-z][a-z0-9-]+)", part.run):
+            rule = re.search(rf"^{target}:([^#\n]*)", read("Makefile"), re.MULTILINE)[1]
+            builds = re.findall(r"\b(rpm|deb|mysql|machines[a-z-]*)(?![a-z-])", rule)
+            assert set(builds) <= set(part.needs), name
+
+
+SEEDS = """
+import pytest
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("story", "ab")
+def test_story(story, seed):
+    assert (story, seed) != ("b", 0)
+
+@pytest.mark.parametrize("first", [0, 30])
+def test_batch(first):
+    pass
+
+def test_without_a_seed():
+    pass
+"""
+
+
+def test_a_budget_gives_each_story_the_same_share_of_its_seeds(tmp_path):
+    (tmp_path / "test_seeds.py").write_text(SEEDS)
+
+    def run(minutes):
+        done = run_pytest(tmp_path, {}, "-v", "-p", "tests.levels.budget", f"--minutes={minutes}")
+        return done.returncode, " ".join(re.findall(r"\[(\S+)\] (?:PASSED|FAILED)", done.stdout))
+
+    assert run(60) == (1, "a-3 b-3 30 a-2 b-2 a-1 b-1 0 a-0 b-0")
+    assert run(0) == (0, "a-3")
+
+
+def test_the_pages_that_a_test_reads_are_noted(tmp_path):
+    names = ["README.md", "docs/../docs/upgrading.md", "Makefile", "README.md"]
+    (tmp_path / "other.md").touch()
+    (tmp_path / "test_reading.py").write_text(
+        f"from tests.markdown import read\ndef test_it(): [*map(read, {names}), open('other.md').close()]"
+    )
+    done = run_pytest(tmp_path, {"TEST_PAGES_READ": str(tmp_path / "read")}, "-p", "tests.levels.pages")
+    assert done.returncode == 0, done.stdout
+    assert (tmp_path / "read").read_text() == "README.md\ndocs/upgrading.md\n"
 
 
 @pytest.fixture
@@ -92,17 +151,20 @@ def tree(tmp_path):
     """A repository with three parts, which note their runs. The second fails until a file exists."""
     subprocess.run(["git", "init", "-q", tmp_path], check=True, timeout=WAIT_S)
     (tmp_path / ".gitignore").write_text("build/\n")
-    parts = {name: f"echo {name} >>build/ran" for name in "abc"}
-    parts["b"] += "; test -e mended"
+    parts = {name: Part(f"echo {name} >>build/ran") for name in "abc"}
 
     def run(*wanted):
-        status = release.main(list(wanted), tmp_path, parts)
+        status = main("release", list(wanted), tmp_path, parts, processors=2)
         ran = tmp_path / "build/ran"
         names = ran.read_text().split() if ran.exists() else []
         ran.unlink(missing_ok=True)
         return status, "".join(names)
 
-    run.parts = parts
+    def extend(name, command="true", **fields):
+        parts[name] = replace(parts[name], run=f"{parts[name].run} && {command}", **fields)
+
+    run.extend = extend
+    extend("b", "test -e mended")
     return run
 
 
@@ -122,9 +184,46 @@ def test_a_result_holds_only_for_its_source(tree, tmp_path, capsys):
     assert tree() == (0, "ba")
 
 
+def test_an_edit_during_a_run_leaves_no_result(tree):
+    tree.extend("a", "touch edited")
+    assert tree("a") == (1, "a")
+
+
+def test_an_edit_of_a_page_voids_only_the_parts_that_have_read_it(tree, tmp_path):
+    for name in ("mended", "read.md", "other.md"):
+        (tmp_path / name).touch()
+    tree.extend("b", 'echo read.md >>"$TEST_PAGES_READ"')
+    tree.extend("c", reads_all_pages=True)
+    assert tree() == (0, "abc")
+    for name, repeated in (("other.md", "c"), ("new.md", "c"), ("read.md", "bc")):
+        (tmp_path / name).write_text("edited")
+        assert tree() == (0, repeated)
+    (tmp_path / "read.md").unlink()
+    assert tree() == (0, "bc")
+
+
+def test_parts_run_side_by_side_as_far_as_the_processors_allow(tree):
+    """Each of the two parts ends only when the other has begun."""
+    tree.extend("a", "mkfifo build/meeting && cat build/meeting", cores=2)
+    tree.extend("c", "until test -p build/meeting; do sleep 0.1; done && echo >build/meeting", cores=1)
+    tree.extend("b", cores=2)
+    assert result_of(tree) in ((1, "acb"), (1, "cab"))
+
+
+def test_what_the_parts_need_is_built_once_and_before_them(tree, tmp_path):
+    (tmp_path / "Makefile").write_text(
+        ".PHONY: rpm\nrpm:\n\techo R >>build/ran\n\ttest ! -e broken\ntest: rpm\n"
+    )
+    for name in "ac":
+        tree.extend(name, "make test", needs=["rpm"])
+    assert tree("[ac]") == (0, "Rac")
+    (tmp_path / "broken").touch()
+    assert tree("[ac]") == (1, "R")
+
+
 def test_an_interrupted_release_run_goes_on_where_it_stopped(tree, tmp_path):
     (tmp_path / "mended").touch()
-    tree.parts["b"] += f"; test -e build/again || {{ kill -INT {os.getpid()}; exec sleep 3600; }}"
+    tree.extend("b", f"test -e build/again || {{ kill -INT {os.getpid()}; exec sleep 3600; }}")
     assert tree() == (1, "ab")
     (tmp_path / "build/again").touch()
     assert tree() == (0, "bc")

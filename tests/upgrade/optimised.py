@@ -4,16 +4,24 @@ Builds a release to be measured, by default the latest, and prints the folder of
 must have run.
 """
 
+import filecmp
 import os
 import shutil
 import subprocess
 import sys
 
-from tests.upgrade.__main__ import ROOT, checkout_of, shared_crates
+from tests.upgrade.__main__ import ROOT, RUST, checkout_of, is_unchanged, shared_crates
 
 
 def optimise(checkout):
     """Replace the Rust libraries of a checkout by optimised ones. A second run builds nothing."""
+    if checkout.parent == ROOT / "build/releases" and is_unchanged(checkout.name, RUST):
+        for library in checkout.glob("etcd_server/**/*.abi3.so"):
+            built = ROOT / library.relative_to(checkout)
+            if not filecmp.cmp(built, library, shallow=False):
+                library.unlink()  # A running server has mapped it.
+                shutil.copy(built, library)
+        return
     crates = shared_crates()
     if not (crates / "release").exists():
         shutil.copytree(ROOT / "build/crates/release", crates / "release")
