@@ -27,8 +27,11 @@ class Issued:
         return self.private_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
-def issue(subject, issuer=None, *, names=(), days=(-300, 900), usage=None, curve=ec.SECP256R1):
-    """Without names it is a CA, and without an issuer self-signed. `days` count from now."""
+def issue(subject, issuer=None, *, names=(), days=(-300, 900), usage=None, curve=ec.SECP256R1, ca=None):
+    """Without names it is a CA, and without an issuer self-signed. `days` count from now.
+
+    `ca`: True or False whatever the names; "signs" adds the key usage that real CAs state.
+    """
     key = ec.generate_private_key(curve())
     signer = issuer.private_key if issuer else key
     name = x509.Name.from_rfc4514_string(f"CN={subject}")
@@ -39,7 +42,9 @@ def issue(subject, issuer=None, *, names=(), days=(-300, 900), usage=None, curve
         key.public_key(),
         x509.random_serial_number(),
         *dates,
-    ).add_extension(x509.BasicConstraints(not names, None), critical=True)
+    ).add_extension(x509.BasicConstraints(not names if ca is None else bool(ca), None), critical=True)
+    if ca == "signs":
+        builder = builder.add_extension(x509.KeyUsage(*[False] * 5, True, True, False, False), critical=True)
     if names:
         builder = builder.add_extension(x509.SubjectAlternativeName(map(x509.DNSName, names)), critical=False)
     if usage:

@@ -132,7 +132,8 @@ class ApplyContext:
         """Return the certificates for which an apply of the plan would wait."""
         if not self.has_services:
             return []
-        return certificate_guard.obstacles(plan, self.manifest(resource).on_disk, override, self.clock())
+        standing = self.manifest(resource).on_disk
+        return certificate_guard.obstacles(resource, plan, standing, override, self.clock())
 
     def memory(self, resource: Resource) -> Memory:
         return self._memories[resource.name]

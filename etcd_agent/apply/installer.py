@@ -65,7 +65,9 @@ class Installer:
         work, state = self.work, self.work.state
         current = state.manifest().current
         held = present or state.record().hold or state.manifest().on_disk
-        if expired := certificate_guard.obstacles(plan, current, Override.GUARDS, work.clock()):
+        if expired := certificate_guard.obstacles(
+            work.resource, plan, current, Override.GUARDS, work.clock()
+        ):
             raise GuardError(f"generation {number} is not restored: {expired[0]}")
         if plan.actions:
             replacing.check_and_lock(work, plan, Snapshot(plan.target.cluster_id, plan.target.revision, {}))

@@ -7,7 +7,7 @@ from functools import cache
 from typing import TYPE_CHECKING, NamedTuple
 
 from etcd_agent.apply.context import ApplyContext
-from etcd_agent.apply.service.certificate_guard import CERTIFICATE, is_pem, trusted_by_host
+from etcd_agent.apply.service.certificate_guard import CERTIFICATE, is_pem, trusted_by_host, unchecked_files
 from etcd_agent.containers import engine
 from etcd_agent.disk.manifest import Content
 from etcd_agent.hooks.loader import PluginSet
@@ -41,23 +41,25 @@ class Protections:
         certificates = tuple(file.certificate for file in files if file.certificate)
         if not self._context.has_services:
             return Protection(is_untested=bool(resource.ranges), certificates=certificates)
+        unchecked = unchecked_files(resource, content)
+        checked = [file for file in files if file.certificate and file.certificate.file not in unchecked]
         is_probed, untried = self._probes_of(resource, content)
         container = engine.remembered(resource.reload.container or "")
         has_health = resource.health.configured or bool(container and container.health_command)
         guards = {
             "check": resource.check.cmd is not None or self._has_plugin(resource, "agent_validate"),
-            "certificate check": bool(certificates),
+            "certificate check": bool(checked),
             "probe": is_probed,
             "health check": has_health or (is_probed and _has_derived_checks(resource)),
         }
-        has_only_certificates = bool(certificates) and all(file.is_pem for file in files)
+        has_only_certificates = bool(checked) and not unchecked and all(file.is_pem for file in files)
         is_tested = is_probed or has_health or has_only_certificates
         has_values = bool(resource.ranges) and not has_only_certificates
         return Protection(
             tuple(name for name, is_active in guards.items() if is_active),
             is_untested=has_values and not is_tested,
             lacks_probe=has_values and resource.probe is None and self._has_plugin(resource, "agent_probe"),
-            untried=(*untried, *(file.untried for file in files if file.untried)),
+            untried=(*untried, *(file.untried for file in checked if file.untried)),
             certificates=certificates,
         )
 
@@ -106,9 +108,9 @@ class Protections:
             return _File("", is_pem=False)
         if CERTIFICATE not in state.content:
             return _File(sha256, is_pem(state.content))
-        from etcd_agent.apply.rules.certificates import lacks_known_root, served_in  # slow to import
+        from etcd_agent.apply.rules.certificates import lacks_known_root, watched_in  # slow to import
 
-        chain = served_in(state.content)
+        chain = watched_in(state.content)
         served = ServedCertificate(dest, int(chain.begins), int(chain.expires)) if chain else None
         is_unverified = chain is not None and lacks_known_root(chain, trusted(), self._context.clock())
         untried = f"the chain of {dest} leads to no CA that this host trusts" if is_unverified else ""

@@ -296,6 +296,7 @@ def _template(table: Table, *, lenient: bool = False) -> Template:
         action=table.take("action", converters.action, None),
         make_directories=table.take("make_directories", tables.boolean, False),
         delimiters=table.take("delimiters", converters.delimiters, ()),
+        check_certificates=table.take("check_certificates", tables.boolean, True),
     )
     if template.prune and template.for_each is None:
         raise table.error("prune removes the files of deleted keys and needs for_each", "prune")

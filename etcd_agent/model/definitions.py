@@ -26,18 +26,27 @@ def definition_of(resource: Resource) -> Definition:
     """Return the parts of a resource that shape its files, in a form that can be saved as JSON."""
     return {
         **{name: getattr(resource, name) for name in _SETTINGS},
-        "templates": list(map(fields_of, resource.templates)),
+        "templates": list(map(_shaping_settings, resource.templates)),
         "sources": resource.sources,
         "plugins": resource.plugins,
         "urgent": resource.rollout.urgent,
     }
 
 
+def _shaping_settings(template: Template) -> dict[str, Any]:
+    """Return a template's settings without that of its check, which earlier releases would refuse."""
+    settings = fields_of(template)
+    del settings["check_certificates"]
+    return settings
+
+
 def with_definition(resource: Resource, saved: Definition) -> Resource:
     """Return the resource with a saved definition in place of its own."""
     templates = []
+    unchecked = {template.dest for template in resource.templates if not template.check_certificates}
     for settings in saved["templates"]:
-        templates.append(Template(**{name: _with_tuples(value) for name, value in settings.items()}))
+        shaping = {name: _with_tuples(value) for name, value in settings.items()}
+        templates.append(Template(**shaping, check_certificates=settings["dest"] not in unchecked))
     return replace(
         resource,
         **{name: _with_tuples(saved[name]) for name in (*_SETTINGS, "sources")},

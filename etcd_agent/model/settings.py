@@ -55,7 +55,8 @@ class Template:
     ``in_place``: overwrite a destination that cannot be replaced by a rename (a bind-mounted file).
     ``action``: used after a change of this file instead of the resource's ``reload.action``. ``contents``:
     the text of the template; ``src`` then only names it in messages. ``delimiters``: used instead of ``{{``
-    and ``}}``, and if there are four, also instead of ``{%`` and ``%}``.
+    and ``}}``, and if there are four, also instead of ``{%`` and ``%}``. ``check_certificates`` False: the
+    guard of certificates leaves its files alone.
     """
 
     src: str
@@ -71,6 +72,7 @@ class Template:
     contents: str | None = None
     make_directories: bool = False
     delimiters: tuple[str, ...] = ()
+    check_certificates: bool = True
 
     def may_write(self, dest: str) -> bool:
         """Whether ``dest`` is the template's destination; with ``for_each``, whether it fits the pattern."""

@@ -89,7 +89,9 @@ def replace_files(
 def _guard_certificates(work: Work, plan: Plan, override: Override) -> None:
     """Raise ProbeError if a certificate is worse than that in use, unless an operator has forced it."""
     now, standing = work.clock(), work.state.manifest().on_disk
-    if work.policy.has_service and (failures := certificate_guard.obstacles(plan, standing, override, now)):
+    if not work.policy.has_service:
+        return
+    if failures := certificate_guard.obstacles(work.resource, plan, standing, override, now):
         error = certificate_guard.wait_for(failures, work.memory.probes, now)
         if not work.is_forced(error.targets):
             raise error

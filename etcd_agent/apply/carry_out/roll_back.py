@@ -50,7 +50,8 @@ def _expired_certificates(work: Work, generation: Generation) -> list[Probe]:
     for dest, saved in generation.states.items():
         if saved and certificate_guard.is_pem(saved.content) and (on_disk := work.files.read(dest)):
             present[dest], earlier[dest] = on_disk.content, saved.content
-    return certificate_guard.expired_instead_of_valid(present, earlier, work.clock())
+    unchecked = certificate_guard.unchecked_files(work.resource, generation.content)
+    return certificate_guard.expired_instead_of_valid(present, earlier, work.clock(), unchecked)
 
 
 def _renew_way_back(work: Work) -> None:

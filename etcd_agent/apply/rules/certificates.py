@@ -1,5 +1,6 @@
 """Whether clients would reject a new certificate although they accept the certificate in use.
 
+Dates and private keys matter for any certificate; names, chains and the purpose only for a served one.
 OpenSSL verifies the chains. A host often lacks the root of a private CA; the chain in use then shows what
 clients need. Times are in seconds since the epoch. The libraries are slow to import, and so is this module.
 """
@@ -8,10 +9,11 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import TypeVar
+from enum import Enum, auto
+from typing import NamedTuple, TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -23,6 +25,7 @@ from OpenSSL import crypto
 _KEY = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----", re.DOTALL)
 _UNREADABLE = (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 _TLS_CURVES = ("secp256r1", "secp384r1", "secp521r1")  # RFC 8446, 4.2.3
+_SERVER_AUTH = ExtendedKeyUsageOID.SERVER_AUTH
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
 
@@ -50,6 +53,34 @@ class Chain:
         return self.leaf.not_valid_after_utc.timestamp()
 
 
+class Use(Enum):
+    """What a host does with a certificate, as far as the certificate and the resource's keys show."""
+
+    SERVED = auto()
+    PERHAPS_SERVED = auto()
+    OF_CLIENT = auto()
+    TRUSTED = auto()
+    """A CA, or the pinned certificate of another host."""
+
+
+class Pem(NamedTuple):
+    """The content of a file, and the private keys that its resource has in files of their own."""
+
+    content: bytes
+    separate_keys: bytes = b""
+
+    @property
+    def with_keys(self) -> bytes:
+        return self.content + self.separate_keys
+
+
+class Fault(NamedTuple):
+    """In what a file becomes worse. ``is_certain`` False: that may be harmless, so it only warns."""
+
+    cause: str
+    is_certain: bool = True
+
+
 def chain_in(content: bytes) -> Chain | None:
     """Return the certificates of a file; None if it has none, or a certificate is damaged."""
     try:
@@ -61,8 +92,8 @@ def chain_in(content: bytes) -> Chain | None:
     return Chain(leaf, others)
 
 
-def served_in(content: bytes) -> Chain | None:
-    """As ``chain_in``, but None for a list of trusted CAs or peers, whose entries may come and go."""
+def watched_in(content: bytes) -> Chain | None:
+    """Return the chain whose expiry matters. None for a list of CAs or peers, whose entries come and go."""
     chain = chain_in(content)
     if chain is None or has_key(chain, content):
         return chain
@@ -82,6 +113,81 @@ def has_key(chain: Chain, content: bytes) -> bool:
     return False
 
 
+def use_of(chain: Chain, keys: bytes) -> Use:
+    """Return what a host does with a chain, given all private keys of the resource."""
+    leaf = chain.leaf
+    is_self_signed = _is_self_signed(leaf)
+    # `openssl req -x509` marks a server's own certificate as a CA, but states no key usage.
+    if _is_authority(leaf) and (not is_self_signed or _may_sign_certificates(leaf)):
+        return Use.TRUSTED
+    is_key_unknown = is_self_signed and not has_key(chain, keys)
+    if is_key_unknown and b"ENCRYPTED" not in keys:
+        return Use.TRUSTED
+    has_names = bool(_alternative_names(leaf))
+    if not _is_for_servers(leaf) or not (has_names or _common_host_names(leaf)):
+        return Use.OF_CLIENT
+    if is_key_unknown or (_is_list(chain) and not has_key(chain, keys)):
+        return Use.PERHAPS_SERVED
+    # The common name of a client may look like a host's.
+    is_only_for_servers = list(_extension(leaf, x509.ExtendedKeyUsage) or ()) == [_SERVER_AUTH]
+    return Use.SERVED if has_names or is_only_for_servers else Use.PERHAPS_SERVED
+
+
+def fault_of_change(
+    before: Pem, after: Pem, trusted: Callable[[], crypto.X509Store], now: float
+) -> Fault | None:
+    """Return in what a file becomes worse, if it does. ``trusted`` loads the host's CAs."""
+    old, new = watched_in(before.content), chain_in(after.content)
+    if old is None:
+        return _fault_of_added(after, now) if before.content != after.content else None
+    use, had_key = use_of(old, before.with_keys), has_key(old, before.with_keys)
+    if new is None:
+        # A file of settings may well do without its embedded certificate.
+        is_needed = b"-----BEGIN" in after.content or before.content.rstrip().endswith(b"-----")
+        is_certain = use is Use.SERVED or had_key
+        return Fault("the file has no readable certificate", is_certain) if is_needed else None
+    if had_key and _lacks_key(new, after.with_keys, in_any_order=use is Use.TRUSTED):
+        return Fault("its private key is missing, or is that of another certificate")
+    if new == old:
+        return None
+    is_trust_list = use is not Use.SERVED and _is_list(new) and not has_key(new, after.with_keys)
+    if not is_trust_list and (cause := fault_of_dates(new, now)):
+        return Fault(cause)
+    if use in (Use.SERVED, Use.PERHAPS_SERVED) and (cause := _fault_of_renewal(old, new, trusted(), now)):
+        return Fault(cause, is_certain=use is Use.SERVED)
+    return None
+
+
+def was_trusted_copy(before: Pem, after: Pem, twins: Sequence[Pem], now: float) -> bool:
+    """Whether a file seems to have had a served certificate only so that the host trusts itself.
+
+    ``twins``: what becomes of the resource's other files that had the same content.
+    """
+    chain = chain_in(after.content)
+    if chain is None or not before.content or _KEY.search(before.content) or fault_of_dates(chain, now):
+        return False
+    if use_of(chain, after.with_keys) is not Use.TRUSTED:
+        return False
+    return any((own := chain_in(each.content)) and has_key(own, each.with_keys) for each in twins)
+
+
+def _fault_of_added(added: Pem, now: float) -> Fault | None:
+    """Return what is wrong with the dates of a certificate that replaces none."""
+    chain = watched_in(added.content)
+    if chain is None or not (cause := fault_of_dates(chain, now)):
+        return None
+    if _is_list(chain) and not has_key(chain, added.with_keys):
+        return Fault(cause, is_certain=False)
+    is_handed_out_early = now < chain.begins and use_of(chain, added.with_keys) is Use.TRUSTED
+    return Fault(cause, is_certain=not is_handed_out_early)
+
+
+def _lacks_key(chain: Chain, keys: bytes, *, in_any_order: bool) -> bool:
+    """Whether the leaf's private key is known to be missing; ``in_any_order``: that of each certificate."""
+    owners = (chain.leaf, *chain.others) if in_any_order else (chain.leaf,)
+    return b"ENCRYPTED" not in keys and not any(has_key(Chain(each, ()), keys) for each in owners)
+
+
 def fault_of_dates(chain: Chain, now: float) -> str:
     """Return why the leaf is not valid now, or ""."""
     if now > chain.expires:
@@ -91,18 +197,14 @@ def fault_of_dates(chain: Chain, now: float) -> str:
     return ""
 
 
-def fault_of_renewal(old: Chain, new: Chain, trusted: crypto.X509Store, now: float) -> str:
-    """Return in what the new certificate is worse than the old, or "". ``trusted``: the host's CAs."""
-    if new == old:
-        return ""
-    if fault := fault_of_dates(new, now):
-        return fault
+def _fault_of_renewal(old: Chain, new: Chain, trusted: crypto.X509Store, now: float) -> str:
+    """Return why clients that accept the old served certificate would reject the new one, or ""."""
     if fault_of_dates(old, now):
         return ""  # Waiting would only make the outage longer.
     is_placeholder = _is_self_signed(old.leaf) and not _is_self_signed(new.leaf)
     if not is_placeholder and (lost := _lost_names(old.leaf, new.leaf)):
         return f"it lacks {', '.join(lost)}, which the certificate in use has"
-    if _is_for_servers(old.leaf) and not _is_for_servers(new.leaf):
+    if not _is_for_servers(new.leaf):
         return "its extended key usage excludes servers"
     if (curve := _curve_of(new.leaf)) not in (*_TLS_CURVES, "", _curve_of(old.leaf)):
         return f"its key has the curve {curve}, which TLS clients do not offer"
@@ -114,10 +216,10 @@ def fault_of_renewal(old: Chain, new: Chain, trusted: crypto.X509Store, now: flo
 
 
 def lacks_known_root(chain: Chain, trusted: crypto.X509Store, now: float) -> bool:
-    """Whether a CA has issued a valid leaf, and the host cannot tell whether clients trust that CA."""
-    return not (fault_of_dates(chain, now) or _is_self_signed(chain.leaf)) and bool(
-        _verify(chain, trusted, now)
-    )
+    """Whether a CA has issued a server's valid leaf, and the host cannot tell if clients trust that CA."""
+    if fault_of_dates(chain, now) or _is_self_signed(chain.leaf):
+        return False
+    return use_of(chain, b"") in (Use.SERVED, Use.PERHAPS_SERVED) and bool(_verify(chain, trusted, now))
 
 
 def _fault_without_root(old: Chain, new: Chain, now: float) -> str:
@@ -182,7 +284,18 @@ def _curve_of(certificate: x509.Certificate) -> str:
 
 def _is_for_servers(certificate: x509.Certificate) -> bool:
     usages = _extension(certificate, x509.ExtendedKeyUsage)
-    return usages is None or ExtendedKeyUsageOID.SERVER_AUTH in usages
+    return usages is None or _SERVER_AUTH in usages
+
+
+def _is_list(chain: Chain) -> bool:
+    """Whether a file has more than a leaf and its issuers."""
+    issuers = {each.issuer for each in (chain.leaf, *chain.others) if each.issuer != each.subject}
+    return any(each != chain.leaf and each.subject not in issuers for each in chain.others)
+
+
+def _may_sign_certificates(certificate: x509.Certificate) -> bool:
+    usage = _extension(certificate, x509.KeyUsage)
+    return usage is not None and usage.key_cert_sign
 
 
 def _is_authority(certificate: x509.Certificate) -> bool:

@@ -8,64 +8,80 @@ from __future__ import annotations
 
 import contextlib
 import ssl
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import PurePath
 from typing import TYPE_CHECKING
 
+from etcd_agent.apply.files.origins import templates_of
 from etcd_agent.apply.files.plan import Plan, sha256
 from etcd_agent.apply.modes import Override
 from etcd_agent.apply.service import probes
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import ProbeError
-from etcd_agent.model.probe import Probe, ProbeResult
+from etcd_agent.model.probe import WARNS_LABEL, Probe, ProbeResult
 from etcd_agent.model.results import FileState
+from etcd_agent.model.settings import Resource
 
 if TYPE_CHECKING:
     from OpenSSL.crypto import X509Store
 
+    from etcd_agent.apply.rules.certificates import Fault
+
 CERTIFICATE = b"-----BEGIN CERTIFICATE-----"
 PRIVATE_KEY = b"PRIVATE KEY-----"
+_WAY_OUT = " (check_certificates = false in its template turns this check off)"
 
 
-def obstacles(plan: Plan, standing: Content, override: Override, now: float) -> list[Probe]:
+def obstacles(
+    resource: Resource, plan: Plan, standing: Content, override: Override, now: float
+) -> list[Probe]:
     """Return the certificates of the plan that must not replace the ``standing`` files."""
-    before = {action.dest: _content(action.before) for action in plan.actions}
-    after = {action.dest: _content(action.after) for action in plan.actions}
-    if override is Override.ALL or not any(map(is_pem, (*before.values(), *after.values()))):
+    if override is Override.ALL:
         return []
     if override is not Override.NONE:  # The group has accepted these files, and only time has passed since.
-        return expired_instead_of_valid(before, after, now)
-    new = {file.dest: file.content for file in plan.files}
-    old = new | before
-    keys, trusted, found = (_separate_keys(old), _separate_keys(new)), cache(trusted_by_host), []
-    for dest, content in new.items():
-        if not old[dest] and (not standing.hash or dest in standing.files):
-            continue  # A service cannot start without its first files, or with a missing file.
-        is_changed = old[dest] != content or keys[0] != keys[1]
-        if is_changed and (cause := _fault(old[dest], content, keys, trusted, now)):
-            found.append(_failure(dest, cause))
-    return found
+        before = {action.dest: _content(action.before) for action in plan.actions}
+        after = {action.dest: _content(action.after) for action in plan.actions}
+        return expired_instead_of_valid(before, after, now, unchecked_files(resource, plan.target))
+    faults = _faults(resource, plan, standing, now)
+    return [_failure(dest, fault.cause + _WAY_OUT) for dest, fault in faults if fault.is_certain]
+
+
+def warnings(resource: Resource, plan: Plan, standing: Content, now: float) -> list[str]:
+    """Return what becomes worse in the plan's certificates without evidence that it does harm."""
+    faults = _faults(resource, plan, standing, now)
+    return [f"{WARNS_LABEL}{_failure(dest, fault.cause)}" for dest, fault in faults if not fault.is_certain]
+
+
+def unchecked_files(resource: Resource, content: Content) -> set[str]:
+    """Return the files whose template has ``check_certificates = false``."""
+    if all(template.check_certificates for template in resource.templates):
+        return set()
+    return {dest for dest, each in templates_of(resource, content).items() if not each.check_certificates}
 
 
 def expired_instead_of_valid(
-    present: Mapping[str, bytes], earlier: Mapping[str, bytes], now: float
+    present: Mapping[str, bytes], earlier: Mapping[str, bytes], now: float, unchecked: Collection[str]
 ) -> list[Probe]:
     """Return the expired certificates that a return to earlier files would put in place of valid ones."""
     found = []
-    for dest in (dest for dest, content in earlier.items() if CERTIFICATE in content):
+    for dest in (
+        dest for dest, content in earlier.items() if CERTIFICATE in content and dest not in unchecked
+    ):
         from etcd_agent.apply.rules import certificates  # slow to import
 
-        in_use, restored = certificates.served_in(present[dest]), certificates.served_in(earlier[dest])
+        in_use, restored = certificates.watched_in(present[dest]), certificates.watched_in(earlier[dest])
         if in_use and restored and restored.expires < now <= in_use.expires:
-            found.append(_failure(dest, certificates.fault_of_dates(restored, now)))
+            found.append(_failure(dest, certificates.fault_of_dates(restored, now) + _WAY_OUT))
     return found
 
 
 def wait_for(failures: Sequence[Probe], memory: ProbeMemory, now: float) -> ProbeError:
     """Note that a change waits for these certificates, and return the error that says so."""
-    names = tuple(sha256(f"{each.target}: {each.cause}".encode())[:12] for each in failures)
+    # A force names these digests, so all releases must compute the same.
+    causes = (f"{each.target}: {each.cause.removesuffix(_WAY_OUT)}" for each in failures)
+    names = tuple(sha256(cause.encode())[:12] for cause in causes)
     return ProbeError(
         probes.describe_wait(failures),
         names,
@@ -79,24 +95,26 @@ def is_pem(content: bytes) -> bool:
     return CERTIFICATE in content or PRIVATE_KEY in content
 
 
-def _fault(
-    before: bytes, after: bytes, keys: tuple[bytes, bytes], trusted: Callable[[], X509Store], now: float
-) -> str:
-    """Return in what a file becomes worse, or "". ``keys``: the old and the new files of private keys."""
-    from etcd_agent.apply.rules import certificates  # slow to import
+def _faults(resource: Resource, plan: Plan, standing: Content, now: float) -> Iterator[tuple[str, Fault]]:
+    """Yield each checked file that the plan makes worse, with its fault."""
+    if not any(is_pem(_content(each.before)) or is_pem(_content(each.after)) for each in plan.actions):
+        return
+    from etcd_agent.apply.rules.certificates import Pem, fault_of_change, was_trusted_copy  # slow to import
 
-    old = certificates.served_in(before)
-    if old is None:
-        added = certificates.served_in(after) if before != after else None
-        return certificates.fault_of_dates(added, now) if added else ""
-    new = certificates.chain_in(after)
-    if new is None:  # A file of settings may well do without its embedded certificate.
-        is_needed = b"-----BEGIN" in after or before.rstrip().endswith(b"-----")
-        return "the file has no readable certificate" if is_needed else ""
-    had_key, new_keys = certificates.has_key(old, before + keys[0]), after + keys[1]
-    if had_key and b"ENCRYPTED" not in new_keys and not certificates.has_key(new, new_keys):
-        return "its private key is missing, or is that of another certificate"
-    return certificates.fault_of_renewal(old, new, trusted(), now)
+    new = {file.dest: file.content for file in plan.files}
+    old = new | {action.dest: _content(action.before) for action in plan.actions}
+    old_keys, new_keys = _separate_keys(old), _separate_keys(new)
+    trusted, unchecked = cache(trusted_by_host), unchecked_files(resource, plan.target)
+    for dest, content in new.items():
+        before, after = Pem(old[dest], old_keys), Pem(content, new_keys)
+        # A service cannot start without its first files, or with a missing file.
+        is_awaited = not before.content and (not standing.hash or dest in standing.files)
+        if is_awaited or before == after or dest in unchecked:
+            continue
+        if fault := fault_of_change(before, after, trusted, now):
+            twins = [Pem(new[each], new_keys) for each in new if each != dest and old[each] == old[dest]]
+            is_copy = was_trusted_copy(before, after, twins, now)
+            yield dest, fault._replace(is_certain=False) if is_copy else fault
 
 
 def trusted_by_host() -> X509Store:

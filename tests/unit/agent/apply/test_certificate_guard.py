@@ -1,4 +1,4 @@
-"""A PEM file of any resource is never replaced with a certificate that clients would reject."""
+"""A served certificate is not replaced with one that clients reject, and other PEM files may change."""
 
 import ssl
 import time
@@ -12,6 +12,7 @@ from etcd_agent.apply.context import ApplyContext
 from etcd_agent.daemon.passes import builtin_plugins
 from etcd_agent.errors import GuardError, ProbeError, ReloadError
 from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.definitions import definition_of, with_definition
 from etcd_agent.model.results import ROLLED_BACK, Entry, Snapshot
 from tests.renewals import DAY_S, MIDDLE, NAMES, OTHER, OTHER_ROOT, REJECTED, ROOT, SECOND, issue, pem
 from tests.unit.agent.support import load_config
@@ -24,6 +25,7 @@ contents = "{{ getv('/tls/' ~ item.name) }}"
 for_each = "/tls/*"
 dest = "FOLDER/{{ item.name }}.pem"
 sensitive = true
+SETTING
 [reload]
 cmd = "! grep -q broken FOLDER/shop.pem"
 """
@@ -59,10 +61,58 @@ GOOD = {
     "trusted peers": (ONE.crt + TWO.crt, TWO.crt),
 }
 
+CLIENT, SERVER = ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH
+CA1, CA2 = (issue(name, names=[f"{name}.example"], ca="signs") for name in ("ca1", "ca2"))
+SUB1, SUB2 = (issue(name, ROOT, names=[f"{name}.example"], ca=True) for name in ("sub1", "sub2"))
+DB1, DB2 = (issue(name, names=[f"{name}.example"], ca=True) for name in ("db1", "db2"))  # openssl req -x509
+EARLY_CA = issue("next", names=["next.example"], ca="signs", days=(5, 900))
+ANN = issue("ann", MIDDLE, names=["ann.example"], usage=CLIENT)
+BOB = issue("bob", OTHER, names=["bob.example"], usage=CLIENT)
+APP, JOB = issue("app", MIDDLE, ca=False), issue("job", ca=False)
+NAMED, RENAMED = (issue(f"{name}.example", ROOT, ca=False) for name in ("old", "new"))
+NOT_SERVED = {
+    "new root in front": ({"shop": CA1.crt}, {"shop": CA2.crt + CA1.crt}),
+    "expired root in front": ({"shop": CA1.crt}, {"shop": STALE.crt + CA1.crt}),
+    "early root in front": ({"shop": CA1.crt}, {"shop": EARLY_CA.crt + CA1.crt}),
+    "early root in its own file": ({"shop": CA1.crt}, {"next": EARLY_CA.crt}),
+    "another root": ({"shop": CA1.crt}, {"shop": ROOT.crt}),
+    "root with its key": ({"shop": CA1.crt + CA1.key}, {"shop": CA2.crt + CA2.key}),
+    "root in front of the signing root": ({"shop": CA1.crt, "key": CA1.key}, {"shop": CA2.crt + CA1.crt}),
+    "intermediate with its key": ({"shop": SUB1.crt + SUB1.key}, {"shop": SUB2.crt + SUB2.key}),
+    "pinned server": ({"shop": DB1.crt}, {"shop": DB2.crt}),
+    "pinned server beside a client's key": ({"shop": DB1.crt, "key": ANN.key}, {"shop": DB2.crt}),
+    "root instead of a pinned server": ({"shop": DB1.crt}, {"shop": ROOT.crt}),
+    "trusted copy of the served": (
+        {"shop": DB1.crt, "key": DB1.key, "ca": DB1.crt},
+        {"shop": ONE.crt, "key": ONE.key, "ca": ROOT.crt},
+    ),
+    "client of another name and CA": ({"shop": ANN.crt + MIDDLE.crt + ANN.key}, {"shop": BOB.crt + BOB.key}),
+    "client without a name": ({"shop": APP.crt, "key": APP.key}, {"shop": JOB.crt, "key": JOB.key}),
+}
+DOUBTFUL = {
+    "only a common name": (NAMED.crt + NAMED.key, RENAMED.crt + RENAMED.key, "it lacks old.example"),
+    "peer in front of other CAs": (ONE.crt + CA1.crt, CA1.crt + TWO.crt, "it lacks"),
+    "last root removed": (CA1.crt, "# none", "no readable certificate"),
+}
+STILL_REFUSED = {
+    "expired client": (ANN.crt + ANN.key, pem(ROOT, usage=CLIENT, days=(-9, -1)), "expired"),
+    "early client": (ANN.crt + ANN.key, pem(ROOT, usage=CLIENT, days=(1, 9)), "not valid before"),
+    "expired pinned server": (DB1.crt, issue("db1", names=["db1.example"], days=(-9, -1)).crt, "expired"),
+    "client with another key": (ANN.crt + ANN.key, BOB.crt + ANN.key, "private key"),
+    "truncated client": (ANN.crt + ANN.key, ANN.crt[:200], "no readable certificate"),
+    "root with another key": (CA1.crt + CA1.key, CA2.crt + CA1.key, "private key"),
+    "self-signed with its key": (DB1.crt + DB1.key, DB2.crt + DB2.key, "it lacks db1.example"),
+    "key outside the resource": (ONE.crt + ROOT.crt, TWO.crt + ROOT.crt, "it lacks one.example.com"),
+    "common name of a server": (
+        issue("old.example", ROOT, ca=False, usage=SERVER).crt, RENAMED.crt, "it lacks old.example",
+    ),
+}  # fmt: skip
+
 
 class Host:
-    def __init__(self, folder):
-        config = load_config(folder, {"app": RESOURCE.replace("FOLDER", str(folder))}, {})
+    def __init__(self, folder, setting=""):
+        text = RESOURCE.replace("FOLDER", str(folder)).replace("SETTING", setting)
+        config = load_config(folder, {"app": text}, {})
         plugins = PluginSet(config.plugins, builtin_plugins())
         context = ApplyContext(config.state_dir, plugins, clock=lambda: time.time() + self.day * DAY_S)
         self.applier, self.resource = ResourceApplier(config, plugins, context), config.resources[0]
@@ -104,6 +154,54 @@ def test_a_good_change_arrives(host, kind):
     for text in GOOD[kind]:
         host.put(shop=text)
         assert host.file.read_text() == text
+
+
+@pytest.mark.parametrize("kind", NOT_SERVED)
+def test_what_the_host_does_not_serve_may_change(tmp_path, kind):
+    host = Host(tmp_path)
+    for files in NOT_SERVED[kind]:
+        host.put(**files)
+        assert {name: (tmp_path / f"{name}.pem").read_text() for name in files} == files
+
+
+@pytest.mark.parametrize("kind", DOUBTFUL)
+def test_a_doubt_only_warns(tmp_path, kind):
+    host, (old, new, cause) = Host(tmp_path), DOUBTFUL[kind]
+    assert not host.put(shop=old).findings.warnings
+    (warning,) = host.put(shop=new).findings.warnings
+    assert cause in warning and host.file.read_text() == new
+
+
+@pytest.mark.parametrize("kind", STILL_REFUSED)
+def test_evidence_of_harm_stops_a_change(tmp_path, kind):
+    host, (old, new, cause) = Host(tmp_path), STILL_REFUSED[kind]
+    host.put(shop=old)
+    host.refuses(f"{cause}.*check_certificates = false", shop=new)
+
+
+def test_a_self_signed_certificate_with_a_separate_key_is_served(tmp_path):
+    host = Host(tmp_path)
+    host.put(shop=DB1.crt, key=DB1.key)
+    host.refuses("it lacks db1.example", shop=DB2.crt, key=DB2.key)
+
+
+def test_a_template_can_turn_the_guard_off(tmp_path):
+    host, expired = Host(tmp_path, "check_certificates = false"), REJECTED["expired"][0]
+    for text in (IN_USE, ONE.crt + TWO.key, IN_USE, expired):
+        assert not host.put(shop=text).findings.warnings and host.file.read_text() == text
+    assert host.put(shop=IN_USE + "broken").kind is ROLLED_BACK
+    host.put(shop=IN_USE)
+    host.applier.roll_back(host.resource, None)
+    assert host.file.read_text() == expired
+    protection = host.applier.protections.of(host.resource)
+    assert protection.certificates and not protection.guards
+
+
+def test_the_setting_is_no_part_of_saved_definitions(tmp_path):
+    """Earlier releases refuse an unknown field, and another name of the definition would start a rollout."""
+    checked, unchecked = (Host(tmp_path, each).resource for each in ("", "check_certificates = false"))
+    assert definition_of(checked) == definition_of(unchecked)
+    assert with_definition(unchecked, definition_of(checked)) == unchecked
 
 
 def test_a_trusted_ca_is_not_left_for_an_untrusted_ca(host, tmp_path, monkeypatch):
