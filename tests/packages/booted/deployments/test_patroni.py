@@ -158,8 +158,25 @@ def test_no_leader_for_a_while(deployment, members):
                 deployment.site[name].shell("systemctl start patroni")
 
 
+@contextmanager
+def using_only_m1(primary):
+    """Keep Patroni away from the members that will restart.
+
+    They forget its token and refuse its keepalive, as in etcd 3.7. At the end of its `retry_timeout`,
+    Patroni takes that for a lost lock. The page names this limit.
+    """
+    rule = "ip daddr != 10.0.0.1 tcp dport 2379 reject with tcp reset"
+    primary.shell(f"nft 'table ip store {{ chain out {{ type filter hook output priority 0; {rule}; }}; }}'")
+    try:
+        since = primary.shell("date +%s").strip()
+        primary.wait_for(f"test $(journalctl -u patroni --since @{since} | grep -c 'with the lock') -ge 3")
+        yield
+    finally:
+        primary.shell("nft delete table ip store")
+
+
 def test_the_store_loses_its_quorum(deployment, members):
-    with deployment.event(WAYS, most_failed_s=0):
+    with deployment.event(WAYS, most_failed_s=0), using_only_m1(deployment.site[members[0]]):
         for name in MEMBERS[1:]:
             deployment.site[name].shell("systemctl stop etcd-py")
         time.sleep(LEASE_S + RECOVERY_S)
