@@ -34,14 +34,14 @@ tests/unit/* plugins/*_model.py* plugins/*_plugin.py* plugins/*_readme.py* plugi
 */test_files_found.py*
 """
 """Patterns for files whose tests are cheap even if none is left out, as after a change of a common helper."""
-NOT_QUICK = "*_read_back *::test_any_* *::test_no_value_can_add_*"
-"""The tests among them that try many generated inputs."""
+NOT_QUICK = "*_read_back *::test_any_* *::test_no_value_can_add_* */upgrade/*"
+"""The tests among them that try many generated inputs, or wait for a store that is down."""
 FILES = (
     "plugins/*/tests/test_*.py",
     "tests/certificates/test_*.py",
     "tests/convert/test_*.py",
     "tests/integration/**/test_*.py",
-    "tests/unit/agent/test_*.py",
+    "tests/unit/agent/**/test_*.py",
     "tests/unit/client/test_*.py",
     "tests/test_docs.py",
     "tests/test_plugin_guide.py",

@@ -29,6 +29,7 @@ from tests.stored.agent import Agent
 from tests.stored.content import Api
 from tests.stored.invitations import Site
 from tests.stored.packing import FIXTURES, unpack
+from tests.stored.stops import MEMBERS, Stops
 from tests.stored.waves import HOSTS, Group
 from tests.waiting import WAIT_S, wait_until
 
@@ -42,6 +43,7 @@ WITH_WAVES = [name for name in WITH_ALL_FEATURES if name != "8e58883"]
 WITH_PROPOSALS = [name for name in WITH_WAVES if name != "0b0d05f9"]
 WITH_INVITATIONS = [name for name in WITH_PROPOSALS if name != "39896998"]
 WITH_POLICIES = [name for name in WITH_INVITATIONS if name != "c8cd30a3"]
+WITH_HELD_PARTS = [name for name in WITH_POLICIES if name != "d20b7092"]
 ENDS = ("stopped", "killed")
 
 
@@ -304,6 +306,33 @@ def test_a_change_waits_until_its_probe_passes(tmp_path: Path, name: str) -> Non
             agent.write("reachable", value)
             agent.run("once", fails=value == "old\n")
             assert (agent.folder / "probed.conf").read_text() == value
+
+
+@pytest.mark.parametrize("name", WITH_HELD_PARTS)
+def test_a_group_keeps_held_parts_and_undone_values_out(tmp_path: Path, name: str) -> None:
+    unpack(name, tmp_path)
+    with LiveServer(tmp_path, name="stops") as server:
+        stops = Stops(PROGRAMS, tmp_path, server.url)
+        with stops.with_program(), stops.running():
+            assert stops.move("parts", "blog", "newest", "--wait") == 0
+            assert [stops.servers(host) for host in MEMBERS] == [["newest", "good", "good"]] * 2
+            for resource in ("parts", "undone", "pinned"):
+                assert stops.ctl("rollout", "status", "web", "--resource", resource) == 6
+            assert stops.move("parts", "shop", "better", "--wait") == 0
+            assert [stops.servers(host) for host in MEMBERS] == [["newest", "better", "good"]] * 2
+            assert not stops.stopped_values_in_use()
+
+
+@pytest.mark.parametrize("name", WITH_HELD_PARTS)
+def test_a_host_without_a_group_keeps_a_held_part_out(tmp_path: Path, name: str) -> None:
+    unpack(name, tmp_path)
+    with LiveServer(tmp_path, name="stops") as server:
+        stops = Stops(PROGRAMS, tmp_path, server.url)
+        for database, status, servers in (("blog", 5, "new good good"), ("shop", 0, "new new good")):
+            stops.move("lone", database, "new")
+            assert stops.hosts["lone"].call("once").returncode == status
+            assert stops.servers("lone") == servers.split()
+    assert not stops.stopped_values_in_use()
 
 
 @pytest.mark.parametrize("name", WITH_POLICIES)

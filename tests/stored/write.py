@@ -21,6 +21,7 @@ from tests.stored.agent import Agent
 from tests.stored.content import PASSWORDS, Api, encoded
 from tests.stored.invitations import Site
 from tests.stored.packing import EXPECTED, pack
+from tests.stored.stops import Stops
 from tests.stored.waves import HOSTS, Group
 from tests.waiting import WAIT_S, wait_until
 
@@ -218,6 +219,13 @@ def write_probes(programs: Path, folder: Path) -> None:
         probes.write(probes.agent_of(programs, folder, server.url), Api(server.url))
 
 
+def write_stops(programs: Path, folder: Path) -> None:
+    with Server([str(programs / "etcd-py")], folder, name="stops") as server:
+        stops = Stops(programs, folder, server.url)
+        stops.write()
+        assert not stops.stopped_values_in_use()
+
+
 def write_unfinished(programs: Path, folder: Path) -> dict[str, Any]:
     """Probations, pending reloads and retries; returns how the release goes on with a copy of them."""
     with Server([str(programs / "etcd-py")], folder, name="unfinished") as server:
@@ -260,6 +268,8 @@ def main(programs: Path, name: str) -> None:
         if has_command(programs / "etcd-pyctl", "group", "set"):
             expected["policy"] = write_policy(programs, folder)
             write_probes(programs, folder)
+        if has_command(programs / "etcd-py-agent", "downgrade"):
+            write_stops(programs, folder)
         (folder / EXPECTED).write_text(json.dumps(expected, indent=1))
         print(pack(folder, name))
 
