@@ -13,9 +13,9 @@ from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon import logs
 from etcd_agent.disk.locks import is_locked
-from etcd_agent.errors import ConfigError
+from etcd_agent.errors import ConfigError, GuardError
 from etcd_agent.model.settings import AgentConfig
-from etcd_agent.upgrade.back import RELEASES, plan_downgrade
+from etcd_agent.upgrade.back import RELEASES, plan_downgrade, values_at_risk
 from etcd_agent.upgrade.edits import Edits
 from etcd_agent.upgrade.forward import plan_upgrade
 from etcd_common.display.streams import styled
@@ -65,6 +65,9 @@ def downgrade(context: click.Context, release: str, dry_run: bool, yes: bool) ->
     does not start, and keeps a copy of each file. It disables a resource whose files that agent would
     damage. It shows the plan and asks. `upgrade` takes all of it back.
 
+    If that agent would load a held, rolled back or undone value, the command names the value and its cure,
+    changes nothing, and exits with 3.
+
     \b
     Example:
       etcd-py-agent downgrade 0.6.0
@@ -72,8 +75,23 @@ def downgrade(context: click.Context, release: str, dry_run: bool, yes: bool) ->
     logs.set_up("critical", "text")
     place = place_of(context)
     config = load(place.path, place.instance)
-    _carry_out(place, config, plan_downgrade(config, release), dry_run=dry_run, yes=yes)
-    echo(f"You can now install the packages of {release}.")
+    edits = plan_downgrade(config, release)
+    with progress("looking for held and undone values"):
+        at_risk = values_at_risk(config, release, edits)
+    if any(each.would_be_loaded for each in at_risk):
+        echo(*(line for each in at_risk for line in each.lines()), err=True)
+        raise GuardError(
+            f"{release} would load what is held back here: correct it, let the agent apply that, and repeat "
+            "this command. Nothing was changed"
+        )
+    for each in at_risk:
+        what, cure = each.lines()
+        echo(styled(f"warning: {what}", fg="yellow"), cure, err=True)
+    _carry_out(place, config, edits, dry_run=dry_run, yes=yes)
+    if at_risk:
+        echo(f"Clear up the warnings before you install {release}, which may load such a value.")
+    else:
+        echo(f"You can now install the packages of {release}.")
 
 
 def _carry_out(place: AgentPlace, config: AgentConfig, edits: Edits, *, dry_run: bool, yes: bool) -> None:

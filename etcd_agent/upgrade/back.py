@@ -13,9 +13,12 @@ from etcd_agent.errors import GuardError
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.upgrade.edits import Edits
 from etcd_agent.upgrade.settings_text import has_setting, without_setting
+from etcd_agent.upgrade.stopped_values import StoppedValue, find_stopped_values
 
 RELEASES = ("0.4.0", "0.5.0", "0.6.0")
 """The releases to which ``downgrade`` leads, the oldest first."""
+_KNOWS_HOLDS = "0.6.0"
+"""From this release on, an agent keeps out of its files all that today's agent does."""
 _COPY = ".before-downgrade"
 _DISABLED = ".disabled-by-downgrade"
 
@@ -73,6 +76,14 @@ def plan_downgrade(config: AgentConfig, release: str) -> Edits:
             _plan_removals(edits, resource.source, release)
     _plan_removals(edits, config.source, release)
     return edits
+
+
+def values_at_risk(config: AgentConfig, release: str, edits: Edits) -> list[StoppedValue]:
+    """Return the held, rolled back and undone values that ``release`` might load after these edits."""
+    if RELEASES.index(release) >= RELEASES.index(_KNOWS_HOLDS):
+        return []
+    enabled = [resource for resource in config.resources if not _harm(resource, release)]
+    return find_stopped_values(config, enabled, edited=edits.reasons)
 
 
 def disabled_resources(config: AgentConfig) -> list[str]:

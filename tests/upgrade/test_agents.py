@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -16,6 +17,9 @@ from tests.live import LiveServer
 from tests.stored import holds
 from tests.stored.agent import Agent
 from tests.stored.content import Api
+from tests.stored.packing import unpack
+from tests.stored.stops import Stops
+from tests.upgrade.conftest import CHECKOUTS
 from tests.waiting import WAIT_S, wait_until
 
 
@@ -78,3 +82,28 @@ def test_holds_and_a_pending_reload_survive_going_back_and_forth(earlier: list[s
         api.call("kv/put", key=b"/failed/value", value=b"better")
         assert once(old) == once(new) == ["better", "good", "bad"]
     assert not list(tmp_path.rglob("*.damaged"))
+
+
+@pytest.mark.parametrize("checkout", [each for each in CHECKOUTS if each.name == "d20b709"])
+def test_no_stopped_value_returns_after_the_cures_that_downgrade_names(checkout, tmp_path):
+    def cure(host):
+        """Run the commands that `downgrade` prints; returns whether it has no objection left."""
+        agent = stops.hosts[host]
+        done = agent.call("downgrade", "0.5.0", "--yes")
+        for command in re.findall(r"(?:next: |&& )etcd-py\S+ ([^&\n]+)", done.stderr):
+            stops.ctl(*command.split(), *["--yes"] * ("--yes" not in command))
+        return "You can now install" in done.stdout
+
+    unpack("82167240", tmp_path)
+    with LiveServer(tmp_path, name="stops") as server:
+        stops = Stops(Path(sys.executable).parent, tmp_path, server.url)
+        assert not cure("lone") and stops.hosts["lone"].call("once").returncode == 0 and cure("lone")
+        assert not cure("b")
+        with stops.running():
+            wait_until(lambda: cure("a") and cure("b"), "the end of all holds")
+        older = Stops(checkout / ".venv/bin", tmp_path, server.url)
+        older.hosts["lone"].run("once")
+        with older.running():
+            assert older.move("parts", "blog", "newest", "--wait") == 0
+            assert older.ctl("rollout", "status", "web", "--wait") == 0
+        assert not older.stopped_values_in_use()

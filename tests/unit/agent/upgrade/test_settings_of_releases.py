@@ -11,6 +11,7 @@ from etcd_agent.errors import FilesError
 from etcd_agent.upgrade.back import BESIDE_CONFD, NEWER_SETTINGS, RELEASES
 from etcd_agent.upgrade.forward import with_optional_paths
 from tests import markdown
+from tests.limits import expiring
 from tests.unit.agent.command import run
 from tests.unit.agent.support import write_tree
 from tests.upgrade.__main__ import RELEASES as COMMITS
@@ -26,6 +27,7 @@ sensitive = true
 mode = "0600"
 [plugins.database]
 """
+NO_STORE = f'nodes = ["http://127.0.0.1:1"]\nbackend.request_timeout = "{expiring(0.05)}s"\n'
 JOINED = 'username = "agent-a"\npassword_file = "FOLDER/agent.login/password"\n[rollout]\ngroup = "web"\n'
 
 
@@ -33,7 +35,7 @@ class Host:
     def __init__(self, folder, agent="", **resources):
         self.folder = folder
         texts = {f"conf.d/{name}.toml": text for name, text in resources.items()}
-        texts["agent.toml"] = f'state_dir = "FOLDER/state"\nnodes = ["http://127.0.0.1:1"]\n{agent}'
+        texts["agent.toml"] = f'state_dir = "FOLDER/state"\n{NO_STORE}{agent}'
         texts["agent.login/password"] = "secret"
         write_tree(folder, {name: text.replace("FOLDER", str(folder)) for name, text in texts.items()})
         for name in texts:
