@@ -51,6 +51,7 @@ NEWER_SETTINGS = (
     NewerSetting("report.ephemeral", "0.5.0", "the host shows as gone after its end"),
     NewerSetting("reloads.NAME.container", "0.5.0", "its resources are disabled"),
     NewerSetting("reload.container", "0.5.0", "neither check nor load", is_vital=True),
+    NewerSetting("template.check_certificates", "0.6.0", "0.6.0 checks all PEM files, older releases none"),
 )
 BESIDE_CONFD = ("probe", "health", "rollback", "rollout", "plugins")
 

@@ -13,11 +13,11 @@ from tomlkit.exceptions import TOMLKitError
 
 
 def has_setting(document: Mapping[str, Any], name: str) -> bool:
-    """Whether a parsed file states the setting or table."""
+    """Whether a parsed file states the setting or table; in an array of tables, in any of them."""
     first, _, rest = name.partition(".")
     if not rest:
         return first in document
-    return isinstance(document.get(first), Mapping) and has_setting(document[first], rest)
+    return any(has_setting(table, rest) for table in _tables_in(document.get(first)))
 
 
 def without_setting(text: str, name: str) -> str:
@@ -36,7 +36,14 @@ def without_setting(text: str, name: str) -> str:
 
 
 def _remove(document: Any, name: str) -> None:
-    *tables, key = name.split(".")
-    for table in tables:
-        document = document[table]
-    del document[key]
+    first, _, rest = name.partition(".")
+    if rest:
+        for table in _tables_in(document.get(first)):
+            _remove(table, rest)
+    elif first in document:
+        del document[first]
+
+
+def _tables_in(value: object) -> list[Mapping[str, Any]]:
+    """Return the value if it is a table, or the tables of an array such as [[template]]."""
+    return [each for each in (value if isinstance(value, list) else [value]) if isinstance(each, Mapping)]

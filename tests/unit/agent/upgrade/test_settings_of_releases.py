@@ -1,6 +1,7 @@
 """``upgrade`` and ``downgrade`` on the agent's files. Booted machines run them with real releases."""
 
 import random
+import re
 import shlex
 import tomllib
 
@@ -94,6 +95,23 @@ def test_an_upgrade_brings_back_what_a_downgrade_has_removed(tmp_path, text):
         assert host.run("downgrade 0.4.0 --yes")[0] == 0
     assert "probe" not in host.settings("app") and not host.settings("app").get("health")
     assert host.settings("agent")["rollout"] == {"group": "web"}
+    assert host.run("upgrade --yes")[0] == 0 and host.files() == before
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f'{PLAIN}[[template]]\ncontents = "x"\ndest = "FOLDER/ca"\ncheck_certificates = false\n',
+        f'{PLAIN}check_certificates = true\n[[template]]\ncontents = "x"\ndest = "FOLDER/ca"\n',
+        '# mine\n[template]\nkeys = ["/c"]\ncontents = "x"\ndest = "FOLDER/c"\ncheck_certificates = false\n',
+    ],
+)
+def test_a_setting_of_any_template_is_removed_and_brought_back(tmp_path, text):
+    host = Host(tmp_path, app=text)
+    host.run("upgrade --yes")
+    before = host.files()
+    assert host.run("downgrade 0.6.0 --yes")[0] == 0
+    assert host.files()["app.toml"][0] == re.sub("check_certificates.*\n", "", before["app.toml"][0])
     assert host.run("upgrade --yes")[0] == 0 and host.files() == before
 
 
