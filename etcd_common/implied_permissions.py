@@ -1,4 +1,4 @@
-"""The permissions that `invite` and `grant` add beside a prefix, and that end with that prefix. Pure.
+"""The permissions that `invite` and `grant` add beside a prefix, and that end and return with it. Pure.
 
 This is the inverse of `etcd_ctl/setup/permissions.py`. It concerns only the roles that those commands create.
 """
@@ -6,6 +6,7 @@ This is the inverse of `etcd_ctl/setup/permissions.py`. It concerns only the rol
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from etcd_common.invited import GROUP_ROLE_PREFIX, own_role
 from etcd_common.prefixes import PROPOSALS
@@ -15,8 +16,18 @@ Range = tuple[bytes, bytes]
 Held = Mapping[Range, str]
 """The permissions of a role: "read", "write" or "readwrite" for each range."""
 
+_VERBS = ("read", "write")
 _PROPOSALS = PROPOSALS.encode()
 _REQUESTS_TO_ALL, _REQUESTS_TO_GROUPS = b"/_agents/plan/request", b"/_agents/plan/group"
+
+
+class Consequences(NamedTuple):
+    """What a grant or a revocation does to the implied permissions of its role."""
+
+    changes: Mapping[Range, str]
+    """The new kind of each permission that changes; "" revokes it."""
+    lapsed: Held
+    """The implied permissions that are to be remembered, because their prefix may return."""
 
 
 def has_managed_name(role: str) -> bool:
@@ -41,6 +52,51 @@ def implied_by(prefix: Range, role: str, held: Held) -> list[Range]:
     return implied
 
 
+def consequences(role: str, held: Held, lapsed: Held, span: Range, kind: str) -> Consequences:
+    """Return what follows if the role's permission for `span` gets this kind; "" revokes it.
+
+    An implied permission whose prefix was revoked permits as much as the role may do with that prefix by now.
+    It is forgotten when it is whole again, or someone grants or revokes it by name.
+    """
+    after = {each: own for each, own in {**held, span: kind}.items() if own}
+    ending = {} if kind else {each: held[each] for each in implied_by(span, role, held)}
+    changes, remembered = {}, {}
+    for implied, former in sorted({**ending, **lapsed}.items()):
+        if implied == span or (prefix := _prefix_beside(implied)) is None:
+            continue
+        present = after.pop(implied, "")
+        wanted = "".join(verb for verb in _VERBS if verb in former and _may(verb, prefix, after))
+        if wanted != former or prefix not in after:
+            remembered[implied] = former
+        if prefix not in after and all(_may(verb, implied, after) for verb in _VERBS if verb in wanted):
+            wanted = ""  # A wider permission has it already.
+        if wanted:
+            after[implied] = wanted
+        if wanted != present:
+            changes[implied] = wanted
+    folder = span[0][:-1]
+    proposals = _below(_PROPOSALS + folder)
+    is_narrowed = span == _below(folder) and "read" in kind and _may("read", proposals, remembered)
+    if is_narrowed and not _may("read", proposals, after):
+        changes[proposals] = "read"
+    return Consequences(changes, remembered)
+
+
+def range_from(key: bytes) -> Range:
+    """Return the range of the implied permission that begins at `key`."""
+    return _below(key[:-1]) if key.endswith(b"/") else (key, b"")
+
+
+def _prefix_beside(implied: Range) -> Range | None:
+    """Return the prefix with which a permission may have come; None if no prefix implies it."""
+    key, end = implied
+    if not end:
+        return _below(key)
+    if implied == _below(_REQUESTS_TO_GROUPS):
+        return _below(_REQUESTS_TO_ALL)
+    return _below(key[len(_PROPOSALS) : -1]) if _is_of_proposals(implied) else None
+
+
 def orphaned(role: str, held: Held) -> list[Range]:
     """Return a group's implied permissions for the proposals of folders that the group may not read."""
     if not _is_of_group(role, held):
@@ -49,7 +105,7 @@ def orphaned(role: str, held: Held) -> list[Range]:
     return [
         _below(_PROPOSALS + folder)
         for folder in folders
-        if _has_implied_proposals(folder, held) and not _may_read(folder, held)
+        if _has_implied_proposals(folder, held) and not _may("read", _below(folder), held)
     ]
 
 
@@ -71,11 +127,11 @@ def _has_implied_proposals(folder: bytes, held: Held) -> bool:
     return held.get(_below(proposals)) == "read" and not is_explicit
 
 
-def _may_read(folder: bytes, held: Held) -> bool:
-    low, high = _below(folder)
+def _may(verb: str, span: Range, held: Held) -> bool:
+    """Whether a permission for a range lets the role read or write all of `span`."""
+    low, high = span[0], span[1] or span[0] + b"\0"
     return any(
-        kind.startswith("read") and key <= low and (end == b"\0" or high <= end)
-        for (key, end), kind in held.items()
+        verb in kind and key <= low and (end == b"\0" or high <= end) for (key, end), kind in held.items()
     )
 
 

@@ -115,6 +115,7 @@ def revoke_permission(
     """Revoke a permission. The keys must be given as they were granted.
 
     With a prefix, a role of `invite` also loses what was granted beside that prefix: its key and proposals.
+    They return if the prefix is granted again.
 
     \b
     Example:

@@ -70,6 +70,10 @@ class Reader:
         self._left_for_values -= len(answer)
         return answer
 
+    def range_at_once(self, request: rpc_pb2.RangeRequest) -> bytes:
+        """As `range`, without a limit of work. For the member's own reads of a few keys."""
+        return self._store.range(request)
+
     def read_txn(self, request: rpc_pb2.TxnRequest) -> bytes:
         """The response to a txn that contains only ranges, serialised, without its header.
 

@@ -18,13 +18,15 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from etcd_common.implied_permissions import has_managed_name, implied_by
+from etcd_common.implied_permissions import Consequences, Range, consequences, has_managed_name
 from etcd_common.invited import has_generated_form, own_role
 from etcd_server.api import errors
 from etcd_server.api.levels import FOURTH_LEVEL
-from etcd_server.api.proto import command_pb2, rpc_pb2
+from etcd_server.api.proto import auth_pb2, command_pb2, rpc_pb2
+from etcd_server.machine.auth.permissions import is_valid_range
 from etcd_server.machine.auth.store import decode_hash, encode_hash
 from etcd_server.machine.mvcc import Outcome
+from etcd_server.services.access import lapsed
 from etcd_server.services.access.passwords import (
     MAX_PASSWORD_BYTES,
     SMALLEST_COST,
@@ -40,6 +42,7 @@ from etcd_server.services.turn.proposals import AUTH
 
 PREFIX = "/etcdserverpb.Auth/"
 WithPassword = rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest
+Grant = rpc_pb2.AuthRoleGrantPermissionRequest
 Revocation = rpc_pb2.AuthRoleRevokePermissionRequest
 Received = tuple[rpc_pb2.AuthenticateRequest, Caller]
 
@@ -49,6 +52,11 @@ def _changing(kind: str, *, with_password: bool = False) -> Handler:
     if with_password:
         return Handler(lambda auth, calls: auth.change_with_password(kind, calls))
     return Handler(lambda auth, calls: auth.change(kind, calls))
+
+
+def _changing_role(kind: str) -> Handler:
+    """As `_changing`, for a method that changes the permissions of a role."""
+    return Handler(lambda auth, calls: auth.change_role(kind, calls))
 
 
 def _reading(answer: Callable[[Any, Any], Message]) -> Handler:
@@ -76,25 +84,44 @@ class Auth(Service):
         command = command_pb2.AuthCommand(**{kind: request})  # type: ignore[arg-type]
         self._state.propose(AUTH, command, call_id, caller)
 
-    def revoke_permission(self, calls: Calls) -> None:
-        """As `change`. A role of `invite` also loses the permissions that came with a prefix."""
+    def change_role(self, kind: str, calls: Calls) -> None:
+        """As `change`. In a role of `invite`, what came with a prefix ends and returns with that prefix."""
         for call_id, request, caller in calls:
-            if has_managed_name(request.role):
-                self._reads.gathered.append((partial(self._revoke_with_implied, caller), call_id, request))
+            role = request.name if isinstance(request, Grant) else request.role
+            if has_managed_name(role):
+                change = partial(self._change_managed_role, kind, role, caller)
+                self._reads.gathered.append((change, call_id, request))
             else:
-                self._propose("role_revoke_permission", request, call_id, caller)
+                self._propose(kind, request, call_id, caller)
 
-    def _revoke_with_implied(self, caller: Caller, call_id: int, request: Revocation) -> None:
-        """Propose an ordinary revocation for each permission, so that all releases apply the same."""
-        auth, role, span = self._state.machine.auth, request.role, (request.key, request.range_end)
-        held = auth.held_by(role)
-        if span not in held and (role, span) in auth.lapsed and auth.has_role(role):
-            self._state.reply(call_id)  # Scripts revoke the prefix, and then each implied permission.
-            return
-        self._propose("role_revoke_permission", request, call_id, caller)
-        for key, range_end in implied_by(span, role, held):
-            implied = Revocation(role=role, key=key, range_end=range_end)
-            self._state.propose(AUTH, command_pb2.AuthCommand(role_revoke_permission=implied), None, caller)
+    def _change_managed_role(
+        self, kind: str, role: str, caller: Caller, call_id: int, request: Message
+    ) -> None:
+        """Propose a request, and ordinary commands for its consequences, so all releases apply the same."""
+        state, auth = self._state, self._state.machine.auth
+        held, before = auth.held_by(role), lapsed.read(state, role)
+        found = Consequences({}, before)
+        if isinstance(request, Revocation):
+            span = (request.key, request.range_end)
+            if span not in held and (span in before or (role, span) in auth.lapsed) and auth.has_role(role):
+                # Scripts revoke the prefix, and then each implied permission.
+                lapsed.forget(state, role, span, caller, partial(self._answer_revocation, call_id))
+                return
+            found = consequences(role, held, before, span, "") if span in held else found
+        elif not isinstance(request, Grant):  # The role is deleted.
+            found = Consequences({}, {})
+        elif auth.has_role(role) and (granted := _kind_granted(request)):
+            found = consequences(role, held, before, (request.perm.key, request.perm.range_end), granted)
+        self._propose(kind, request, call_id, caller)
+        for span, new_kind in found.changes.items():
+            state.propose(AUTH, _command_to_set(role, span, new_kind), None, caller)
+        lapsed.propose(state, role, before, found.lapsed, caller)
+
+    def _answer_revocation(self, call_id: int, outcome: Outcome) -> None:
+        if isinstance(outcome, errors.EtcdError):
+            self._state.answer(call_id, outcome)
+        else:
+            self._state.reply(call_id)
 
     def change_with_password(self, kind: str, calls: Calls) -> None:
         """As `change`, for requests with a password, which is hashed first."""
@@ -253,10 +280,29 @@ class Auth(Service):
         PREFIX + "RoleAdd": _changing("role_add"),
         PREFIX + "RoleGet": _reading(role_get),
         PREFIX + "RoleList": _reading(role_list),
-        PREFIX + "RoleDelete": _changing("role_delete"),
-        PREFIX + "RoleGrantPermission": _changing("role_grant_permission"),
-        PREFIX + "RoleRevokePermission": Handler(revoke_permission),
+        PREFIX + "RoleDelete": _changing_role("role_delete"),
+        PREFIX + "RoleGrantPermission": _changing_role("role_grant_permission"),
+        PREFIX + "RoleRevokePermission": _changing_role("role_revoke_permission"),
     }
+
+
+def _kind_granted(request: Grant) -> str:
+    """Return "read", "write" or "readwrite"; "" for a request that grants nothing."""
+    permission, kinds = request.perm, auth_pb2.Permission.Type
+    is_valid = permission.permType in kinds.values() and is_valid_range(permission.key, permission.range_end)
+    return kinds.Name(permission.permType).lower() if is_valid else ""
+
+
+def _command_to_set(role: str, span: Range, kind: str) -> command_pb2.AuthCommand:
+    """Return the command that gives a role's permission this kind; "" revokes it."""
+    key, range_end = span
+    if not kind:
+        return command_pb2.AuthCommand(
+            role_revoke_permission=Revocation(role=role, key=key, range_end=range_end)
+        )
+    number = auth_pb2.Permission.Type.Value(kind.upper())
+    permission = auth_pb2.Permission(permType=number, key=key, range_end=range_end)
+    return command_pb2.AuthCommand(role_grant_permission=Grant(name=role, perm=permission))
 
 
 def _new_password(request: WithPassword) -> bytes | None:

@@ -1,4 +1,7 @@
-"""Revoking a prefix takes away all that `grant` and `invite` gave with it, whichever client asks."""
+"""Revoking a prefix takes away all that `grant` and `invite` gave with it, whichever client asks.
+
+Granting it again brings all of that back.
+"""
 
 import itertools
 
@@ -16,6 +19,7 @@ from tests.unit.services.secured import AUTH
 
 GROUP, PERSON = "group-web", "invited-ann"
 PAY, KEY, PROPOSED = Span(*prefix_of("/pay/")), Span(b"/pay"), Span(*prefix_of("/_proposals/pay/"))
+BESIDE = {*of_group("web", [], []), Permission("read", KEY), Permission("read", PROPOSED)}
 GRANTS = {
     GROUP: lambda read, write: of_group("web", read, write),
     PERSON: lambda read, write: of_operator(read, write, [], plans=False),
@@ -76,6 +80,69 @@ def test_only_the_other_grants_remain(roles, role, prefix):
         roles.create(role, GRANTS[role]([*others, *read], write))
         roles.revoke_permission(role, Span(*prefix_of(prefix.rstrip("/") + "/")))
         assert roles.held(role) == set(GRANTS[role](others, []))
+
+
+@pytest.mark.parametrize("kind", ["read", "readwrite"])
+def test_a_group_gets_all_back_with_the_prefix(roles, kind):
+    roles.create(GROUP, of_group("web", ["/pay/"], ["/pay/"]))
+    for _ in range(2):
+        roles.revoke_permission(GROUP, PAY)
+        assert roles.held(GROUP) == set(of_group("web", [], []))
+        roles.grant_permission(GROUP, Permission(kind, PAY))
+        assert roles.held(GROUP) == {*BESIDE, Permission(kind, PAY)}
+
+
+def test_a_restart_between_the_two_changes_nothing(roles):
+    roles.create(GROUP, of_group("web", ["/pay/"], []))
+    roles.revoke_permission(GROUP, PAY)
+    for member in roles.cluster.running:
+        member.engine.machine.auth.lapsed.clear()  # all that a member keeps only in memory
+    roles.grant_permission(GROUP, Permission("read", PAY))
+    assert roles.held(GROUP) == set(of_group("web", ["/pay/"], []))
+
+
+@pytest.mark.parametrize("is_granted_first", [True, False])
+@pytest.mark.parametrize("span", [Span(b"/pay/", b"/q"), Span(b"/pay/", b"\0")])
+def test_another_range_can_take_the_place_of_the_prefix(roles, span, is_granted_first):
+    roles.create(GROUP, [*of_group("web", ["/pay/"], []), *[Permission("read", span)] * is_granted_first])
+    roles.revoke_permission(GROUP, PAY)
+    if not is_granted_first:
+        roles.grant_permission(GROUP, Permission("read", span))
+    assert roles.held(GROUP) == {*BESIDE, Permission("read", span)}
+    roles.revoke_permission(GROUP, span)
+    assert roles.held(GROUP) == set(of_group("web", [], []))
+
+
+def test_a_narrower_prefix_gets_only_its_own_proposals(roles):
+    narrower = [Permission("read", Span(*prefix_of(top + "/pay/eu/"))) for top in ("", "/_proposals")]
+    roles.create(GROUP, of_group("web", ["/pay/"], []))
+    roles.revoke_permission(GROUP, PAY)
+    roles.grant_permission(GROUP, narrower[0])
+    assert roles.held(GROUP) == {*of_group("web", [], []), *narrower}
+
+
+def test_no_more_comes_back_than_the_prefix_permits(roles):
+    roles.create(GROUP, of_group("web", ["/pay/"], []))
+    roles.revoke_permission(GROUP, PAY)
+    roles.grant_permission(GROUP, Permission("write", PAY))
+    assert roles.held(GROUP) == {*of_group("web", [], []), Permission("write", PAY)}
+    roles.create(PERSON, of_program([], ["/pay"]))
+    roles.revoke_permission(PERSON, PAY)
+    for kind in ("read", "readwrite"):
+        roles.grant_permission(PERSON, Permission(kind, PAY))
+        assert roles.held(PERSON) == {Permission(kind, PAY), Permission(kind, KEY)}
+
+
+def test_what_was_revoked_by_name_or_with_the_role_stays_away(roles):
+    for spans in ((PAY, PROPOSED), (PROPOSED, PAY)):
+        roles.create(GROUP, of_group("web", ["/pay/"], []))
+        for span in spans:
+            roles.revoke_permission(GROUP, span)
+        roles.grant_permission(GROUP, Permission("read", PAY))
+        assert roles.held(GROUP) == set(of_group("web", ["/pay/"], [])) - {Permission("read", PROPOSED)}
+    roles.revoke_permission(GROUP, PAY)
+    roles.create(GROUP, wanted := {*of_group("web", [], []), Permission("read", PAY)})
+    assert roles.held(GROUP) == wanted
 
 
 def test_a_person_loses_the_policy_with_the_group_and_all_requests_for_plans(roles):
