@@ -88,7 +88,7 @@ def _dumped(saved: SavedTarget) -> dict[str, Any]:
     if dumped["probe"]:
         if rights := dumped["probe"].pop("rights"):
             dumped["rights"] = rights
-        for name in ("counts_against", "server_marks", "is_locked", "ruled_out"):
+        for name in ("counts_against", "server_marks", "is_locked", "ruled_out", "minor_doubts"):
             del dumped["probe"][name]
     return dumped
 

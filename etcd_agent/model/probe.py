@@ -88,6 +88,8 @@ class Probe:
     """
     ruled_out: tuple[str, ...] = field(default=(), compare=False)
     """The doubts that a failed probe is known to lack, because their steps need no server."""
+    minor_doubts: tuple[str, ...] = field(default=(), compare=False)
+    """Those of ``doubts`` that many applications work with. Without ``probe.compare`` they only warn."""
 
     def __str__(self) -> str:
         return ": ".join(filter(None, (self.target, self.address, self.cause)))

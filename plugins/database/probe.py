@@ -234,6 +234,7 @@ def _answered(target: Target, answer: Mapping[str, Any]) -> Probe:
         answer["is_locked"],
         dict(answer["rights"]),
         tuple(answer["ruled_out"]),
+        tuple(answer["minor_doubts"]),
     )
 
 

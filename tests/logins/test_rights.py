@@ -67,3 +67,26 @@ def test_without_the_setting_a_lost_right_to_a_table_only_warns(stack, tmp_path,
     apply(fields | {"user": "blue"})
     assert "lacks SELECT" in apply(fields | {"user": "green"})
     assert "green" in (tmp_path / "file").read_text()
+
+
+@pytest.mark.parametrize("engine", ["postgres", "mariadb"])
+def test_without_the_setting_a_user_needs_only_some_right(stack, tmp_path, engine):
+    _, fields, run = start(stack, engine)
+    by = "PASSWORD" if engine == "postgres" else "IDENTIFIED BY"
+    users = {
+        "wide": ALL,
+        "appends": "SELECT, INSERT",
+        "logs": "INSERT",
+        "edits": "SELECT, UPDATE",
+        "viewer": "SELECT",
+    }
+    run("CREATE TABLE t (a INT)")
+    for user, rights in users.items():
+        run(f"CREATE USER {user} {by} 'right'; GRANT {rights} ON t TO {user}")
+    apply = applying(stack, tmp_path, "django.py.j2")
+    for user in list(users)[1:]:
+        apply(fields | {"user": "wide"})
+        said, waits = apply(fields | {"user": user}), (engine, user) == ("postgres", "viewer")
+        assert ("waits" if waits else "lacks") in said and (user in (tmp_path / "file").read_text()) != waits
+    run(f"ALTER USER wide {by} 'other'")
+    wait_until(lambda: "waits" not in apply(fields | {"user": "viewer"}), "the only working login is applied")

@@ -201,6 +201,8 @@ class Prober:
             if (counts_unproven or name in worked) and each.digest not in same
         ]
         found = self._try(wanted, contents, content.revision)
+        if self.resource.probe is None or not self.resource.probe.compare:
+            found = {name: probes.without_minor_doubts(probe) for name, probe in found.items()}
         compared = (
             probes.compared_with([each.probe], found[each.target.name], each.target)
             for each in wanted

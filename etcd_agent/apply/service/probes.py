@@ -119,14 +119,41 @@ def next_probe(case: Case, answers: Answers) -> TryNew | TryOld | TryAgain | Pro
 
     found, losses = dict(answers.new), {}
     for name in replaced:
-        found[name] = _verdict(case, name, found[name], answers.old.get(name))
-        found[name], losses[name] = _with_rights(case, name, found[name], answers.old.get(name))
+        found[name], warning = _verdict_and_warning(case, name, found[name], answers.old.get(name))
+        found[name], loss = _with_rights(case, name, found[name], answers.old.get(name))
+        losses[name] = loss or warning
         found[name] = _with_old_refusal(found[name], answers.old.get(name))
     worked = {name for name in case.proven if name in case.new or name in case.old}
     worked |= _with_result(answers.old, ProbeResult.WORKS) | _with_result(found, ProbeResult.WORKS)
     # A host that is cut off from one backend must still get the group's changes of the other parts.
     excused = _with_result(answers.old, ProbeResult.FAILS) if case.is_accepted else set()
     return Probed(found, frozenset(worked), [name for name in case.changed if name not in excused], losses)
+
+
+def _verdict_and_warning(case: Case, name: str, probe: Probe, old_now: Probe | None) -> tuple[Probe, str]:
+    """As ``_verdict``. Without ``probe.compare``, minor doubts only warn.
+
+    So do all doubts if the database refuses the old login, because waiting would make the outage longer.
+    """
+    verdict = _verdict(case, name, probe, old_now)
+    if case.is_compared or probe.result is not ProbeResult.WORKS or verdict.result is ProbeResult.WORKS:
+        return verdict, ""
+    is_old_refused = (
+        old_now is not None
+        and old_now.is_rejected
+        and rights.is_same_database(case.old_targets[name], case.new[name])
+    )
+    if (
+        is_old_refused
+        or _verdict(case, name, without_minor_doubts(probe), old_now).result is ProbeResult.WORKS
+    ):
+        return probe, f"unlike with the old login, {verdict.cause}"
+    return verdict, ""
+
+
+def without_minor_doubts(probe: Probe) -> Probe:
+    """Return the probe as it counts without ``probe.compare``."""
+    return replace(probe, doubts=tuple(each for each in probe.doubts if each not in probe.minor_doubts))
 
 
 def _verdict(case: Case, name: str, probe: Probe, old_now: Probe | None) -> Probe:

@@ -7,7 +7,7 @@ import json
 import os
 import socket
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 WORKS, FAILS, CANNOT_BE_TRIED = "works", "fails", "cannot be tried"
@@ -26,7 +26,9 @@ OTHER_PROTOCOL = "it does not answer as this kind of database, or lacks the requ
 WRONG_ROLE = "the server's role does not fit target_session_attrs"
 READ_ONLY = "the server takes no writes"
 NO_TABLE = "the user sees no table in it"
-NO_WRITES = tuple(f"the user may {verb} no table in it" for verb in ("insert into", "update", "delete from"))
+NO_INSERT, NO_UPDATE, NO_DELETE = NO_WRITES = tuple(
+    f"the user may {verb} no table in it" for verb in ("insert into", "update", "delete from")
+)
 MOST_OBJECTS = 1000
 _LONGEST_ROW = 140
 _NAME_MISMATCHES = (62, 64)  # OpenSSL's codes for a host name and for an address
@@ -72,6 +74,7 @@ class Answer(NamedTuple):
     is_locked: bool = False
     rights: tuple[tuple[str, str], ...] = ()
     ruled_out: tuple[str, ...] = ()
+    minor_doubts: tuple[str, ...] = ()
 
 
 ANSWERS = Answer(CANNOT_BE_TRIED, "it answers, but no login was tried")
@@ -80,9 +83,13 @@ NO_METHOD = Answer(
 )
 
 
-def logged_in(doubts: Mapping[str, bool]) -> Answer:
-    """Return the answer after a query has worked, with those of the doubts that hold."""
-    return Answer(WORKS, doubts=tuple(doubt for doubt, holds in doubts.items() if holds))
+def logged_in(doubts: Mapping[str, bool], minor: Collection[str] = ()) -> Answer:
+    """Return the answer after a query has worked, with those of the doubts that hold.
+
+    ``minor``: the doubts about rights that an application may well do without.
+    """
+    found = tuple(doubt for doubt, holds in doubts.items() if holds)
+    return Answer(WORKS, doubts=found, minor_doubts=tuple(doubt for doubt in found if doubt in minor))
 
 
 def with_rights(answer: Answer, rows: Sequence[str] | None) -> Answer:

@@ -36,6 +36,7 @@ _ANY_COLUMN = (
     "SELECT EXISTS (SELECT 1 FROM information_schema.columns "
     "WHERE table_schema = DATABASE() AND privileges LIKE '%{}%')"
 )
+_HAS_TABLE = "SELECT EXISTS (SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE())"
 _TABLES = (
     "SELECT CONCAT(IF(MAX(privileges LIKE '%select%'), 'r', ''), "
     "IF(MAX(privileges LIKE '%insert%'), 'a', ''), "
@@ -66,7 +67,9 @@ def logged_in(question: Question, query: Query) -> Answer:
     lacks.append(grants is not None and not re.search(r"\b(?:DELETE|ALL PRIVILEGES)\b", " ".join(grants)))
     is_read_only = query("SELECT @@global.read_only") not in (None, ["0"], ["OFF"])
     doubts = dict(zip((answers.NO_TABLE, *answers.NO_WRITES), lacks, strict=True))
-    answer = answers.logged_in({answers.READ_ONLY: is_read_only, **doubts})
+    sees_nothing = doubts[answers.NO_TABLE] and query(_HAS_TABLE) == ["0"]
+    minor = (answers.NO_DELETE,) if sees_nothing else tuple(doubts)
+    answer = answers.logged_in({answers.READ_ONLY: is_read_only, **doubts}, minor)
     database, tables = (question.login or {}).get("database", ""), query(_TABLES)
     answer = answers.with_rights(answer, grants and tables and _with_grants(tables, grants, database))
     if command and not is_harmless:

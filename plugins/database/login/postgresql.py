@@ -13,11 +13,12 @@ from .answers import CANNOT_BE_TRIED, FAILS, NOBODY, Answer, Question
 STATE = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only') = 'on'"
 # PostgreSQL's own objects have lower numbers.
 _ANY_TABLE = "EXISTS (SELECT FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p', 'v') AND {})"
-RIGHTS = "SELECT {}, {}, {}, {}".format(
+RIGHTS = "SELECT {}, {}, {}, {}, {}".format(
     _ANY_TABLE.format("pg_table_is_visible(oid) AND has_any_column_privilege(oid, 'SELECT')"),
     _ANY_TABLE.format("has_any_column_privilege(oid, 'INSERT')"),
     _ANY_TABLE.format("has_any_column_privilege(oid, 'UPDATE')"),
     _ANY_TABLE.format("has_table_privilege(oid, 'DELETE')"),
+    _ANY_TABLE.format("pg_table_is_visible(oid) AND has_any_column_privilege(oid, 'INSERT')"),
 )
 # A partition is used through its parent, and the sequence of an identity column needs no right.
 OBJECTS = f"""SELECT concat(
@@ -49,12 +50,21 @@ _CAUSES = {
 
 def logged_in(question: Question, is_read_only: bool, rights: Sequence[bool]) -> Answer:
     """Return the answer for the row of ``RIGHTS``. Other servers of this protocol may give no row."""
-    lacks = {
-        doubt: not has for doubt, has in zip((answers.NO_TABLE, *answers.NO_WRITES), rights, strict=False)
-    }
+    reads, inserts, updates, deletes, inserts_into_visible = rights or (True,) * 5
+    # An application may only append, and need not read. But few work with no table, or write nothing.
+    minor = [answers.NO_DELETE, answers.NO_TABLE] if inserts_into_visible else [answers.NO_DELETE]
+    if inserts or updates or "role" in question.settings:
+        minor += answers.NO_WRITES
     if question.settings.get("role", "primary") not in ("primary", "read-write"):
-        return answers.logged_in({answers.NO_TABLE: lacks.get(answers.NO_TABLE, False)})
-    return answers.logged_in({answers.READ_ONLY: is_read_only, **lacks})
+        return answers.logged_in({answers.NO_TABLE: not reads}, minor)
+    doubts = {
+        answers.READ_ONLY: is_read_only,
+        answers.NO_TABLE: not reads,
+        answers.NO_INSERT: not inserts,
+        answers.NO_UPDATE: not updates,
+        answers.NO_DELETE: not deletes,
+    }
+    return answers.logged_in(doubts, minor)
 
 
 def ask(question: Question) -> Answer:

@@ -9,6 +9,8 @@ from typing import Any
 from . import answers, host
 from .answers import ANSWERS, CANNOT_BE_TRIED, FAILS, Answer, Question
 
+_NO_READS, _NO_WRITES = "the user may read no key", "the user may write no key"
+
 
 def ask(question: Question) -> Answer:
     """Log in at one address, select the database, and read and write a key that does not exist."""
@@ -51,9 +53,10 @@ def _logged_in(connection: Any) -> Answer:
         {
             "the server has no keys, like a Sentinel": "unknown command" in reading,
             answers.READ_ONLY: role in (b"slave", b"replica") or "read only" in writing,
-            "the user may read no key": "permissions to run" in reading,
-            "the user may write no key": "permissions to run" in writing,
-        }
+            _NO_READS: "permissions to run" in reading,
+            _NO_WRITES: "permissions to run" in writing,
+        },
+        minor=(_NO_READS, _NO_WRITES),
     )
     if role is None and writing and not answer.doubts:
         return answer._replace(cause="the server does not tell this user whether it takes writes")

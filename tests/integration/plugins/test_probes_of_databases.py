@@ -284,6 +284,14 @@ def test_a_confined_user_finds_a_replica(redis: tuple[int, int, Issuer], rights:
     assert probes(keys)[1].doubts == ("the server takes no writes",)
 
 
+@pytest.mark.parametrize("rights", ["+@read", "+@write"])
+def test_a_lacking_right_to_redis_is_a_minor_doubt(redis: tuple[int, int, Issuer], rights: str) -> None:
+    with Redis("127.0.0.1", redis[0], password="right", socket_timeout=REQUEST_S) as client:
+        client.execute_command("ACL", "SETUSER", "app", "on", ">x", "~*", rights)
+    probe = probes({1: {"url": f"redis://app:x@127.0.0.1:{redis[0]}/0", "database": 0}})[1]
+    assert probe.result is WORKS and len(probe.doubts) == 1 and probe.minor_doubts == probe.doubts
+
+
 def targets_of(template: str, fields: Mapping[str, Any]) -> list[Target]:
     resource = replace(RESOURCE, templates=(Template(f"database:{template}", "/etc/app/db"),))
     keys = snapshot_of({"/databases/app": json.dumps(fields)})

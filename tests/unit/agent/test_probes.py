@@ -158,6 +158,28 @@ def test_a_standby_waits_for_its_promotion(host):
     assert "db2" in host.file and labels not in metrics.page(None)
 
 
+def lack_a_right(host, address):
+    """The login at this address lacks a right that many applications do without."""
+    works, doubts = host.database._probe, ("the user may delete nothing",)
+    confined = Probe("database", WORKS, doubts=doubts, minor_doubts=doubts)
+    host.database._probe = lambda asked, login: confined if asked == address else works(asked, login)
+
+
+def test_a_minor_doubt_warns_and_leaves_a_way_back(host):
+    lack_a_right(host, "db2")
+    (warning,) = host.put(host="db2").findings.warnings
+    assert "may delete nothing" in warning and "db2" in host.file
+    confined = host.applier.manifest(host.resource).current
+    host.put(host="db1")
+    assert not host.context.prober(host.resource).failures(confined, dict)
+
+
+def test_a_minor_doubt_stops_a_change_that_is_compared(host):
+    host.restart("[probe]\ncompare = true")
+    lack_a_right(host, "db2")
+    assert "may delete nothing" in str(host.waits(host="db2"))
+
+
 def test_a_doubt_that_the_value_in_force_has_stops_nothing(host):
     host.database.addresses.add("db3")
     host.database.standbys = {"db2", "db3"}
