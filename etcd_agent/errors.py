@@ -29,9 +29,12 @@ from etcd_common.display import printable as printable
 if TYPE_CHECKING:
     from etcd_fleet.protocol.records import HeldPart
 
+FILES_STAY = 6
+"""The exit status in place of 5 if the reload or the health check has failed, and nothing was rolled back."""
+
 
 class AgentError(Exception):
-    """The root of the tree; ``exit_status`` is the exit status of ``etcd-py-agent once`` after this error."""
+    """The root of the tree; ``exit_status`` is that of a command which ends with this error."""
 
     exit_status = 1
     held_parts: tuple[HeldPart, ...] | None = None

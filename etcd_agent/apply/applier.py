@@ -37,7 +37,15 @@ from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.disk.record import Hold, ServiceRecord
 from etcd_agent.disk.stage import Stage
-from etcd_agent.errors import AgentError, CheckError, FilesError, unexpected
+from etcd_agent.errors import (
+    FILES_STAY,
+    AgentError,
+    CheckError,
+    FilesError,
+    HealthError,
+    ReloadError,
+    unexpected,
+)
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.declared_secrets import DeclaredSecrets
 from etcd_agent.masking.redact import Result, cleaned, concealed, masked
@@ -562,13 +570,16 @@ def snapshot_with(snapshot: Snapshot, values: Mapping[str, bytes], removed: Iter
     return replace(snapshot, entries=entries)
 
 
-def exit_status(outcome: PassOutcome) -> int:
-    """A command's exit status: 5 if keys are rolled back or a health check fails, 3 for a refused part."""
-    findings = outcome.findings
-    if (
-        outcome.kind in (ROLLED_BACK, HELD)
-        or (outcome.kind is RESUMED and findings.held)
-        or findings.unhealthy
-    ):
+def exit_status(result: PassOutcome | AgentError) -> int:
+    """A command's exit status after a pass: 5 if keys are rolled back, 3 for a refused part.
+
+    A rollback is an outcome, so a pass that ends with a failed reload or health check has restored nothing.
+    """
+    if isinstance(result, AgentError):
+        return FILES_STAY if isinstance(result, ReloadError | HealthError) else result.exit_status
+    findings = result.findings
+    if result.kind in (ROLLED_BACK, HELD) or (result.kind is RESUMED and findings.held):
         return 5
+    if findings.unhealthy:
+        return FILES_STAY
     return max((5 if part.state == State.ROLLED_BACK else 3 for part in findings.held_parts), default=0)

@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
+from typing import Any, NoReturn
 
 import click
 
@@ -33,7 +33,7 @@ from etcd_agent.daemon import logs, passes
 from etcd_agent.daemon.http import order
 from etcd_agent.daemon.passes import answer_of, applier_of
 from etcd_agent.disk.locks import is_locked, state_lock
-from etcd_agent.errors import AgentError
+from etcd_agent.errors import FILES_STAY, AgentError, HealthError
 from etcd_agent.model.results import PassOutcome
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
@@ -69,7 +69,10 @@ def apply(load_config: LoadConfig, name: str, force: bool) -> None:
         config = with_readable_layers(config, store)
         (resource,) = selected(config, [name])
         with group_applier(config, store, [resource]) as applier, applier.ordered_logins(resource):
-            outcome = _apply(config, store, applier, resource, force=force, patience_s=_PATIENCE_S)
+            try:
+                outcome = _apply(config, store, applier, resource, force=force, patience_s=_PATIENCE_S)
+            except AgentError as error:
+                _end(answer_of(error))
     if outcome.wait_reason in OTHERS_GO_FIRST:
         echo(f"Other hosts go first. `etcd-py-agent once {name}` waits for them without a limit.", err=True)
     _end(answer_of(outcome))
@@ -113,11 +116,18 @@ def rollback(load_config: LoadConfig, name: str, number: int | None) -> None:
     (resource,) = selected(config, [name])
     if is_locked(config.state_dir):
         arguments = {"resource": name, "to": "" if number is None else str(number)}
-        _end(_order(config, "/rollback", arguments, _limit_s(resource)))
+        _end_rollback(_order(config, "/rollback", arguments, _limit_s(resource)))
     logs.set_up(config.log_level, config.log_format)
     with state_lock(config.state_dir), progress(f"rolling back {name}"):
         outcome = applier_of(config).roll_back(resource, number)
-    _end(answer_of(outcome))
+    _end_rollback(answer_of(outcome))
+
+
+def _end_rollback(answer: Mapping[str, Any]) -> NoReturn:
+    """As ``_end``. If the service fails after this command, the files that stay are the old ones."""
+    _end(
+        {**answer, "exit_status": HealthError.exit_status} if answer["exit_status"] == FILES_STAY else answer
+    )
 
 
 @click.command("accept-cluster")
@@ -153,7 +163,7 @@ def _order(config: AgentConfig, path: str, arguments: dict[str, str], limit_s: f
         return order(config.state_dir, path, arguments, limit_s)
 
 
-def _end(answer: Mapping[str, Any]) -> None:
+def _end(answer: Mapping[str, Any]) -> NoReturn:
     """Print the answer to an order and exit with its status."""
     if "error" in answer:
         echo(f"etcd-py-agent: {answer['error']}", err=True)

@@ -148,7 +148,8 @@ def cli(context: click.Context) -> None:
       3    a template, a guard or a check refused the change
       4    the store is unreachable; nothing was changed
       5    the reload or the health check failed; the old files were restored
-      6    plan: there are changes; explain, status, fleet, rollout: something needs attention
+      6    plan: there are changes; explain, status, fleet, rollout: something needs attention;
+           once, apply: the reload or the health check failed, and the new files stay
       130  interrupted
     """
     context.obj = partial(config_of, context)
@@ -262,7 +263,7 @@ def _each_once(
                 with progress(f"applying {resource.name}"):
                     ended = exit_status(_once(config, applier, store, resource))
             except AgentError as error:
-                reason, ended = str(error), error.exit_status
+                reason, ended = str(error), exit_status(error)
             except Exception as error:  # an error must not prevent the other resources
                 reason, ended = str(unexpected(error)), AgentError.exit_status
         if reason:

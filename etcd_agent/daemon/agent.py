@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from etcd_agent.apply.applier import ResourceApplier
+from etcd_agent.apply.applier import ResourceApplier, exit_status
 from etcd_agent.apply.service import service_watch
 from etcd_agent.apply.service.reloads import Reloads, services_of
 from etcd_agent.apply.service.startup import Startup
@@ -384,7 +384,7 @@ class Agent:
             self._watch_groups.relist(resource)
         if isinstance(result, AgentError) and self._config.on_error == "exit" and not self._stopping.is_set():
             logger.error("stopping because of %s (on_error = exit)", resource.name)
-            self._exit_status = result.exit_status
+            self._exit_status = exit_status(result)
             self._stopping.set()
 
     def _accept_cluster(self, order: Order, now: float) -> None:

@@ -179,7 +179,7 @@ def run(
 def answer_of(result: PassOutcome | AgentError) -> Mapping[str, Any]:
     """The answer to an order: a message or an error, with the exit status."""
     if isinstance(result, AgentError):
-        return {"error": str(result), "exit_status": result.exit_status}
+        return {"error": str(result), "exit_status": exit_status(result)}
     message = " ".join(filter(None, (result.kind.replace("_", " "), f"at revision {result.revision}")))
     findings = result.findings
     notes = (findings.service, findings.unhealthy, *findings.warnings, *map(str, findings.held_parts))

@@ -227,7 +227,7 @@ def test_a_health_url_with_a_host(web: Web, monkeypatch: pytest.MonkeyPatch) -> 
         web.resource.read_text().replace("[health]\n", '[health]\nhost = "down.test"\nretries = 0\n')
     )
     status, said = web.put("shop", 201)
-    assert status == 5 and "answers 500, expected 200" in said, said
+    assert status == 6 and "answers 500, expected 200" in said, said
 
     monkeypatch.setattr("requests.adapters.DEFAULT_CA_BUNDLE_PATH", str(web.issuer.ca))
     secure = f"https://127.0.0.1:{web.tls_port}/"

@@ -1,6 +1,5 @@
 """The guarantees for services without a unit, and for files. `test_unit_simulation.py` has the others."""
 
-from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -11,10 +10,11 @@ from etcd_agent.apply.applier import ResourceApplier, exit_status
 from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.service.startup import Startup
+from etcd_agent.daemon.passes import answer_of
 from etcd_agent.errors import GuardError, StoreError
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING
+from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING, Entry, Snapshot
 from etcd_agent.systemd.unit_state import UnitState
 from etcd_client import PermissionDenied
 from etcd_fleet.protocol.codes import WaitNotice, WaitReason
@@ -38,9 +38,27 @@ def test_a_service_that_fails_with_all_files_is_restarted_at_most_four_times(tmp
     assert host.apply("old") == APPLIED
     for minute in range(8):
         host.executor.clock = lambda now=60.0 * minute: now
-        with suppress(AgentError):
-            assert exit_status(attempt(host, "new")) == 5
+        try:
+            result = attempt(host, "new")
+        except AgentError as error:
+            result = error
+        assert exit_status(result) == {"old\n": 5, "new\n": 6}[host.text]
     assert 1 <= len(starts.read_text()) - 1 <= 4
+
+
+def test_status_5_is_not_given_for_a_leased_value_that_stays(tmp_path):
+    host = Host(tmp_path, configure(tmp_path, ""))
+
+    def status_after(value, revision):
+        keys = Snapshot(7, revision, {KEY: Entry(value.encode(), revision, True)})
+        try:
+            result = host.applier.run(host.resource, keys)
+        except AgentError as error:
+            result = error
+        return exit_status(result), answer_of(result)["exit_status"], host.text
+
+    assert status_after("old", 2) == (0, 0, "old\n")
+    assert status_after("SICK", 3) == status_after("SICK", 3) == (6, 6, "SICK\n")
 
 
 def test_explicit_attempts_are_left_to_the_scheduler(tmp_path):
@@ -52,7 +70,7 @@ def test_explicit_attempts_are_left_to_the_scheduler(tmp_path):
 def test_only_the_check_that_failed_before_is_excused(tmp_path):
     host = Host(tmp_path, configure(tmp_path, f'cmd = "test -e {tmp_path}/up"'))
     outcome = attempt(host, "new")
-    assert (outcome.kind, exit_status(outcome), host.text) == (APPLIED, 5, "new\n")
+    assert (outcome.kind, exit_status(outcome), host.text) == (APPLIED, 6, "new\n")
     assert attempt(host, "SICK").kind == ROLLED_BACK
     assert "test -e" in attempt(host, "new").findings.service_problem
     reloads = host.service.reloads
