@@ -67,6 +67,7 @@ async def _time_limit(limit_s: float) -> AsyncIterator[None]:
     With a plain deadline, a busy host would blame a server for the time in which the agent did not run.
     """
     loop, step_s = asyncio.get_running_loop(), limit_s / _STEPS_OF_A_LIMIT
+    timer: asyncio.TimerHandle
 
     def count_down(steps: int) -> None:
         nonlocal timer
