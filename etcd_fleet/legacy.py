@@ -6,6 +6,7 @@
             asks. In place of an exposure it has ``attempt/`` while it changes, and ``took`` afterwards.
     0.3.0   and 0.4.0 obey their grants, but know no policy of the group when they coordinate it.
     0.5.0   takes keys with a lease through the stages, and neither gives nor follows ``Guidance``.
+    0.6.0   does not know ``exact_subtrees``, by which statuses also serve the commands of earlier releases.
 
 Most functions translate such records to today's, so that the rules need not know of them. To drop a release,
 delete its section and the calls of it.
@@ -177,3 +178,20 @@ _KNOWS_GUIDANCE = 5
 def stages_leased_keys(record: Member | Assignment) -> bool:
     """Whether an agent before 0.6.0 has written the record. It coordinates only while no newer agent runs."""
     return record.protocol < _KNOWS_GUIDANCE
+
+
+def with_exact_subtrees(status: HostStatus) -> HostStatus:
+    """Replace the versions that a host has named for older commands; see ``host/older_readers.py``."""
+    if not status.exact_subtrees:
+        return status
+    pairs = (*status.subtrees.items(), *status.exact_subtrees.items())
+    by_root = {root_of(pair[0]): pair for pair in pairs}
+    return replace(status, subtrees=dict(by_root.values()), exact_subtrees=None)
+
+
+# --- 0.6.0 ---
+
+
+def misreads_adapted_statuses(member: Member) -> bool:
+    """Whether the member runs 0.6.0. Unlike an older agent, it keeps the coordination beside newer agents."""
+    return member.protocol == _KNOWS_GUIDANCE

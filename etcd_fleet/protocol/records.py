@@ -13,9 +13,9 @@ from etcd_fleet.protocol.codec import SparseRecord, load, stored_as
 from etcd_fleet.protocol.codes import GrantVerdict, HaltedBy, HostState, State, WaitNotice
 from etcd_fleet.protocol.policy import Rollout
 
-PROTOCOL = 5
+PROTOCOL = 6
 """Agents from 3 on keep the guarantees of docs/how-to/rollouts.md. From 4 on they know a group's policy,
-and from 5 on urgent keys without a setting, and ``Guidance``."""
+from 5 on urgent keys without a setting, and ``Guidance``, and from 6 on ``exact_subtrees``."""
 MAX_ERROR = 500
 """The most characters of an error in a record."""
 MOST_NAMES = 10
@@ -263,6 +263,8 @@ class HostStatus(SparseRecord):
     """The rollout in which it changed its files."""
     returned: int = 0
     """The rollout for which it has tried to go back."""
+    exact_subtrees: Mapping[str, Version] | None = field(default=None, kw_only=True)
+    """Only in the store: the versions that ``subtrees`` has in the form of older commands."""
 
     # Set by the reader, and never stored
     is_ahead_of_store: bool = False
@@ -525,6 +527,8 @@ class Assignment(SparseRecord):
     protocol: int = 0
     guidance: Mapping[str, Guidance] = field(default_factory=dict, kw_only=True)
     """The guidance for each resource that needs any."""
+    may_adapt_statuses: bool = field(default=False, kw_only=True)
+    """No member would misread a status with ``exact_subtrees`` if it became the coordinator."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -276,7 +276,7 @@ def _parsed_status(value: bytes | None, revision: int) -> HostStatus | None:
             policy=status.policy,
             is_ahead_of_store=True,
         )
-    return legacy.with_applied_names(status)
+    return legacy.with_applied_names(legacy.with_exact_subtrees(status))
 
 
 def _set_or_remove(table: dict[K, T], key: K, item: T | None) -> None:

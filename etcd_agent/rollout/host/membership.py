@@ -129,6 +129,7 @@ class Membership:
             tracked.take_grant(assignment.grants.get(name) if assignment else None)
             if assignment is not None:  # A pinned rollout stays pinned during an election.
                 tracked.take_guidance(assignment.guidance.get(name, Guidance()))
+                tracked.publisher.may_adapt = assignment.may_adapt_statuses
 
     def distrust_store(self) -> None:
         """Write and read all records again at the next occasion, because the store may have lost them."""

@@ -82,6 +82,8 @@ class OwnRecords:
         """An operator wants another attempt with the present version, although it was rolled back."""
         self.on_failure = ""
         """That setting of the group, as of the latest attempt."""
+        self.named: HostVersion | None = None
+        """The version whose subtrees the status names."""
         self._has_released_part = False
         self._rollout_of_files = 0
         self._has_tried = False
@@ -319,7 +321,7 @@ class OwnRecords:
                 subtrees[subtree_id] = replace(
                     new, since=min(old.since, new.revision), after=old.after, applied=old.applied
                 )
-        self.status = replace(self.status, subtrees=subtrees)
+        self.status, self.named = replace(self.status, subtrees=subtrees), self._present
 
     def note_steady_keys(self, keys: Sequence[str], last_deletion: int) -> None:
         """Name the keys that a program is still writing, and date the deletions of other keys."""

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import GrantVerdict, WaitNotice, WaitReason
 from etcd_fleet.protocol.records import PROTOCOL, Assignment, Grant, Guidance
 from etcd_fleet.state.group import Group
@@ -59,6 +60,7 @@ def assignments_of(
         for member, each in decision.guidance.items():
             guidance[member][resource] = each
     size = len(group.members).bit_length()
+    may_adapt_statuses = not any(map(legacy.misreads_adapted_statuses, group.members.values()))
     return {
         member: Assignment(
             slot=pool.given.get(member, 0),
@@ -66,6 +68,7 @@ def assignments_of(
             grants=grants[member],
             protocol=PROTOCOL,
             guidance=guidance[member],
+            may_adapt_statuses=may_adapt_statuses,
         )
         for member in group.members
     }
