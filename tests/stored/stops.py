@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.ctl import run_ctl
+from tests.limits import expiring
 from tests.stored.agent import Agent
 from tests.stored.content import Api, decoded
 from tests.stored.packing import WORKING_DIRECTORY
@@ -149,7 +150,7 @@ class Stops:
         def write() -> None:
             for count in itertools.count():
                 Api(self._url).call("kv/put", key=b"/pinned/count", value=b"again %d" % count)
-                if stop.wait(3):
+                if stop.wait(expiring(3)):
                     return
 
         thread = threading.Thread(target=write)
