@@ -10,6 +10,18 @@ EXCEPTIONS = (
         outage="A renewal that has lost a name makes each client of that name reject the server.",
     ),
     Exemption(
+        "pem: rotate a CA of openssl req that the host signs with",
+        since="0.6.0",
+        status=3,
+        outage="The file looks like a server's self-signed certificate, whose clients reject another name.",
+    ),
+    Exemption(
+        "permissions: move a prefix to a second role",
+        since="0.6.0",
+        status=4,
+        outage="A leak: after the revocation of /shop/, the group could still read /shop and the proposals.",
+    ),
+    Exemption(
         "leases: a leased value fails the health check",
         since="0.7.0",
         status=6,
@@ -32,7 +44,6 @@ KNOWN_BREAKS = {
         "pem: take a client certificate without its chain",
         "pem: rotate a CA that the host signs with",
         "permissions: revoke a prefix and grant it for reading",
-        "permissions: move a prefix to a second role",
     ),
 }
 """What a published release gets wrong. This excuses it only as the older release of a comparison."""

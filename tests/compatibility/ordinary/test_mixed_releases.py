@@ -10,11 +10,11 @@ import pytest
 from tests.compatibility.ordinary.host import Host, succeeded
 from tests.compatibility.ordinary.model import Leased
 from tests.compatibility.ordinary.setups import NGINX, OWN_TEMPLATE, in_a_group
-from tests.limits import REQUEST_S
 from tests.servers import free_ports
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
-WAIT = f"--wait --timeout {REQUEST_S:g}s"
+WAIT = f"--wait --timeout {WAIT_S * 0.9:g}s"
+"""It ends before the limit for a command, so a failure shows what etcd-pyctl has waited for."""
 
 
 def has(host: Host, text: str) -> bool:

@@ -5,6 +5,7 @@ from dataclasses import replace
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, PublicFormat
 
 from tests.certificates.make import (
+    CERTIFICATE_SIGNING,
     CLIENT,
     NO_AUTHORITY,
     SERVER,
@@ -16,6 +17,7 @@ from tests.certificates.make import (
     purposes,
     revocation_list,
     rsa_key,
+    usage,
 )
 from tests.compatibility.ordinary.model import Change, Keys, Setup
 from tests.compatibility.ordinary.setups import HAPROXY, NGINX
@@ -24,8 +26,14 @@ NAMES = ("shop.example", "www.example")
 
 
 def ca(subject: str, *names: str, issuer: Made | None = None, **options) -> Made:
-    """Many programs give a root a DNS name. `openssl req -x509` also marks a server's certificate as a CA."""
-    return make(subject, issuer, authority(), *([hosts(*names)] if names else []), **options)
+    """A CA. Many programs give a root a DNS name."""
+    extensions = [authority(), usage(CERTIFICATE_SIGNING), *([hosts(*names)] if names else [])]
+    return make(subject, issuer, *extensions, **options)
+
+
+def of_openssl(name: str) -> Made:
+    """What `openssl req -x509` makes, for a server or a root alike: a CA without a key usage."""
+    return make(name, None, authority(), hosts(name))
 
 
 def leaf(
@@ -129,8 +137,8 @@ CHANGES = (
     Change(PINNED, "pin a renewed certificate", bundle(leaf(None, "db1.example"))),
     Change(PINNED, "pin the next server first", bundle(DB2, DB1)),
     Change(PINNED, "trust a CA instead of a pinned certificate", bundle(ROOT)),
-    Change(PINNED, "pin another certificate of openssl req", bundle(ca("db2.example", "db2.example")),
-           before=bundle(ca("db1.example", "db1.example"))),
+    Change(PINNED, "pin another certificate of openssl req", bundle(of_openssl("db2.example")),
+           before=bundle(of_openssl("db1.example"))),
 
     Change(CLIENT_PAIR, "renew a client certificate", pair(client(MIDDLE, "app", "app.example"), MIDDLE)),
     Change(CLIENT_PAIR, "rename a client", pair(client(MIDDLE, "billing", "billing.example"), MIDDLE)),
@@ -174,4 +182,6 @@ CHANGES = (
            before={"/pem": DB1.key_pem()}),
     Change(OTHER, "update a revocation list", revoking(SITE), before=revoking()),
     Change(OTHER, "rotate a CA that the host signs with", combined(NEXT_NAMED), before=combined(NAMED)),
+    Change(OTHER, "rotate a CA of openssl req that the host signs with", combined(of_openssl("two.example")),
+           before=combined(of_openssl("one.example"))),
 )
