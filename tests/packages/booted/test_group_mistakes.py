@@ -161,7 +161,7 @@ def judge(site):
         invite = f"etcd-pyctl invite operator {person} --write /nginx/ --write /shop/ --group web"
         admin.write(f"/home/{person}/invitation", first.shell(invite))
         admin.shell(f"HOME=/home/{person} etcd-pyctl join /home/{person}/invitation")
-    first.wait_for("test $(etcd-pyctl fleet | grep -c APPLIED) = 6")
+    first.wait_for("etcd-pyctl fleet | grep '6 resources: 6 APPLIED$'")
     first.wait_for("etcd-pyctl rollout status web --wait && etcd-pyctl doctor")
     return judge
 
