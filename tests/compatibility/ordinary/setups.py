@@ -22,6 +22,11 @@ def in_a_group(setup: Setup) -> Setup:
     return replace(setup, agent=GROUP)
 
 
+def without_compare(setup: Setup) -> Setup:
+    """The host with `[probe]` alone. Since 0.6.0, `init` also sets `compare`, which asks for more caution."""
+    return replace(setup, settings={**setup.settings, "probe": {}})
+
+
 def settings_file(name: str) -> Setup:
     """The settings of an application, in the format that the file's name tells."""
     keys = {

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
-from dataclasses import replace
 
 import pytest
 
 from tests.compatibility.ordinary.host import Host, succeeded
 from tests.compatibility.ordinary.model import Leased
-from tests.compatibility.ordinary.setups import NGINX, OWN_TEMPLATE, in_a_group
+from tests.compatibility.ordinary.setups import NGINX, OWN_TEMPLATE, in_a_group, without_compare
 from tests.servers import free_ports
 from tests.waiting import WAIT_S, wait_until
 
@@ -49,8 +48,8 @@ def test_going_back_keeps_a_value_undone(old, new, store, tmp_path, request) -> 
         return [host.name for host in hosts if has(host, text)]
 
     undone, first, second, third = (f"127.0.0.1:{port}" for port in free_ports(4))
-    # Without `compare`, which a newer `init` sets, the probe accepts a further server that does not run.
-    setup = replace(in_a_group(NGINX), settings={**NGINX.settings, "probe": {}})
+    # Without `compare`, the probe accepts a further server that does not run.
+    setup = in_a_group(without_compare(NGINX))
     canary, other = hosts = [
         Host(tmp_path / name, setup, store, request.getfixturevalue, name) for name in "ab"
     ]

@@ -1,14 +1,15 @@
 """Changes of upstreams and sites of a running nginx."""
 
 from tests.compatibility.ordinary.model import Change
-from tests.compatibility.ordinary.setups import ADOPTED_NGINX, NGINX, in_a_group
+from tests.compatibility.ordinary.setups import ADOPTED_NGINX, NGINX, in_a_group, without_compare
 
 APP, WEB = "/upstreams/app", "/servers/web"
+PLAIN = without_compare(NGINX)
 
 # fmt: off
 CHANGES = (
     Change(NGINX, "add a server", {f"{APP}/servers/c": "<web3>"}),
-    Change(NGINX, "add a server before it has started", {f"{APP}/servers/c": "127.0.0.1:<port2>"}),
+    Change(PLAIN, "add a server before it has started", {f"{APP}/servers/c": "127.0.0.1:<port2>"}),
     Change(NGINX, "add a backup server", {f"{APP}/servers/c": {"address": "<web3>", "backup": True}}),
     Change(NGINX, "replace all servers", {f"{APP}/servers/a": "<web3>", f"{APP}/servers/b": "<web3>"}),
     Change(NGINX, "change a weight", {f"{APP}/servers/a": {"address": "<web1>", "weight": 5}}),
