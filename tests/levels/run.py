@@ -151,7 +151,7 @@ class Run:
             result.save(self._folder / f"{name}.json")
             self.say(f"{name}: {self._describe(result)} after {result.minutes:.0f} minutes")
         else:
-            self.say(f"{name}: no result, because the source has changed during the run")
+            self.say(f"{name}: status {process.returncode}, but the source has changed during the run")
 
 
 def main(level, patterns, root=ROOT, parts=None, processors=None):
