@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import sysconfig
@@ -118,6 +119,7 @@ def main(arguments: list[str]) -> int:
     command = [sys.executable, "-m", "pytest", "tests/upgrade", *arguments[end + 1 :]]
     # Without the bytecode, each start of an earlier program would compile its modules again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    signal.signal(signal.SIGINT, lambda *_: None)  # pytest gets it too, and must stop its servers
     return subprocess.call(command, cwd=ROOT, env={**os.environ, "UPGRADE_FROM": checkouts})
 
 

@@ -19,7 +19,7 @@ from tests.stored.agent import Agent
 from tests.stored.content import Api
 from tests.stored.packing import unpack
 from tests.stored.stops import Stops
-from tests.upgrade.conftest import CHECKOUTS
+from tests.upgrade.__main__ import checkout_of
 from tests.waiting import WAIT_S, wait_until
 
 
@@ -84,8 +84,7 @@ def test_holds_and_a_pending_reload_survive_going_back_and_forth(earlier: list[s
     assert not list(tmp_path.rglob("*.damaged"))
 
 
-@pytest.mark.parametrize("checkout", [each for each in CHECKOUTS if each.name == "d20b709"])
-def test_no_stopped_value_returns_after_the_cures_that_downgrade_names(checkout, tmp_path):
+def test_no_stopped_value_returns_after_the_cures_that_downgrade_names(tmp_path):
     def cure(host):
         """Run the commands that `downgrade` prints; returns whether it has no objection left."""
         agent = stops.hosts[host]
@@ -101,7 +100,7 @@ def test_no_stopped_value_returns_after_the_cures_that_downgrade_names(checkout,
         assert not cure("b")
         with stops.running():
             wait_until(lambda: cure("a") and cure("b"), "the end of all holds")
-        older = Stops(checkout / ".venv/bin", tmp_path, server.url)
+        older = Stops(checkout_of("d20b7092") / ".venv/bin", tmp_path, server.url)
         older.hosts["lone"].run("once")
         with older.running():
             assert older.move("parts", "blog", "newest", "--wait") == 0

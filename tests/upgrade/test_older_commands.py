@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import subprocess
 from contextlib import ExitStack
 
 import pytest
 
+from tests.integration import fleet_support
 from tests.integration.fleet.test_keys_of_programs import Deployment
 from tests.limits import expiring
 from tests.upgrade.conftest import CHECKOUTS
-from tests.waiting import WAIT_S
+from tests.waiting import SCENARIO_S, WAIT_S
 
 WAITING = [each for each in CHECKOUTS if any(each.glob("etcd_*/**/operator/following.py"))]
 """The releases whose `put` has `--wait`."""
@@ -31,7 +33,10 @@ def older(request):
 
 @pytest.mark.parametrize("more", ["", '[rollout]\nurgent = ["/app/leader"]\n'], ids=["leased", "listed"])
 @pytest.mark.parametrize("has_heartbeat", [False, True])
-def test_a_wait_ends_with_the_right_status(older, tmp_path, more, has_heartbeat):
+def test_a_wait_ends_with_the_right_status(older, tmp_path, monkeypatch, more, has_heartbeat):
+    # The frozen host must stay a member, however long a command takes to start.
+    lasting = re.sub(r'ttl = "\d+s"', f'ttl = "{SCENARIO_S:g}s"', fleet_support.AGENT)
+    monkeypatch.setattr(fleet_support, "AGENT", lasting)
     with ExitStack() as stack:
         world = Deployment(stack, tmp_path, more=more)
         if has_heartbeat:
