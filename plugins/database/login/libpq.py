@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import errno
 import json
@@ -31,6 +32,7 @@ _SIGNATURES = {
     "PQfinish": (None, [c_void_p]),
 }
 _SHORTEST_TIMEOUT_S = 2
+_STEPS_OF_THE_LIMIT = 20
 _NO_LOGIN = "the server refuses the login"
 # libpq has no code for a failed connection. Its own messages are English here; a server's may not be.
 _MESSAGES = {
@@ -74,9 +76,12 @@ def ask(question: Question) -> Answer:
         limit_s += each_s * rounds * (len(question.addresses) - 1)
     found: queue.SimpleQueue[tuple[Answer, tuple[str, int] | None]] = queue.SimpleQueue()
     threading.Thread(target=lambda: found.put(_log_in(question, parameters)), daemon=True).start()
-    try:
-        answer, place = found.get(timeout=limit_s)
-    except queue.Empty:
+    # A pause of this process, as on a busy host, uses up only one step of the server's time.
+    for _ in range(_STEPS_OF_THE_LIMIT):
+        with contextlib.suppress(queue.Empty):
+            answer, place = found.get(timeout=limit_s / _STEPS_OF_THE_LIMIT)
+            break
+    else:
         return answers.silence(question)._replace(is_of_client=len(question.addresses) > 1)
     if answer.result != WORKS or place is None or place not in question.places:
         return answer

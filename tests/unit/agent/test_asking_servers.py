@@ -1,20 +1,25 @@
 """The time limits of the probes of servers. A host that is busy for a while blames no server for that."""
 
 import asyncio
+import signal
 import socket
+import subprocess
+import sys
 import time
 
+import psutil
 import pytest
 
 from tests.limits import expiring
 from tests.plugin_support import plugin_module
+from tests.waiting import WAIT_S, wait_until
 
 asking, answers = plugin_module("common.asking"), plugin_module("common.answers")
 LIMIT_S = expiring(0.5)
 
 
 def stall():
-    """Keep the event loop from running, as the scheduler of a busy host does."""
+    """Let more than the limit pass, as while the scheduler of a busy host runs other programs."""
     time.sleep(1.5 * LIMIT_S)
 
 
@@ -58,3 +63,35 @@ def test_a_mute_server_gets_the_whole_limit(server):
     began_s = time.monotonic()
     assert answer_of(server, answers.Request()).text == "no answer to GET / in 0.5 s"
     assert time.monotonic() - began_s >= LIMIT_S
+
+
+PAUSED_LOGIN = f"""
+import os, signal, threading
+from etcd_agent_plugins.database.login import answers, libpq
+
+waits, wait = threading.Semaphore(0), libpq.queue.Queue.get
+
+class Counting(libpq.queue.Queue):
+    def get(self, **limit):
+        waits.release()
+        return wait(self, **limit)
+
+def log_in(*_):
+    waits.acquire()
+    os.kill(os.getpid(), signal.SIGSTOP)
+    waits.acquire()  # The answer comes only if the caller waits once more.
+    return answers.Answer(answers.WORKS), None
+
+libpq._log_in, libpq._parameters, libpq.queue.SimpleQueue = log_in, lambda _: {{}}, Counting
+print(libpq.ask(answers.Question(["127.0.0.1:1"], {{}}, {{}}, {LIMIT_S})).result)
+"""
+
+
+def test_a_database_has_its_time_although_the_login_is_paused():
+    with subprocess.Popen([sys.executable, "-c", PAUSED_LOGIN], stdout=subprocess.PIPE, text=True) as login:
+        try:
+            wait_until(lambda: psutil.Process(login.pid).status() == psutil.STATUS_STOPPED)
+            stall()
+        finally:
+            login.send_signal(signal.SIGCONT)
+        assert login.communicate(timeout=WAIT_S)[0] == "works\n"
