@@ -14,13 +14,13 @@ from etcd_agent.apply.service.probes import Decision, describe_wait
 from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import AgentError, ReplacedStoreError, unexpected
 from etcd_agent.masking import redact
+from etcd_agent.masking.plan_secrets import secrets_of_files, secrets_of_keys
 from etcd_agent.masking.undeclared_secrets import undeclared_secrets
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.selinux.denials import Denial
 from etcd_agent.store.keyspace import in_subtree
 from etcd_client._tools.secrets import Secrets
-from etcd_client.types import to_bytes
 from etcd_fleet.protocol.entries import differing_keys, keys_with_other_values
 from etcd_fleet.protocol.exclusion import Exclusion
 
@@ -58,10 +58,11 @@ class Preview:
     """Why the change would wait for a probe. It is among the warnings of the plan too."""
     undeclared: redact.Secrets | None = None
     """Further values that the diff masks, because the plan leaves the host."""
+    in_files: redact.Secrets | None = None
 
     def diff(self, plan: Plan) -> str:
         """Of the plan, or of a part of it, without secrets."""
-        hidden = [secrets for secrets in (self.hidden, self.undeclared) if secrets]
+        hidden = [secrets for secrets in (self.in_files, self.hidden, self.undeclared) if secrets]
         if not hidden:
             return diff(plan)
 
@@ -106,8 +107,9 @@ def preview_of(
         preview = replace(preview, snapshot=stored)
         snapshot, notes = _keys_after(change, stored, applier, resource, group_holds)
         on_disk = applier.manifest(resource).on_disk
-        if declared is not None and declared.declared:
-            preview = _with_secrets(preview, declared, (stored, snapshot), on_disk)
+        if declared is not None:
+            hidden, hides_old = secrets_of_keys(declared, stored, snapshot, on_disk)
+            preview = replace(preview, hidden=hidden, hides_old=hides_old)
         try:
             made = applier.plan(resource, snapshot)
         except ReplacedStoreError as refusal:  # whoever is to accept the store wants to see what follows
@@ -116,7 +118,7 @@ def preview_of(
         made = replace(made, warnings=(*made.warnings, *notes))
         if hidden := preview.hidden:
             made = replace(made, warnings=tuple(map(hidden.masked, made.warnings)))
-        preview = replace(preview, plan=made)
+        preview = replace(preview, plan=made, in_files=secrets_of_files(declared, made.actions))
         found = applier.denials(resource, made, snapshot)
         preview = replace(
             preview, denials=[each.masked(hidden.masked) for each in found] if hidden else found
@@ -159,22 +161,6 @@ def _with_probes(preview: Preview, plan: Plan, decision: Decision) -> Preview:
     waits = masked(describe_wait(decision.obstacles)) if decision.obstacles else ""
     warnings = (*plan.warnings, *map(masked, decision.warnings), *filter(None, [waits]))
     return replace(preview, plan=replace(plan, warnings=warnings), waits=waits)
-
-
-def _with_secrets(
-    preview: Preview, declared: Secrets, snapshots: Sequence[Snapshot], written: Content
-) -> Preview:
-    """``snapshots``: the keys in the store, and with the change."""
-    entries = [pair for each in snapshots for pair in each.entries.items()]
-    parts = [part for key, entry in entries for part in declared.parts(to_bytes(key), entry.value)]
-    stored = {key: entry.mod_revision for key, entry in snapshots[0].entries.items()}
-    hides_old = any(
-        stored.get(key) != at and declared.covers(to_bytes(key)) for key, at in written.keys.items()
-    )
-    if not (parts or hides_old):
-        return preview
-    hidden = redact.Secrets(lambda: parts, lambda: (key for key, _ in entries))
-    return replace(preview, hidden=hidden, hides_old=hides_old or not written.hash)
 
 
 def _with_undeclared(preview: Preview, change: Change, exclusion: Exclusion, written: Content) -> Preview:

@@ -49,7 +49,9 @@ from etcd_common.display.streams import joined, styled
 from etcd_fleet.operator.undone import lone_host_warnings, write_warnings
 
 _MOST_HOSTS = 5
-_SHOW_SECRETS = click.option("--show-secrets", is_flag=True, help="do not mask what is declared secret")
+_SHOW_SECRETS = click.option(
+    "--show-secrets", is_flag=True, help="do not mask private keys, passwords and declared secrets"
+)
 _STYLES: dict[str, dict[str, Any]] = {
     "--- /": {"bold": True},
     "+++ /": {"bold": True},
@@ -88,6 +90,7 @@ def previews(
     check: bool = True,
     probe: bool = True,
     show_secrets: bool = False,
+    for_program: bool = False,
 ) -> list[Preview]:
     """Preview each resource, with a line of progress. Raises ConfigError; other errors are in the result."""
     with progress("planning"):
@@ -100,6 +103,7 @@ def previews(
             probe=probe,
             show_secrets=show_secrets,
             step=progress,
+            for_program=for_program,
         )
 
 
@@ -283,7 +287,8 @@ def plan(
     Prints a unified diff of the files of this host, runs the checks, and ends with a summary line. KEY is
     absolute, as in the store.
 
-    Declared secrets are masked. If one has changed since the files were written, all removed lines are too.
+    Declared secrets are masked, and without --json also private keys and the passwords of URLs. If a secret
+    has changed since the files were written, all removed lines are masked.
 
     Exit status 0: no changes; 6: changes; 3: they would be refused; 4: the store is unreachable.
 
@@ -303,7 +308,13 @@ def plan(
         if proposal:
             change = proposed_change(config, store.client, proposal)
         found = previews(
-            config, store, selected(config, names), change, check=check, show_secrets=show_secrets
+            config,
+            store,
+            selected(config, names),
+            change,
+            check=check,
+            show_secrets=show_secrets,
+            for_program=as_json,
         )
     unread_keys = _warn_of_unread(config, change)
     if as_json:

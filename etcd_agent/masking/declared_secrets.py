@@ -1,5 +1,6 @@
 """Masks what ``etcd-pyctl secret add`` has declared in the result of a pass, which other people can read.
 
+Private keys and the passwords of URLs count as declared.
 The declarations are read only for a result with an error or a warning, so a good pass costs no request.
 """
 
@@ -64,7 +65,7 @@ class DeclaredSecrets:
         """Yield the secret parts of the values, by the newest declarations that can be had."""
         if is_store_up:
             with suppress(StoreError):
-                self._declared = self._read()
+                self._declared = self._read().for_people()
         for entries in tables:
             for key, entry in entries.items():
                 yield from self._declared.parts(to_bytes(key), entry.value)

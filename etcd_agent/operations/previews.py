@@ -20,6 +20,7 @@ from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.operations.held_keys import without_held_parts
 from etcd_agent.store.follower import Store, declared_secrets
 from etcd_agent.store.layers import read_keys
+from etcd_client._tools.secrets import Secrets
 
 
 def preview_all(
@@ -32,6 +33,7 @@ def preview_all(
     probe: bool,
     show_secrets: bool,
     step: Callable[[str], AbstractContextManager[None]],
+    for_program: bool = False,
 ) -> list[Preview]:
     """Preview each resource. ``step`` is entered with a description of each part that may be slow.
 
@@ -43,6 +45,8 @@ def preview_all(
         declared = declared_secrets(store) if masks_secrets else None
     except StoreError as error:
         return [Preview(resource, error=error) for resource in resources]
+    if not (show_secrets or for_program):
+        declared = (declared or Secrets()).for_people()
 
     def read(resource: Resource) -> Snapshot:
         with step(f"reading the keys of {resource.name} from the store"):

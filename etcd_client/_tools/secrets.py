@@ -2,7 +2,7 @@
 
 Each declaration is a key `/_secrets/PATTERN`. The pattern names keys and all keys below them; `*` stands for
 any text without a slash, and `**` between slashes for any number of folders. The value is a JSON list of the
-names of fields; any other masks the whole value.
+names of fields; any other masks the whole value. For people, what is certainly a secret is masked too.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from fnmatch import fnmatchcase
 
 from etcd_client._tools import capabilities
 from etcd_client._tools.capabilities import Capability
+from etcd_client._tools.certain_secrets import certain_places, merged
 from etcd_client._tools.secret_places import MASK, Fields, Place, places, whole
 from etcd_client.client import Client
 from etcd_client.errors import Unsupported
@@ -35,10 +36,14 @@ class Secrets:
     """The declared secrets, which can mask a value.
 
     declared: the names of the secret fields by pattern; none: the whole value is secret.
+    masks_certain: private keys and the passwords of URLs are masked in every key.
     """
 
-    def __init__(self, declared: Mapping[str, Sequence[str]] | None = None) -> None:
+    def __init__(
+        self, declared: Mapping[str, Sequence[str]] | None = None, *, masks_certain: bool = False
+    ) -> None:
         self.declared = dict(declared or {})
+        self.masks_certain = masks_certain
         self._patterns = [
             (re.sub(r"[?\[]", r"[\g<0>]", pattern).strip("/").split("/"), fields)
             for pattern, fields in self.declared.items()
@@ -55,7 +60,11 @@ class Secrets:
                 pattern, fields = _pattern(key), _names(value)
                 known = declared.get(pattern, fields)
                 declared[pattern] = sorted({*known, *fields}) if known and fields else []
-        return Secrets(declared)
+        return Secrets(declared, masks_certain=self.masks_certain)
+
+    def for_people(self) -> Secrets:
+        """Return these secrets and the certain secrets. Programs may rely on getting undeclared values."""
+        return Secrets(self.declared, masks_certain=True)
 
     def masked(self, key: bytes, value: bytes) -> bytes:
         """The value as it may be shown."""
@@ -85,22 +94,25 @@ class Secrets:
         return found
 
     def _places(self, key: bytes, value: bytes) -> list[Place]:
-        if not (self._patterns and value):
+        if not (value and (self._patterns or self.masks_certain)):
             return []
         if key.startswith(_COPIES) or (_PLAN_REQUEST.search(key) and self._proposes_secret(value)):
             return whole(value)
         found = self._declarations(key)
-        if not found:
-            return []
         if not all(found):
             return whole(value)
-        return places(value, Fields([name for fields in found for name in fields]))
+        declared = places(value, Fields([name for fields in found for name in fields])) if found else []
+        return merged((*declared, *certain_places(value))) if self.masks_certain else declared
 
     def _proposes_secret(self, request: bytes) -> bool:
         with suppress(ValueError, LookupError, TypeError, AttributeError, RecursionError):
             document = json.loads(request)
             changes = document.get("changes", [document])
-            return any(self.covers(b64decode(change["key"])) for change in changes)
+            return any(
+                self.covers(b64decode(change["key"]))
+                or (self.masks_certain and certain_places(b64decode(change.get("value") or "")))
+                for change in changes
+            )
         return False
 
 

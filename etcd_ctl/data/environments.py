@@ -43,7 +43,7 @@ class SharedSecrets(Secrets):
     """
 
     def __init__(self, secrets: Secrets, prefixes: Sequence[bytes]) -> None:
-        super().__init__(secrets.declared)
+        super().__init__(secrets.declared, masks_certain=secrets.masks_certain)
         self._prefixes = prefixes
 
     def _places(self, key: bytes, value: bytes) -> list[Place]:
@@ -86,7 +86,7 @@ def show_differences(
     """Print the `diff` of two prefixes."""
     with waiting("reading the keys"):
         before, after = read_both(client, old, new, revision)
-        secrets = secrets_of(client, show_secrets)
+        secrets = secrets_of(client, show_secrets, for_program=as_json)
     for side, keys in ((old, before), (new, after)):
         if not keys:
             warn(f"{printable(side.prefix)} has no keys")
@@ -166,7 +166,7 @@ def copy(
     with settings.client() as client:
         with waiting("comparing the keys"):
             wanted, present = read_both(client, origin, destination)
-            secrets = secrets_of(client, show_secrets=False)
+            secrets = secrets_of(client, show_secrets=False, for_program=True)
         if not wanted:
             raise Failure(f"{printable(origin.prefix)} has no keys; nothing was changed")
         chosen = _chosen(sorted(wanted.keys() | present.keys()), names, excluded)
@@ -188,7 +188,7 @@ def copy(
         _refuse_foreign_keys(changes, origin, destination)
         show_plan(changes)
         if patch:
-            masks = Secrets() if show_secrets else secrets
+            masks = Secrets() if show_secrets else secrets.for_people()
             echo_diff(_differences(planned, (present, wanted), (destination.prefix, origin.prefix), masks))
         copied = {destination.prefix + name: wanted[name] for name in planned if name in wanted}
         _check_secrets(copied, secrets, is_allowed=allow_unmasked)

@@ -61,7 +61,8 @@ def history(settings: Settings, *, key: str, audit_log: TextIO | None, show_secr
     is_simple = not is_table and settings.write_out == "simple"
     with settings.client() as client:
         with waiting("reading the history"):
-            events = _masked(tuple(changes(client, key)), secrets_of(client, show_secrets))
+            found = tuple(changes(client, key))
+            events = _masked(found, secrets_of(client, show_secrets, for_program=not (is_table or is_simple)))
             times = times_of(client, [event.kv.mod_revision for event in events]) if is_table else []
             # Scripts read the plain lines.
             recorded = _recorded(client, key) if is_table or (is_simple and sys.stdout.isatty()) else {}

@@ -113,7 +113,8 @@ def show(settings: Settings, *, number: int, prefix: str, show_secrets: bool) ->
       etcd-pyctl proposal show 1204
     """
     with _proposals(settings, prefix) as (client, proposals):
-        review, secrets = proposals.review(proposals.get(number)), secrets_of(client, show_secrets)
+        review = proposals.review(proposals.get(number))
+        secrets = secrets_of(client, show_secrets, for_program=settings.write_out == "json")
         if settings.write_out == "json":
             write_json(_document(review, secrets))
         else:

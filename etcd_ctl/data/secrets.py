@@ -21,7 +21,7 @@ from etcd_ctl.settings import Settings, with_settings
 
 _PAGE_KEYS = 200
 SHOW_SECRETS = click.option(
-    "--show-secrets", is_flag=True, help="Do not mask what `secret add` has declared."
+    "--show-secrets", is_flag=True, help="Do not mask private keys, passwords and declared secrets."
 )
 ALLOW_UNMASKED = click.option(
     "--allow-unmasked", is_flag=True, help="Write secrets even to keys where they are not masked."
@@ -30,13 +30,17 @@ _NAME = re.compile(rb"[\w.-]+")
 _OPTION_IN_LIST = re.compile(rb"[0-9]{1,9} --?[\w.-]+")
 
 
-def secrets_of(client: Client, show_secrets: bool) -> Secrets:
-    """What to mask."""
-    try:
-        return Secrets() if show_secrets else read_secrets(client)
-    except PermissionDenied:
-        echo(f"Warning: nothing is masked: in etcd that needs the permission to read {PREFIX}", err=True)
+def secrets_of(client: Client, show_secrets: bool, *, for_program: bool = False) -> Secrets:
+    """Return what to mask. A format for programs masks only what is declared."""
+    if show_secrets:
         return Secrets()
+    try:
+        declared = read_secrets(client)
+    except PermissionDenied:
+        text = f"nothing is masked by declaration: in etcd that needs the permission to read {PREFIX}"
+        echo(f"Warning: {text}", err=True)
+        declared = Secrets()
+    return declared if for_program else declared.for_people()
 
 
 def split_secrets(keys: Mapping[bytes, bytes], secrets: Secrets) -> list[bytes]:
@@ -72,7 +76,8 @@ def secret() -> None:
     """Keys and fields that are masked on screens: add, list, remove.
 
     The console, log, history, diff, grep and plans mask them until asked. `get`, `export` and the API do not:
-    only permissions keep a value from a user.
+    only permissions keep a value from a user. Private keys and the passwords of URLs need no declaration,
+    except in formats for programs, such as -w json.
 
     \b
     Examples:

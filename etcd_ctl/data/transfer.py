@@ -288,7 +288,9 @@ def apply(
             text = f"{some(exposed)} would not be masked, because the name of the secret is in another key"
             refuse_unmasked(exposed, text, is_allowed=allow_unmasked)
         if as_json:
-            diffs = value_diffs(client, changes, "file", show_secrets=show_secrets) if patch else {}
+            diffs = {}
+            if patch:
+                diffs = value_diffs(client, changes, "file", show_secrets=show_secrets, for_program=True)
             _write_plan(changes, last_apply, diffs, listing, kept)
         else:
             show_plan(changes, {change.key for change in changes if last_apply.has_changed(change)})

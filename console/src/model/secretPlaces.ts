@@ -123,3 +123,62 @@ function inUrls(text: string, offset: number): Place[] {
   }
   return found;
 }
+
+const BEGIN = /-----BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY[A-Z ]{0,10}-----[ \t-\r]*/g;
+const URL_TEXT = /(:\\?\/\\?\/)((?:[^"\n\\:]+|\\[^\n]|:(?!\\?\/\\?\/))*)/g;
+const USER = /^[^ \t-\r/:?#[]*:/;
+const PORT = /^\d+(?:[ \t-\r/\\?#,;')]|$)/;
+const PARAMETER = /[?&](?:ssl)?(?:password|pwd)=([^&]+)|;(?:password|pwd)=([^;]+)/gi;
+const OF_GO = /(?<![^ \t-\r"'=])([\w.-]+:)([^ \t-\r"]{1,256}?)@(?:tcp|unix)\(/g;
+const PLACEHOLDER = /^\$\{\w+\}$/;
+
+const place = (start: number, end: number): Place => ({ start, end, mask: MASK });
+
+/** Private keys in PEM and the passwords of URLs, as in etcd_client/_tools/certain_secrets.py. */
+export const certainPlaces = (value: Bytes): Place[] =>
+  [...privateKeys(value), ...passwords(value)].filter(
+    ({ start, end }) => start < end && !PLACEHOLDER.test(value.slice(start, end)),
+  );
+
+/** The places in ascending order, with those that overlap joined. */
+export function merged(places: Place[]): Place[] {
+  const joined: Place[] = [];
+  for (const each of places.toSorted((one, other) => one.start - other.start || other.end - one.end)) {
+    const last = joined.at(-1);
+    if (last && each.start < last.end) last.end = Math.max(last.end, each.end);
+    else joined.push({ ...each });
+  }
+  return joined;
+}
+
+function* privateKeys(value: Bytes): Generator<Place> {
+  let at = 0;
+  for (const { 0: begin, index } of value.matchAll(BEGIN)) {
+    if (index < at) continue;
+    const start = index + begin.length;
+    at = value.indexOf("-----END ", start);
+    if (at < 0) at = value.length;
+    yield place(start, start + withoutTrailingSpace(value.slice(start, at)).length);
+  }
+}
+
+const endOfWord = (text: string, start: number) => start + `${text.slice(start)} `.search(/[ \t-\r]/);
+
+function* passwords(value: Bytes): Generator<Place> {
+  for (const { 1: slashes = "", 2: url = "", index } of value.matchAll(URL_TEXT)) {
+    const [offset, start] = [index + slashes.length, USER.exec(url)?.[0].length];
+    let wordEnd = endOfWord(url, 0);
+    const atSign = start && !PORT.test(url.slice(start)) ? url.indexOf("@", start) : -1;
+    if (start && atSign >= 0 && (atSign < wordEnd || /[^ \t-\r]/.test(url.charAt(atSign - 1)))) {
+      wordEnd = endOfWord(url, atSign);
+      yield place(offset + start, offset + url.lastIndexOf("@", wordEnd));
+    }
+    for (const found of url.slice(0, wordEnd).matchAll(PARAMETER)) {
+      const end = offset + found.index + found[0].length;
+      yield place(end - (found[1] ?? found[2] ?? "").length, end);
+    }
+  }
+  if (!/@(tcp|unix)\(/.test(value)) return;
+  for (const { 1: user = "", 2: password = "", index } of value.matchAll(OF_GO))
+    if (!password.startsWith("//")) yield place(index + user.length, index + user.length + password.length);
+}

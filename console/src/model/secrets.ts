@@ -3,7 +3,7 @@
 import type { Bytes } from "./bytes";
 import type { Pair } from "./files";
 import { LAST_GOOD, PROPOSALS, SECRETS } from "./internalKeys";
-import { fieldsOf, parsed, type Place, placesIn, whole } from "./secretPlaces";
+import { certainPlaces, fieldsOf, merged, parsed, type Place, placesIn, whole } from "./secretPlaces";
 
 /** The value as it may be shown. `parts`: what that hides. `covers`: whether the key can have a secret. */
 export interface Mask {
@@ -37,18 +37,23 @@ function matchedDepth(parts: string[], names: string[]): number | undefined {
   return depths[0];
 }
 
-/** The keys for which a plan is requested. */
-function plannedKeys(request: Bytes): Bytes[] {
+/** The keys and values for which a plan is requested. */
+function plannedPairs(request: Bytes): Pair[] {
+  type Change = { key: string; value?: string | null };
   try {
-    const document = parsed(request) as { key: string; changes?: { key: string }[] };
-    return (document.changes ?? [document]).map(({ key }) => atob(key) as Bytes);
+    const document = parsed(request) as Change & { changes?: Change[] };
+    return (document.changes ?? [document]).map(({ key, value }) => ({
+      key: atob(key) as Bytes,
+      value: atob(value ?? "") as Bytes,
+    }));
   } catch {
     return [];
   }
 }
 
-/** `declarations`: the keys below /_secrets/. */
-export function maskOf(declarations: Pair[]): Mask {
+/** `declarations`: the keys below /_secrets/. `masksCertain`: also private keys and the passwords of URLs. */
+export function maskOf(declarations: Pair[], masksCertain = false): Mask {
+  const certain = (value: Bytes) => (masksCertain ? certainPlaces(value) : []);
   const patterns = declarations.map(({ key, value }) => {
     const names = parsed(value);
     const isList = Array.isArray(names) && names.every((name) => typeof name === "string");
@@ -71,13 +76,14 @@ export function maskOf(declarations: Pair[]): Mask {
   }
 
   function places(key: Bytes, value: Bytes): Place[] {
-    if (!patterns.length || !value) return [];
-    const planned = PLAN_REQUEST.test(key) ? plannedKeys(value) : [];
+    if (!(patterns.length || masksCertain) || !value) return [];
+    const planned = PLAN_REQUEST.test(key) ? plannedPairs(value) : [];
     const hasCopies = key.startsWith(LAST_GOOD) || key.startsWith(PROPOSALS);
-    if (hasCopies || planned.some((name) => declared(name).length)) return whole(value);
+    if (hasCopies || planned.some((each) => declared(each.key).length || certain(each.value).length))
+      return whole(value);
     const found = declared(key);
-    if (!found.length) return [];
-    return found.every((fields) => fields.length) ? placesIn(value, fieldsOf(found.flat())) : whole(value);
+    if (!found.every((fields) => fields.length)) return whole(value);
+    return merged([...(found.length ? placesIn(value, fieldsOf(found.flat())) : []), ...certain(value)]);
   }
 
   function mask(key: Bytes, value: Bytes): Bytes {

@@ -43,7 +43,7 @@ export function useMasking(changes = NONE): Loaded<Masking> {
       key.startsWith(SECRETS) && value !== undefined ? [{ key, value }] : [],
     );
     const hidden = isShown ? [] : declared.value && [...declared.value, ...planned];
-    return hidden && { mask: maskOf(hidden), isHiding: hidden.length > 0 };
+    return hidden && { mask: maskOf(hidden, !isShown), isHiding: hidden.length > 0 };
   }, [declared.value, isShown, changes]);
   return { ...declared, value };
 }

@@ -97,7 +97,7 @@ function Results({ pattern, prefix }: { pattern: RegExp; prefix: Bytes }) {
               {found.length >= MOST_FOUND && t("There may be more: give a longer text, or a prefix.")}
             </span>
             {!isOver && <progress aria-label={t("Working…")} />}
-            {isHiding && <Reveal />}
+            {(isHiding || found.some(({ key, value }) => mask.parts(key, value).length)) && <Reveal />}
           </div>
           <Problem error={error} />
           <Table label={t("Keys")} heads={[t("Key"), t("Value")]} items={found} keyOf={({ key }) => key}>

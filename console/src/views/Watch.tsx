@@ -48,7 +48,7 @@ class Log {
   #declared: KeyValue[] = [];
 
   add(events: Event[], timeMs: number, declared: KeyValue[]) {
-    const mask = maskOf(declared);
+    const mask = maskOf(declared, true);
     // Only the beginnings of earlier values are kept, so a new declaration masks them as a whole.
     if (declared !== this.#declared) {
       const added = maskOf(

@@ -20,6 +20,22 @@ def test_what_is_masked(key: str, value: str, shown: str) -> None:
     assert Secrets(CASES["declared"]).masked(key.encode(), value.encode()) == shown.encode()
 
 
+@pytest.mark.parametrize(("key", "value", "shown"), CASES["certain"])
+def test_what_is_masked_for_people(key: str, value: str, shown: str) -> None:
+    assert Secrets(CASES["declared"]).for_people().masked(key.encode(), value.encode()) == shown.encode()
+    assert Secrets().masked(key.encode(), value.encode()) == value.encode()
+
+
+def test_a_certain_secret_is_masked_among_any_text() -> None:
+    draw, secrets = random.Random(1), Secrets().for_people()
+    signs = (*"\"'\\&#@:/=?; \n", "a", "://", "-----END ", "-----BEGIN PRIVATE KEY-----", "@tcp(")
+    forms = ("pg://u:hunter@h", "pg://h/a?password=hunter", "-----BEGIN EC PRIVATE KEY-----\nhunter\n")
+    for _ in range(5000):
+        before, after = ("".join(draw.choices(signs, k=draw.randrange(8))) for _ in range(2))
+        value = f"{before} {draw.choice(forms)}{after}"
+        assert b"hunter" not in secrets.masked(b"/k", value.encode()), value
+
+
 def document(draw: random.Random, depth: int):
     if not depth or draw.random() < 0.3:
         return draw.choice((*WORDS[1:], 1.5, None, True))

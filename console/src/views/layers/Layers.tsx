@@ -1,8 +1,9 @@
 /** One table for a set of layers: a row for each key, a column for each environment. */
 
 import { type Bytes, escaped, unescaped } from "../../model/bytes";
-import { HOST, isKnown, placeholdersOf, sharedMask, type Source } from "../../model/layers";
+import { HOST, isKnown, placeholdersOf, type Row, sharedMask, type Source } from "../../model/layers";
 import { count } from "../../model/units";
+import type { Mask } from "../../model/secrets";
 import { t } from "../../strings";
 import { useCell, useLoad } from "../../ui/hooks";
 import { Badge, Literal, Problem, Setting, Table, Wait } from "../../ui/parts";
@@ -143,6 +144,9 @@ function notesOf({ columns, denied, empty, hasMore }: LayerTable): string[] {
 
 const headOf = (name: Bytes) => escaped(name) || t("Value");
 
+const hasSecret = ({ name, sources }: Row, mask: Mask) =>
+  sources.some((source) => source && mask.parts(name, source.value).length);
+
 function Values({ table, onlyDifferences }: { table: LayerTable; onlyDifferences: boolean }) {
   const { rows, columns, prefixes, revision } = table;
   const different = rows.filter((row) => row.differs);
@@ -156,7 +160,7 @@ function Values({ table, onlyDifferences }: { table: LayerTable; onlyDifferences
             <span class="quiet grow">
               {t("Keys: {count}; with differences: {different}; revision {revision}.", counts)}
             </span>
-            {isHiding && <Reveal />}
+            {(isHiding || rows.some((row) => hasSecret(row, mask))) && <Reveal />}
           </div>
           <Table
             label={t("Keys")}

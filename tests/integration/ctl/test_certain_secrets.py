@@ -1,0 +1,62 @@
+"""Private keys and the passwords of URLs stay off the screen with nothing declared; programs get them."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from etcd_agent.cli.main import cli
+from etcd_agent.daemon import logs
+from tests.integration.ctl.test_changes import Store, shared, store
+from tests.unit.agent.support import load_config
+
+__all__ = ["shared", "store"]
+FORMS = {
+    "pem": "-----BEGIN EC PRIVATE KEY-----\n{}\n-----END EC PRIVATE KEY-----",
+    "url": "postgres://app:{}@db/app",
+}
+OLD, NEW, NEXT = "hunterOne", "s3cretTwo", "opensesame"
+
+
+@pytest.mark.parametrize("form", FORMS.values(), ids=FORMS)
+def test_commands_mask_them_for_people(store: Store, form: str, tmp_path: Path) -> None:
+    first = store.write(**{"a/k": form.format(OLD), "b/k": form.format(NEXT)})
+    store.write(**{"a/k": form.format(NEW)})
+    (file := tmp_path / "keys.json").write_text(json.dumps({f"{store.top}a/k": form.format(NEXT)}))
+    diffs = [
+        ["log", "~/", "-p"],
+        ["diff", "~/", "--rev", first],
+        ["diff", "~/a/", "~/b/"],
+        ["revert", "~/", "--to", first, "-p", "--dry-run"],
+        ["apply", file, "-p", "--dry-run"],
+        ["copy", "~/b/", "~/a/", "-p", "--dry-run"],
+    ]
+    for command in (*diffs, ["history", "~/a/k"], ["history", "~/a/k", "-w", "table"], ["grep", "s3c", "~/"]):
+        shown = "".join(store.ctl(*command)[1:])
+        assert not any(secret in shown for secret in (OLD, NEW, NEXT)), command
+        assert ("a secret has changed" if command in diffs else "***") in shown, command
+        assert NEW in store.ctl(*command, "--show-secrets").stdout, command
+    for command in (diffs[0], diffs[2], diffs[4], ["grep", "s3c", "~/"]):
+        assert NEW in store.ctl(*command, "-w", "json").stdout, command
+    assert NEW in store.ctl("get", "~/a/k").stdout and NEW in store.ctl("export", "~/").stdout
+
+
+@pytest.mark.parametrize("form", FORMS.values(), ids=FORMS)
+def test_the_plan_of_a_host_masks_them(store: Store, form: str, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(logs, "set_up", lambda *_: None)  # it would outlast the command
+    (dest := tmp_path / "app.conf").write_text(f"port 80\n{form.format(OLD)}\n")
+    resource = f'[resource]\nkeys = ["{store.top}k"]\n[[template]]\nsrc = "a.j2"\ndest = "{dest}"\n'
+    template = f"port 81\n{{{{ getv('{store.top}k') }}}}\n"
+    config = load_config(tmp_path, {"app": resource}, {"a.j2": template}, f'nodes = ["{store.url}"]\n')
+    store.write(k=form.format(NEW))
+
+    def plan(*options: str) -> str:
+        return CliRunner().invoke(cli, ["--config", config.source, "plan", *options]).output
+
+    shown = plan()
+    assert OLD not in shown and NEW not in shown
+    assert "-port 80" in shown and "+port 81" in shown and shown.count("***") == 2
+    assert NEW in plan("--show-secrets") and NEW in plan("--json")
