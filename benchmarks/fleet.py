@@ -9,6 +9,7 @@ its watch of the keys.
 
 History is the growth of the pages that count against the quota. The idle hour is shortened: the hosts make
 its periodic passes one after the other, and the clock of their reporters moves on by the interval each time.
+The idle CPU time is measured in real time. Only hosts with several endpoints check their member for silence.
 """
 
 from __future__ import annotations
@@ -74,8 +75,10 @@ def _total(member: SecuredMember, name: str, label: str = "") -> float:
     return sum(float(value) for labels, value in samples if label in labels)
 
 
-def measure(binary: Binary, folder: Path, size: int, rollouts: int) -> Iterator[tuple[str, float]]:
-    """The figures of one size. rollouts: how many follow the restart, beside a busy core."""
+def measure(
+    binary: Binary, folder: Path, size: int, rollouts: int, idle_s: float = 0.0
+) -> Iterator[tuple[str, float]]:
+    """The figures of one size. rollouts: how many follow the restart. idle_s: for each idle figure."""
     server = Server(binary, folder / "data", places(["bench"]), certificates=Certificates.create(folder))
     (folder / "archive").mkdir()
     server.flags["--archive-dir"] = str(folder / "archive")
@@ -102,6 +105,8 @@ def measure(binary: Binary, folder: Path, size: int, rollouts: int) -> Iterator[
                 seconds_until(partial(have_reported, client, end), "the first value")
             yield from _figures(server, member, client, path, size, pipes)
             yield from _after_a_restart(server, member, client, size, rollouts)
+            if idle_s:
+                yield from _idle(server, member, pipes, idle_s)
     finally:
         for process in processes:
             process.kill()
@@ -234,6 +239,26 @@ def _after_a_restart(
             busy.kill()
 
 
+def _idle(
+    server: Server, member: SecuredMember, pipes: Sequence[Connection], idle_s: float
+) -> Iterator[tuple[str, float]]:
+    """The member's load from hosts that have nothing to do, without and with their checks for its silence."""
+
+    def percent() -> float:
+        before_s = server.cpu_s()
+        time.sleep(idle_s)
+        return 100 * (server.cpu_s() - before_s) / idle_s
+
+    yield "idle, one endpoint: % of a core", percent()
+    start, _, port = member.url.rpartition(":")
+    for pipe in pipes:
+        pipe.send(f"{start}:0{port}")  # Another spelling of the same member.
+    for pipe in pipes:
+        if not pipe.poll(LIMIT_S):
+            raise BenchError(f"not within {LIMIT_S:g} s: a further endpoint")
+    yield "idle, two endpoints: % of a core", percent()
+
+
 def _print_run(size: int, directory: str, run: Callable[[Path], churn.Figures]) -> dict[str, float]:
     """Make a run in a new folder, print its figures as they come, and return them."""
     figures = {}
@@ -250,9 +275,8 @@ def _run_cases(options: argparse.Namespace) -> None:
     if "rollout" in options.cases:
         loads.build_loadgen()
         for size in options.hosts or _ROLLOUT_HOSTS:
-            _print_run(
-                size, options.directory, partial(measure, binary, size=size, rollouts=options.rollouts)
-            )
+            run = partial(measure, binary, size=size, rollouts=options.rollouts, idle_s=options.idle)
+            _print_run(size, options.directory, run)
     if "churn" in options.cases:
         for size in options.hosts or [churn.Load().hosts]:
             sizes = churn.Load(size, options.instances, options.rate, options.seconds)
@@ -270,6 +294,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--rate", type=float, default=full.rate, metavar="N", help="its writes a second")
     parser.add_argument("--seconds", type=float, default=full.seconds, metavar="S", help="its duration")
     parser.add_argument("--rollouts", type=int, default=1, metavar="N", help="beside a busy core")
+    parser.add_argument("--idle", type=float, default=60, metavar="S", help="the time of each idle figure")
     parser.add_argument("--server", default=str(Path(sys.executable).with_name("etcd-py")), metavar="PROGRAM")
     parser.add_argument("--directory", default="build", metavar="DIR", help="where all data go")
     options = parser.parse_args(arguments)

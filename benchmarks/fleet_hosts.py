@@ -26,6 +26,7 @@ from etcd_agent.model.results import APPLIED, UNCHANGED, WAITING, PassOutcome, R
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.rollout.gate import FleetGate
 from etcd_client import Client, Follow, Listing
+from etcd_client.connection.silence import QUIET_S
 from etcd_fleet.protocol.entries import entries_of, revisions_of
 from etcd_fleet.setup.invitation import Kind
 
@@ -115,7 +116,8 @@ def connect(config: AgentConfig, number: int, password: str) -> Client:
 def serve(path: str, passwords: Mapping[int, str], pipe: Connection) -> None:
     """Run the hosts with these numbers and passwords.
 
-    One watch of the keys serves them all; ``pipe`` brings orders for periodic passes.
+    One watch of the keys serves them all; ``pipe`` brings orders: a revision for periodic passes, or
+    the URL of a further member.
     """
     logging.disable(logging.WARNING)
     threading.stack_size(512 << 10)
@@ -134,11 +136,16 @@ def serve(path: str, passwords: Mapping[int, str], pipe: Connection) -> None:
     ]
 
     def pass_when_told() -> None:
-        while revision := pipe.recv():
-            latest[0] = replace(latest[0], revision=revision)
-            for host in hosts:
-                host.pass_after(config.interval_s)
-            pipe.send(revision)
+        while order := pipe.recv():
+            if isinstance(order, str):
+                for client in clients.values():
+                    client._session.use_endpoints((*client.endpoints, order))
+                    time.sleep(QUIET_S / len(clients))  # Real hosts are not in step.
+            else:
+                latest[0] = replace(latest[0], revision=order)
+                for host in hosts:
+                    host.pass_after(config.interval_s)
+            pipe.send(order)
 
     threading.Thread(target=pass_when_told, daemon=True).start()
     for item in Follow(next(iter(clients.values())), KEYS):

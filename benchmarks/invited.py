@@ -47,6 +47,8 @@ class _Connection(HTTPSConnection):
 class TlsTransport(PlainTransport):
     """The transport over `http.client`, with TLS. source: the address that it connects from."""
 
+    has_pages = True
+
     def __init__(self, ca_file: str, source: str = "127.0.0.1") -> None:
         super().__init__(keep=True)
         self._context, self._source = _context_of(ca_file), (source, 0)

@@ -449,6 +449,7 @@ class BaseClient(Scope, Generic[W]):
         if linearizable:
             header = parsed(Header.from_json, answer, answered_by)
             self._session.history.record(before, header, linearizable=True)
+            self._session.linearizable_answers += 1
         return parsed(parse, answer, answered_by)
 
 

@@ -1,7 +1,8 @@
 """A watch over the JSON gateway that survives what happens to long HTTP streams.
 
 It goes on at the next endpoint, from the revision after the last one delivered, when the stream carries
-an error frame, ends, stays silent for `idle_timeout_s`, or its connection is lost. It asks the server
+an error frame, ends, stays silent for `idle_timeout_s`, or its connection is lost; or when its member
+is silent (connection/silence.py). It asks the server
 (`Grpc-Metadata-hasleader`) to end the stream when there is no leader, instead of leaving it silent (etcd
 issue 10819). It also waits while a password is rotated.
 What cannot be survived without the caller is raised: Compacted, StoreReplaced and ClusterChanged (list
@@ -110,6 +111,7 @@ class BaseWatch(Scope, ForkAware):
         self._stream: _Stream | None = None
         self._endpoint = ""
         self._opened_at_s = 0.0
+        self._answers_at_opening = 0
         self._is_reading = False
         self._has_failed = False
         self._refusal: EtcdError | None = None  # met by `with`, and raised by the first `next`
@@ -131,6 +133,11 @@ class BaseWatch(Scope, ForkAware):
                 self._stream.response.abort()
             if not self._is_reading:
                 self._close_stream()
+
+    def _leave(self, endpoint: str) -> None:
+        with self._lock:
+            if self._stream is not None and self._endpoint == endpoint:
+                self._stream.response.abort()
 
     def _reset_in_child(self) -> None:
         self._stream = None
@@ -231,7 +238,9 @@ class BaseWatch(Scope, ForkAware):
         self._note(trouble, logging.DEBUG if is_usual else logging.INFO)
         if not isinstance(trouble, NotNow | ServerError):
             return None
-        await self._session.rotate_async(self._endpoint)
+        # A quiet stream may come from a member that is stuck. Linearizable reads would have left that member.
+        if not is_quiet or self._session.linearizable_answers == self._answers_at_opening:
+            await self._session.rotate_async(self._endpoint)
         if not isinstance(trouble.__cause__, IdleTimeout):
             if self._session.clock() - self._opened_at_s >= _STEADY_S:
                 self._backoff.reset()
@@ -251,6 +260,7 @@ class BaseWatch(Scope, ForkAware):
     def _close_stream(self) -> None:
         """Close the present stream. The caller holds the lock."""
         self._notice_fork()
+        self._session.silence.remove(self)
         stream, self._stream = self._stream, None
         self.connected = False
         if stream is not None:
@@ -266,6 +276,8 @@ class BaseWatch(Scope, ForkAware):
     async def _open(self) -> None:
         self._endpoint, self._opened_at_s = "", self._session.clock()
         self._endpoint = await self._session.preferred_async()
+        self._answers_at_opening = self._session.linearizable_answers
+        self._session.silence.add(self, self._endpoint)
         request = dict(self._create_request)
         if self.next_revision:
             request["start_revision"] = str(self.next_revision)
@@ -293,6 +305,7 @@ class BaseWatch(Scope, ForkAware):
             raise no_answer(error, endpoint, repeatable=True) from error
         if not line:
             raise Unavailable("the watch stream ended", endpoint=endpoint)
+        self._session.silence.heard(endpoint)
         result = result_of_frame(decode(line, endpoint), endpoint, repeatable=True)
         header = parsed(Header.from_json, result, endpoint)
         self._check_cluster(header, endpoint)

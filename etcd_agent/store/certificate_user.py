@@ -5,13 +5,17 @@ from __future__ import annotations
 import threading
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from etcd_agent.model.settings import Credentials
 from etcd_client.admin.gateway import methods
 from etcd_client.connection.session import REFUSED_NAME
 from etcd_client.connection.tls import LiveVerifier, Tls
-from etcd_client.connection.transport import Answer, OtherProtocol, Request, Response, Transport
+from etcd_client.connection.transport import Answer, OtherProtocol, Request, Response
+
+if TYPE_CHECKING:
+    from etcd_fleet.grpc.calls import GrpcTransport
 
 _PATHS = frozenset(method.path for method in methods().values())
 
@@ -45,7 +49,7 @@ class CertificateTransport:
         self._json = RequestsTransport(tls)
         self._verifier = LiveVerifier(tls)
         self._lock = threading.Lock()
-        self._grpc: Transport | None = None
+        self._grpc: GrpcTransport | None = None
         self._grpc_members: set[str] = set()
 
     def send(self, request: Request) -> Response:
@@ -68,6 +72,12 @@ class CertificateTransport:
                 self._grpc_members.add(url.netloc)
                 return answer
         return Answer(response.status, refusal)
+
+    def disconnect(self, endpoint: str) -> None:
+        """As ``RequestsTransport.disconnect``."""
+        self._json.disconnect(endpoint)
+        if self._grpc is not None:
+            self._grpc.disconnect(endpoint)
 
     def close(self) -> None:
         self._json.close()

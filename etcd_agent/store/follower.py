@@ -44,7 +44,7 @@ from etcd_client import (
     Unsupported,
     WatchBatch,
 )
-from etcd_client._discovery.grace import PROBE_INTERVAL_S, RELIST_INTERVAL_S, WAITING, Grace
+from etcd_client._discovery.grace import PROBE_INTERVAL_S, RELIST_INTERVAL_S, WAITING, Grace, probe_limit_s
 from etcd_client._tools.secrets import Secrets, read_secrets
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import Transport
@@ -144,6 +144,7 @@ class Store:
             self.client = connect(config)
         except ValueError as error:
             raise ConfigError(f"{config.source}: {error}") from error
+        self.client._session.end_calls_at_silence()  # The agent repeats each write whose answer is lost.
         self._credentials = config.credentials
         self._config = config
         self._lag_checks: dict[tuple[str, str], LagCheck] = {}
@@ -519,7 +520,8 @@ class Follower(threading.Thread):
         while not self._stopping.wait(PROBE_INTERVAL_S):
             if leased := self._grace.leased:
                 with suppress(StoreError):  # The watch reports a store that is away.
-                    self._store.read([min(leased)])
+                    with self._store.client._session.limited(probe_limit_s(self._store.nodes)):
+                        self._store.read([min(leased)])
                     self._grace.note_answer(time.monotonic())
                     if self._grace.is_cut_off(time.monotonic()):
                         self.relist()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from time import monotonic
 from typing import Any
 
-from etcd_client._discovery.grace import PROBE_INTERVAL_S, RELIST_INTERVAL_S, WAITING, Grace
+from etcd_client._discovery.grace import PROBE_INTERVAL_S, RELIST_INTERVAL_S, WAITING, Grace, probe_limit_s
 from etcd_client.calls import BaseClient
 from etcd_client.errors import Closed, EtcdError, Unavailable
 from etcd_client.follow import BaseFollow, Listing
@@ -52,7 +52,8 @@ class ServiceFollow(BaseFollow):
     async def _probe(self) -> None:
         while not await self._runtime.wait(self._ended, PROBE_INTERVAL_S):
             try:
-                await self._client._range(self._prefix or b"\0", count_only=True)
+                with self._client._session.limited(probe_limit_s(self._client.endpoints)):
+                    await self._client._range(self._prefix or b"\0", count_only=True)
             except Closed:
                 return
             except EtcdError:  # The watch reports a store that is away.

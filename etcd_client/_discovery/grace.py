@@ -8,7 +8,7 @@ After a silence it drops its watch, and lists until those keys are back or the g
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sized
 from typing import AnyStr, Generic
 
 PROBE_INTERVAL_S = 2.0
@@ -17,6 +17,12 @@ RELIST_INTERVAL_S = 1.0
 MAX_REFUSED_LISTINGS = 10
 """The grace period. It is a count, so that a second outage does not use it up."""
 WAITING = "waiting for expired registrations to return"
+_PROBE_SHARE_S = 1.2
+
+
+def probe_limit_s(endpoints: Sized) -> float:
+    """Return the time for a probe. It goes on to the next member before a silence counts as an outage."""
+    return _PROBE_SHARE_S * len(endpoints) if len(endpoints) > 1 else math.inf
 
 
 class Grace(Generic[AnyStr]):

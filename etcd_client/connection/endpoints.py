@@ -19,6 +19,8 @@ _PAUSE_S = 1.0
 """The least time between two queries of DNS."""
 _LEAST_LIMIT_S = 1.0
 """Endpoints that do not answer can use up the time of a call; DNS is asked nevertheless."""
+_AVOIDED_S = 30.0
+"""A silent member is not asked for so long. It would hold up the calls that wait for the next leader."""
 
 Find = Callable[[float], Iterable[str]]
 """The URLs that DNS has now. The argument is the time limit in seconds. Raises LookupError."""
@@ -38,12 +40,26 @@ class Endpoints:
         self._asked_s = -inf
         self._preferred = ""
         self._failed: set[str] = set()
+        self._silent_until_s: dict[str, float] = {}
 
     def in_order(self, limit_s: float) -> tuple[str, ...]:
-        """All endpoints; first the one that answered last. Raises Unreachable if DNS names none."""
-        known = self.known or self._first(limit_s)
-        at = known.index(self._preferred) if self._preferred in known else 0
-        return known[at:] + known[:at]
+        """Those that are not silent; first the last to answer. Raises Unreachable if DNS names none."""
+        return self._beginning_with(self._preferred, self.known or self._first(limit_s))
+
+    def _beginning_with(self, first: str, known: tuple[str, ...]) -> tuple[str, ...]:
+        at = known.index(first) if first in known else 0
+        ordered = known[at:] + known[:at]
+        if not self._silent_until_s:
+            return ordered
+        now_s = self._clock()
+        return tuple(each for each in ordered if self._silent_until_s.get(each, now_s) <= now_s) or ordered
+
+    def avoid(self, silent: str, other: str) -> None:
+        """Leave a silent endpoint out for a while. ``other`` has just answered."""
+        self._silent_until_s.pop(other, None)
+        if self.in_order(_LEAST_LIMIT_S)[0] == silent:
+            self._preferred = other
+        self._silent_until_s[silent] = self._clock() + _AVOIDED_S
 
     def prefer(self, endpoint: str) -> None:
         """Ask this endpoint first, until it fails."""
@@ -62,12 +78,15 @@ class Endpoints:
         known = self.known
         if endpoint not in known:
             return
-        if endpoint == (self._preferred if self._preferred in known else known[0]):
+        if endpoint == self._beginning_with(self._preferred, known)[0]:
             self._preferred = known[(known.index(endpoint) + 1) % len(known)]
         if self._find is None:
             return
         self._failed.add(endpoint)
-        if not self._failed.issuperset(known) or self._clock() - self._asked_s < _PAUSE_S:
+        if (
+            not self._failed.issuperset(self._beginning_with("", known))
+            or self._clock() - self._asked_s < _PAUSE_S
+        ):
             return
         if self._lock.acquire(blocking=False):
             try:

@@ -6,12 +6,15 @@ from __future__ import annotations
 
 import ssl
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
-from socket import SHUT_WR, socket
+from socket import SHUT_RDWR, SHUT_WR, socket
 from threading import get_native_id
 from time import monotonic
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+from weakref import WeakSet
 
 import requests
 import urllib3
@@ -67,6 +70,7 @@ class RequestsTransport(ForkAware):
         self._lock = ProcessLock()
         self._idle: list[tuple[float, requests.Session, int]] = []
         """With the time of their last use and their ``_user``; the latest is last."""
+        self._connections: WeakSet[HTTPConnection] = WeakSet()
         self._closed = False
 
     def send(self, request: Request) -> Response:
@@ -102,8 +106,24 @@ class RequestsTransport(ForkAware):
         for _, session, _ in idle:
             session.close()
 
+    def disconnect(self, endpoint: str) -> None:
+        """End the connections to an endpoint, from any thread. Their requests fail with ConnectionLost."""
+        self._notice_fork()
+        url = urlsplit(endpoint)
+        with self._lock:
+            sockets = [
+                each.sock for each in self._connections if (each.host, each.port) == (url.hostname, url.port)
+            ]
+        for sock in filter(None, sockets):
+            with suppress(OSError):  # It has ended already.
+                socket.shutdown(sock, SHUT_RDWR)  # SSLSocket's own method would pull TLS from under a reader.
+
+    def _note(self, connection: HTTPConnection) -> None:
+        with self._lock:
+            self._connections.add(connection)
+
     def _reset_in_child(self) -> None:
-        self._idle = []
+        self._idle, self._connections = [], WeakSet()
 
     def _borrow(self) -> requests.Session:
         self._notice_fork()
@@ -115,6 +135,8 @@ class RequestsTransport(ForkAware):
         session.trust_env = False
         session.proxies = self._proxies
         session.verify = not self._tls.insecure_skip_verify
+        plain: Any = session.get_adapter("http://")
+        plain.poolmanager.pool_classes_by_scheme = {"http": partial(_PlainPool, note=self._note)}
         return session
 
     def _mount(self, session: requests.Session, verifier: Verifier) -> None:
@@ -122,7 +144,7 @@ class RequestsTransport(ForkAware):
         adapter = session.get_adapter("https://")
         if not isinstance(adapter, TlsAdapter) or adapter.verifier is not verifier:
             adapter.close()
-            session.mount("https://", TlsAdapter(verifier, self._tls.server_name))
+            session.mount("https://", TlsAdapter(verifier, self._tls.server_name, self._note))
 
     def _explained(self, error: Exception, request: Request) -> TransportError:
         """As `_translated`; for https also which check of TLS failed."""
@@ -232,13 +254,29 @@ def _innermost_text(causes: list[BaseException]) -> str:
     return min((str(cause) for cause in causes if str(cause)), key=len, default="connection failed")
 
 
+_Note = Callable[[HTTPConnection], None]
+
+
+class _PlainConnection(HTTPConnection):
+    """A connection that makes itself known, so that another thread can end it."""
+
+    def __init__(self, *arguments: Any, note: _Note, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        note(self)
+
+
+class _PlainPool(urllib3.HTTPConnectionPool):
+    ConnectionCls = _PlainConnection
+
+
 class _Connection(HTTPSConnection):
     """A connection that the verifier opens. urllib3's own way changes the context: once pyOpenSSL is
     injected, it turns off the check of the host name.
     """
 
-    def __init__(self, *arguments: Any, verifier: Verifier, **options: Any) -> None:
+    def __init__(self, *arguments: Any, verifier: Verifier, note: _Note, **options: Any) -> None:
         super().__init__(*arguments, **options)
+        note(self)
         self._verifier = verifier
 
     def connect(self) -> None:
@@ -274,8 +312,9 @@ class _Pool(urllib3.HTTPSConnectionPool):
 class TlsAdapter(HTTPAdapter):
     """requests' adapter with a verifier, and a name to verify that can differ from the URL's host."""
 
-    def __init__(self, verifier: Verifier, server_name: str | None) -> None:
+    def __init__(self, verifier: Verifier, server_name: str | None, note: _Note = lambda _: None) -> None:
         self.verifier = verifier
+        self._note = note
         self._server_name = server_name
         super().__init__()
 
@@ -290,7 +329,7 @@ class TlsAdapter(HTTPAdapter):
         return manager
 
     def _use_verifier(self, manager: Any) -> None:
-        pool = partial(_Pool, verifier=self.verifier, server_hostname=self._server_name)
+        pool = partial(_Pool, verifier=self.verifier, note=self._note, server_hostname=self._server_name)
         manager.pool_classes_by_scheme = {"https": pool}
 
     def cert_verify(self, *arguments: Any, **options: Any) -> None:

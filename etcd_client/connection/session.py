@@ -27,6 +27,7 @@ from etcd_client.connection.auth import CommonNameRefused, Tokens, header_of, is
 from etcd_client.connection.endpoints import Endpoints, Find
 from etcd_client.connection.history import History
 from etcd_client.connection.runtime import THREADS, Runtime, blocking, finish
+from etcd_client.connection.silence import SilenceCheck
 from etcd_client.connection.transport import (
     AsyncResponse,
     AsyncTransport,
@@ -131,7 +132,8 @@ class BaseSession:
     """The endpoints of one cluster and the calls to them, as coroutines (see runtime.py).
 
     find: finds the endpoints by DNS, if they are not given. diagnoses: after a failure, pages of the members
-    are requested to find its cause. lost_in_children: as for a client.
+    are requested to find its cause, and during a watch to notice their silence.
+    lost_in_children: as for a client.
     """
 
     def __init__(
@@ -166,6 +168,8 @@ class BaseSession:
         self._diagnoses = diagnoses
         self._probe_s = max(_SHORTEST_PROBE_S, min(timeout_s / 5, _LONGEST_PROBE_S))
         self._diagnosed: dict[str, tuple[float, str]] = {}
+        self.silence = SilenceCheck(self, is_enabled=diagnoses)
+        self.linearizable_answers = 0
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -175,6 +179,30 @@ class BaseSession:
     def use_endpoints(self, endpoints: tuple[str, ...]) -> None:
         """Send further calls to these endpoints of the same cluster."""
         self._endpoints.known = endpoints
+        self.silence.start()
+
+    def endpoints_after(self, endpoint: str) -> list[str]:
+        """The other endpoints, in the order in which they are tried after this endpoint."""
+        known = self.endpoints
+        at = known.index(endpoint) if endpoint in known else 0
+        return [each for each in known[at:] + known[:at] if each != endpoint]
+
+    def avoid(self, silent: str, other: str) -> None:
+        """Send no call to a silent member for a while. The member `other` has just answered."""
+        self._endpoints.avoid(silent, other)
+
+    async def ping(self, endpoint: str, limit_s: float) -> bool:
+        """Whether the member answers a request for a page, with any status."""
+        if self.closed:
+            return False
+        request = Request(f"{endpoint}/version", b"", limit_s, limit_s, method="GET")
+        try:
+            with closing(await self._transport.send(request)) as response:
+                await response.read()
+        except TransportError:
+            return False
+        self.silence.heard(endpoint)
+        return True
 
     def find_endpoints_with(self, find: Find) -> None:
         """Let `find` name the endpoints, as DNS would. Call it before the first request."""
@@ -416,6 +444,7 @@ class BaseSession:
         )
         try:
             response = await self._transport.send(request)
+            self.silence.heard(endpoint)
             if response.status == 200:
                 self._endpoints.answered()
                 return response
@@ -475,6 +504,7 @@ class BaseSession:
         began_s = self.clock()
         try:
             response = await self._transport.send(request)
+            self.silence.heard(endpoint)
             logger.debug("%s: %s in %.1f ms", request.url, response.status, 1000 * (self.clock() - began_s))
             try:
                 if response.status != 200:
@@ -505,6 +535,13 @@ class Session(BaseSession):
     in_order = blocking(BaseSession.in_order_async)
     preferred = blocking(BaseSession.preferred_async)
     rotate = blocking(BaseSession.rotate_async)
+
+    def end_calls_at_silence(self) -> None:
+        """Let no call wait for a member that was left, if the transport can `disconnect`.
+
+        A write then ends as OutcomeUnknown, although a member that is only busy would have answered it.
+        """
+        self.silence.on_silence = getattr(self._blocking_transport, "disconnect", None)
 
     def try_all(self, path: str, bodies: Sequence[Json], gap_s: float = 0.0) -> list[Json | None]:
         """Sends calls to one endpoint without waiting for each answer, if the transport can: `send_all`.
@@ -553,6 +590,7 @@ class Session(BaseSession):
         except TransportError as error:
             raise no_answer(error, endpoint, repeatable=method == "GET") from error
         self._endpoints.answered()
+        self.silence.heard(endpoint)
         return response
 
 

@@ -44,6 +44,7 @@ class WatchV2(ForkAware):
         self._lock = ProcessLock()
         self._cancelled = threading.Event()
         self._response: Response | None = None
+        self._endpoint = ""
         self._is_waiting = False
         self._was_idle = False
         self._events = self._run()
@@ -65,6 +66,12 @@ class WatchV2(ForkAware):
         with self._lock:
             self._cancelled.set()
             if self._response is not None:
+                self._response.abort()
+        self._pages.session.silence.remove(self)
+
+    def _leave(self, endpoint: str) -> None:
+        with self._lock:
+            if self._response is not None and self._endpoint == endpoint:
                 self._response.abort()
 
     def _run(self) -> Iterator[Event]:
@@ -98,7 +105,8 @@ class WatchV2(ForkAware):
             if self._cancelled.is_set():
                 response.close()
                 return None
-            self._response = response
+            self._response, self._endpoint = response, endpoint
+            self._pages.session.silence.add(self, endpoint)
         try:
             index = int(response.header("X-Etcd-Index") or 0)
             if response.status == 200:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from urllib.parse import urlsplit
+from weakref import WeakKeyDictionary
 
 from etcd_client.admin.gateway import methods
 from etcd_client.connection.session import NOTE
@@ -49,6 +50,7 @@ class GrpcTransport:
         self._idle: dict[str, list[Connection]] = defaultdict(list)
         self._without_grpc: set[str] = set()
         self._watches: set[_Stream] = set()
+        self._in_use: WeakKeyDictionary[Connection, str] = WeakKeyDictionary()
         self._closed = False
 
     def send(self, request: Request) -> Response:
@@ -62,6 +64,8 @@ class GrpcTransport:
         except Status as status:
             return _refusal(status)
         connection = self._connection(endpoint, request.connect_timeout_s)
+        with self._lock:
+            self._in_use[connection] = endpoint
         try:
             connection.begin(path_of(name), _metadata(request), content, is_last=name != "Watch")
             if request.body_timeout_s is not None:
@@ -112,6 +116,12 @@ class GrpcTransport:
             watch.request_progress(tell)
         return len(watches)
 
+    def disconnect(self, endpoint: str) -> None:
+        """End the calls to an endpoint, from any thread. They fail with ConnectionLost."""
+        with self._lock:
+            for connection in [each for each, place in self._in_use.items() if place == endpoint]:
+                connection.abort()
+
     def close(self) -> None:
         with self._lock:
             self._closed = True
@@ -147,6 +157,7 @@ class GrpcTransport:
 
     def _give_back(self, endpoint: str, connection: Connection) -> None:
         with self._lock:
+            self._in_use.pop(connection, None)
             if not self._closed:
                 self._idle[endpoint].append(connection)
                 return

@@ -19,7 +19,8 @@ def loadgen():
 
 
 def test_three_hosts(tmp_path):
-    figures = dict(fleet.measure(SERVER, tmp_path, 3, 1))
+    figures = dict(fleet.measure(SERVER, tmp_path, 3, 1, idle_s=0.1))
+    assert "idle, two endpoints: % of a core" in figures
     assert figures["logins of hosts after an invite"] == 0
     assert figures["light hosts back after a restart, s"] > 0
     assert figures["rollout beside a busy core, s"] > 0

@@ -131,6 +131,40 @@ def test_a_killed_primary(deployment, members, state):
             deployment.site[old].start()
 
 
+def gather_on(deployment, member):
+    """Make a member the store's leader, and the member that the other hosts' agents watch."""
+    address = deployment.site[member].host.address
+    deployment.ctl(f"move-leader {member}")
+    rule = f"ip daddr != {address} tcp dport 2379 ct state new reject with tcp reset"
+    for host in (deployment.site[name] for name in MEMBERS if name != member):
+        host.shell(f"nft 'table ip store {{ chain out {{ type filter hook output priority 0; {rule}; }}; }}'")
+        try:
+            host.shell("systemctl restart etcd-py-agent")
+            host.wait_for("etcd-py-agent status")
+        finally:
+            host.shell("nft delete table ip store")
+
+
+def test_a_member_dies_with_the_primary(deployment, members):
+    """As if one machine had the primary and the store's leader. The member's own host is not judged."""
+    (old, new), member = members, MEMBERS[-1]
+    lost = [deployment.site[old], deployment.site[member]]
+    gather_on(deployment, member)
+    deployment.hosts.remove(member)
+    try:
+        with failover(deployment, new):
+            at_once(lambda computer: computer.cut_power(), lost)
+            try:
+                judge_arrival(deployment, new)
+            finally:
+                for computer in lost:
+                    computer.host.plug_in()
+                    computer.start()
+                deployment.site[member].shell("systemctl start pgbouncer haproxy app traffic")
+    finally:
+        deployment.hosts.append(member)
+
+
 def test_the_undo_of_a_change_from_before_the_failover(deployment, members):
     _, new = members
     with deployment.bake_time("1s"), failover(deployment, new):
