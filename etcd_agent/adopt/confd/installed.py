@@ -8,7 +8,7 @@ import re
 import shlex
 import socket
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -27,13 +27,30 @@ _PATHS = ("confdir", "client_cakeys", "client_cert", "client_key")
 
 @dataclass(frozen=True, slots=True)
 class Confd:
-    """``settings`` have the names of confd.toml. ``pid`` is 0 if it does not run, and ``unit`` may be ""."""
+    """``settings`` have the names of confd.toml. ``pid`` is 0 if it does not run, and ``unit`` may be "".
+
+    ``program`` is the path of its executable, or "" if only its files are known.
+    """
 
     file: str
     settings: Mapping[str, Any]
     environment: Mapping[str, str]
     pid: int = 0
     unit: str = ""
+    program: str = ""
+
+    @property
+    def backends(self) -> tuple[str, ...]:
+        """The agent's backends that it may mean. ``etcd`` is the v2 API in confd 0.16, and v3 later."""
+        if self.settings.get("backend", "etcd") != "etcd":
+            return ("etcdv3",)
+        with contextlib.suppress(OSError):  # The code of each API names its path or its package.
+            code = Path(self.program).read_bytes()
+            if b"/v2/keys" in code:
+                return ("etcd",)
+            if b"etcdserverpb" in code:
+                return ("etcdv3",)
+        return ("etcd", "etcdv3")
 
     @property
     def folder(self) -> str:
@@ -63,7 +80,8 @@ def running() -> Iterator[Confd]:
             user, unit = procfs.credentials(pid), _unit_of(pid)
             if words and (unit or (user and user.uid in (0, os.geteuid()))):
                 folder = os.readlink(f"/proc/{pid}/cwd")
-                yield _confd(_arguments(words), _assignments(variables), folder, pid, unit)
+                found = _confd(_arguments(words), _assignments(variables), folder, pid, unit)
+                yield replace(found, program=f"/proc/{pid}/exe")
 
 
 def _unit_of(pid: int) -> str:
@@ -108,7 +126,8 @@ def _of_unit() -> Iterator[Confd]:
         raise ConfigError(
             f"{fragment}: {error}; start confd, whose process then shows its settings"
         ) from None
-    yield _confd(_arguments(words), environment, "/", unit="confd.service")
+    program = next((word.lstrip("-@+!:") for word in words if _PROGRAM.fullmatch(os.path.basename(word))), "")
+    yield replace(_confd(_arguments(words), environment, "/", unit="confd.service"), program=program)
 
 
 def _confd(

@@ -8,7 +8,7 @@ import re
 import tempfile
 import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -23,13 +23,18 @@ from etcd_agent.apply.preview import Change, Preview, preview_of
 from etcd_agent.config.toml_edit import with_settings
 from etcd_agent.convert import confd as converter
 from etcd_agent.daemon.passes import applier_of
-from etcd_agent.errors import RenderError
+from etcd_agent.errors import RenderError, StoreError
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 
 _OWNER = re.compile(r"(?im)^[ \t]*(owner|group)[ \t]*=.*\n?")
 _OF_SYSTEMD = re.compile(r"NOTIFY_SOCKET|INVOCATION_ID|JOURNAL_STREAM|WATCHDOG_.*|.*_DIRECTORY|_")
+_CHOSEN = {
+    "etcd": 'the agent reads the v2 API, as confd 0.16 does; for a later confd set [backend] type = "etcdv3"',
+    "etcdv3": 'the agent reads the v3 API; if your programs write through v2, set [backend] type = "etcd"',
+}
+"""The notes for a confd whose program does not tell which API it reads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,13 +77,17 @@ def propose(place: AgentPlace, confd: Confd, options: Mapping[str, Any]) -> tupl
 
     The versions of confd read the same settings in different ways, so each way is tried. Raises AgentError.
     """
-    backends = ("etcdv3", "etcd") if confd.settings.get("backend", "etcd") == "etcd" else ("etcdv3",)
+    backends = confd.backends
     joinings = (True, False) if confd.settings.get("prefix") else (True,)
     tried = []
     for backend, joins_prefixes in itertools.product(backends, joinings):
         proposal = _converted(place, confd, options, joins_prefixes=joins_prefixes)
         if backend == "etcd":
             proposal = proposal.with_settings({"backend.type": backend})
+        if len(backends) > 1:
+            if backend == "etcd" and not _has_keys_of_v2(proposal):
+                continue
+            proposal = replace(proposal, notes=[*proposal.notes, _CHOSEN[backend]])
         os.environ.update(proposal.variables)  # for the processes that render
         for reading in _with_and_without_owners(proposal):
             with reading.loaded() as config:
@@ -90,6 +99,13 @@ def propose(place: AgentPlace, confd: Confd, options: Mapping[str, Any]) -> tupl
         with nearest.loaded() as config:
             different = lasting(partial(differences, config))
     return nearest, different
+
+
+def _has_keys_of_v2(proposal: Proposal) -> bool:
+    """Whether a resource has keys in the v2 API. A store may lack that API."""
+    with proposal.loaded() as config, suppress(StoreError), closing(Store(config)) as store:
+        return any(store.v2.read(resource.ranges).entries for resource in config.resources)
+    return False
 
 
 def _with_and_without_owners(proposal: Proposal) -> Iterator[Proposal]:

@@ -6,10 +6,12 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from etcd_agent.adopt.confd import installed
 from etcd_agent.config.agent_file import load
 from etcd_client import Client
 from tests.ctl import run_ctl
@@ -199,3 +201,32 @@ def test_a_host_without_confd_gets_the_same_group(web, store_url, command):
     assert status == 0 and "3s after a reload" in run_ctl(store_url, "group", "show", "web").stdout, said
     config = load(f"{web.folder}/etc/agent.toml")
     assert config.report.enabled and config.plan.is_answering
+
+
+@pytest.mark.parametrize(
+    ("code", "v2_value", "backend"),
+    [("", "same", "etcd"), ("", None, "etcdv3"), ("", "other", "etcdv3"),
+     ("/v2/keys etcdserverpb", "same", "etcd"), ("etcdserverpb", "same", "etcdv3")],
+)  # fmt: skip
+def test_the_agent_reads_the_api_of_this_confd(tmp_path, monkeypatch, code, v2_value, backend):
+    store, config = start_server("etcd-py", tmp_path), tmp_path / "etc/agent.toml"
+    files = {
+        "confd.toml": f'backend = "etcd"\nnodes = ["{store.url}"]\n',
+        "conf.d/app.toml": f'[template]\nsrc = "app"\ndest = "{tmp_path}/app.conf"\nkeys = ["/app"]\n',
+        "templates/app": '{{getv "/app/db"}}',
+        "program": code,
+    }
+    write_tree(tmp_path / "confd", files)
+    (tmp_path / "app.conf").write_text("same")
+    found = replace(installed.find(f"{tmp_path}/confd/confd.toml"), program=f"{tmp_path}/confd/program")
+    monkeypatch.setattr(installed, "_of_unit", lambda: iter([found]))
+    try:
+        with Client(store.url) as client:
+            client.put("/app/db", "same")
+            if v2_value:
+                client.pages().fetch("PUT", "/v2/keys/app/db", {"value": v2_value})
+        status, said, errors = run("--config", str(config), "adopt", "confd", "--conf", found.file, "--yes")
+    finally:
+        store.stop()
+    assert status == 0 and load(str(config)).backend.type == backend, said + errors
+    assert ("the agent reads the v" in said) == (not code)
