@@ -82,6 +82,11 @@ class Cluster:
         initdb += [f"--pwfile={secret}", "--no-instructions", "-E", "UTF8", "--locale=C.UTF-8"]
         subprocess.run(as_account(initdb), check=True, timeout=WAIT_S, stdout=subprocess.DEVNULL, cwd=folder)
 
+    def make_standby(self) -> None:
+        """Let the next start find the server in recovery, in which it takes no writes."""
+        (self.data / "standby.signal").touch()
+        give(self.data / "standby.signal")
+
     def start(self) -> None:
         settings = [word for setting in _SETTINGS for word in ("-c", setting)]
         settings += ["-c", f"port={self.port}", "-c", f"unix_socket_directories={self.data}"]

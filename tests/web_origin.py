@@ -41,6 +41,7 @@ class Origin(ThreadingHTTPServer):
         self.address = f"127.0.0.1:{self.server_port}"
         self.health = self.status = 200
         self.redirects: dict[str, str] = {}
+        self.headers: list[tuple[str, str]] = []
         self.seen: list[dict[str, Any]] = []
         self.holding = threading.Event()
         self.release = threading.Event()
@@ -106,6 +107,8 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(body)))
         self.send_header("X-Powered-By", "tests")
+        for header in self.server.headers:
+            self.send_header(*header)
         if self.path == "/login":
             self.send_header("Set-Cookie", f"session=of-{self.server.name}")
         self.end_headers()

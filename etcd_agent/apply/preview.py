@@ -59,6 +59,8 @@ class Preview:
     undeclared: redact.Secrets | None = None
     """Further values that the diff masks, because the plan leaves the host."""
     in_files: redact.Secrets | None = None
+    is_no_worse: bool = False
+    """As in ``Decision``."""
 
     def diff(self, plan: Plan) -> str:
         """Of the plan, or of a part of it, without secrets."""
@@ -160,7 +162,9 @@ def _with_probes(preview: Preview, plan: Plan, decision: Decision) -> Preview:
     masked = preview.hidden.masked if preview.hidden else str
     waits = masked(describe_wait(decision.obstacles)) if decision.obstacles else ""
     warnings = (*plan.warnings, *map(masked, decision.warnings), *filter(None, [waits]))
-    return replace(preview, plan=replace(plan, warnings=warnings), waits=waits)
+    return replace(
+        preview, plan=replace(plan, warnings=warnings), waits=waits, is_no_worse=decision.is_no_worse
+    )
 
 
 def _with_undeclared(preview: Preview, change: Change, exclusion: Exclusion, written: Content) -> Preview:

@@ -217,6 +217,7 @@ def is_same_request(present: str, text: str) -> bool:
 
     def requested(document: dict[str, Any]) -> dict[str, Any]:
         document.pop("probe", None)
+        document.get("resource", {}).pop("full_bake", None)
         document.get("plugins", {}).get("database", {}).pop("keep_other_lines", None)
         templates = document.get("template")
         for template in templates if isinstance(templates, list) else ():

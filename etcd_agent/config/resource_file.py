@@ -151,6 +151,7 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
     wait = wait_settings(head.table("wait"), defaults.wait)
     interval_s = head.take("interval", converters.positive_duration, None)
     allow_no_keys = head.take("allow_no_keys", tables.boolean, False)
+    has_full_bake = head.take("full_bake", tables.boolean, False)
     head.finish()
     templates = tuple(_template(table) for table in root.tables("template"))
     if not templates:
@@ -167,6 +168,7 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
         requires=requires,
         drift=drift,
         allow_no_keys=allow_no_keys,
+        has_full_bake=has_full_bake,
         check=_check(root.table("check"), defaults),
         probe=_probe(root.table("probe"), is_present="probe" in root),
         reload=_reload(root.table("reload"), defaults),

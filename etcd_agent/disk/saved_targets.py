@@ -85,6 +85,10 @@ def _dumped(saved: SavedTarget) -> dict[str, Any]:
         dumped["requests"] = requests
     if not dumped["earlier"]:
         del dumped["earlier"]
+    if saved.last_working and saved.last_working.tolerated:
+        dumped["tolerated"] = saved.last_working.tolerated
+    for probe in filter(None, (dumped["probe"], dumped.get("earlier"))):
+        del probe["tolerated"]
     if dumped["probe"]:
         if rights := dumped["probe"].pop("rights"):
             dumped["rights"] = rights
@@ -99,11 +103,12 @@ def _parsed(saved: Mapping[str, Any]) -> SavedTarget:
     if target["plugin"] == "database" and "reader" not in target["settings"]:
         probe = None  # Release 0.5.0 has looked for fewer doubts, so today's doubts would all seem new.
     lists = {name: tuple(target[name]) for name in ("addresses", "drained")}
+    tolerated = {"tolerated": tuple(saved.get("tolerated", ()))}
     return SavedTarget(
         Target(**{**target, **lists}, requests=saved.get("requests", {})),
         saved["digest"],
-        probe and _parsed_probe({**probe, "rights": saved.get("rights", {})}),
-        _parsed_probe(saved["earlier"]) if "earlier" in saved else None,
+        probe and _parsed_probe({**probe, **tolerated, "rights": saved.get("rights", {})}),
+        _parsed_probe(saved["earlier"] | tolerated) if "earlier" in saved else None,
     )
 
 

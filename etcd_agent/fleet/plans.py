@@ -6,6 +6,7 @@
                                   each may have {prefix, exclude}: the keys whose values are to be masked
     <prefix>/group/<group>/<id>   the same, for the hosts of one group, with only the keys that they read
     <prefix>/answer/<host>/<id>   {resources: [{name, diff, error}]}, with a lease of ``ANSWER_TTL_S``
+                                  a resource has fails_anyway if it has the same error without the change
 
 A host whose resources do not read the key does not answer. No answer has a diff or an error text of a
 resource that shares keys with a sensitive one, except that of a probe. Declared secrets are masked. The host
@@ -28,6 +29,7 @@ from typing import Any
 from etcd_agent.apply.applier import GroupHolds, ResourceApplier
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.apply.service.probe_memory import ProbeMemory
+from etcd_agent.fleet.own_faults import fails_anyway
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, grant_command, read_resource
@@ -228,22 +230,22 @@ class PlanResponder:
         applier = self._new_applier()
         read = partial(read_resource, self._store, config.schema_prefix)
         try:
-            previews = (
-                preview_of(
+            documents = []
+            for resource in list(resources.values())[:MAX_RESOURCES]:
+                plan = partial(
+                    preview_of,
                     applier,
                     resource,
                     read,
-                    change,
                     declared=declared,
                     through_store=self._probes[resource.name],
                     group_holds=self._group_holds,
                     exclusion=exclusion,
                 )
-                for resource in list(resources.values())[:MAX_RESOURCES]
-            )
-            return [
-                document_of(preview, has_secrets=applier.has_secrets(preview.resource))
-                for preview in previews
-            ]
+                preview = plan(change)
+                documents.append(document_of(preview, has_secrets=applier.has_secrets(resource)))
+                if fails_anyway(preview, applier, partial(plan, Change(), probe=False)):
+                    documents[-1]["fails_anyway"] = True
+            return documents
         finally:
             applier.stop()

@@ -151,12 +151,17 @@ class AgentSpecs:
 
     @hookspec
     def agent_targets(
-        self, resource: Resource, files: Mapping[str, bytes], snapshot: Snapshot
+        self,
+        resource: Resource,
+        files: Mapping[str, bytes],
+        snapshot: Snapshot,
+        known_values: Mapping[str, str] | None = None,
     ) -> list[Target] | None:
         """Say what the files point to, such as upstreams or databases. *Observation.* Since 1.2.
 
         Called in every pass of a resource with ``[probe]``, so it must be quick and use no network. ``files``
         are the contents by destination. ``snapshot`` has their keys, or none if these are not known.
+        ``known_values`` is for ``last_known.choice_in``.
         """
 
     @hookspec

@@ -84,12 +84,17 @@ class Probe:
     rights: Mapping[str, str] = field(default_factory=dict, hash=False, repr=False)
     """The login's privileges by table or sequence, in PostgreSQL's letters "rawdU", and "o" for an owner.
 
-    The name "" says that the list is incomplete.
+    "s" marks a server that takes no writes. The name "" says that the list is incomplete.
     """
     ruled_out: tuple[str, ...] = field(default=(), compare=False)
     """The doubts that a failed probe is known to lack, because their steps need no server."""
     minor_doubts: tuple[str, ...] = field(default=(), compare=False)
     """Those of ``doubts`` that many applications work with. Without ``probe.compare`` they only warn."""
+    tolerated: tuple[str, ...] = field(default=(), compare=False)
+    """The beginnings of doubts that cost this value's users nothing, as a standby for a user who only reads.
+
+    They do not count against the next value.
+    """
 
     def __str__(self) -> str:
         return ": ".join(filter(None, (self.target, self.address, self.cause)))

@@ -36,10 +36,12 @@ class ServiceState:
     since this observation. ``drift``: what someone has changed in the running service; it is only reported.
 
     ``is_required``: the resource demands that it runs, so it gets reload and health check even if it is
-    stopped. The last seven fields are for units. ``age_s``: the time since its start began.
+    stopped. The next seven fields are for units. ``age_s``: the time since its start began.
     ``is_in_transition``: it is being stopped, or its start is queued. ``ran_s``: the time from that start to
     the end of its process, if it has ended. ``awaits_restart``: it has failed, and systemd restarts it soon.
     ``can_reload``: it takes new files without a restart. ``is_ready``: its start is seen to be complete.
+
+    ``keeps_process`` is for a plugin that knows no ``pid``: no reload has restarted the service lately.
     """
 
     name: str
@@ -60,6 +62,7 @@ class ServiceState:
     awaits_restart: bool = False
     can_reload: bool = field(default=True, compare=False)
     is_ready: bool = field(default=False, compare=False)
+    keeps_process: bool = field(default=False, compare=False)
 
     @property
     def is_unit(self) -> bool:
@@ -79,6 +82,11 @@ class ServiceState:
     def is_crashing(self) -> bool:
         """Whether it has failed, or systemd has restarted it a moment ago."""
         return self.activity is Activity.FAILED or (self.restarts > 0 and self.is_young)
+
+    @property
+    def has_crashed(self) -> bool:
+        """Whether it has failed. Between two of systemd's restarts, a crashing unit looks stopped."""
+        return self.activity is Activity.FAILED or (self.is_in_transition and self.restarts > 0)
 
     @property
     def keeps_crashing(self) -> bool:
@@ -145,6 +153,11 @@ def is_left_alone(state: ServiceState, was_running: Collection[str]) -> bool:
 def are_left_alone(states: Sequence[ServiceState], was_running: Collection[str]) -> bool:
     """Whether there are services, and all of them get only their files."""
     return bool(states) and all(is_left_alone(state, was_running) for state in states)
+
+
+def are_down(states: Sequence[ServiceState]) -> bool:
+    """Whether there are services, and none of them runs."""
+    return bool(states) and not any(state.is_running for state in states)
 
 
 def owed_after(states: Sequence[ServiceState]) -> Owed:

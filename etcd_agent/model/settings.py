@@ -210,6 +210,7 @@ class Resource:
     ``probe``: None if its changes are not tried first. ``urgent_keys``: the absolute patterns that plugins
     have named for the running pass. ``parts``: likewise; without any, the resource is one part.
     ``held_parts``: the parts that have their group's last good keys in the running step.
+    ``has_full_bake``: a reload gets the same bake time as a restart.
     """
 
     name: str
@@ -238,6 +239,7 @@ class Resource:
     urgent_keys: tuple[str, ...] = ()
     parts: tuple[PartPattern, ...] = ()
     held_parts: tuple[str, ...] = ()
+    has_full_bake: bool = False
 
     @property
     def prefixes(self) -> tuple[str, ...]:

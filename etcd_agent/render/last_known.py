@@ -6,7 +6,7 @@ stores the values between passes. A value must not be a secret.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TypeVar
@@ -14,6 +14,7 @@ from typing import TypeVar
 from etcd_agent.errors import RenderError
 
 _T = TypeVar("_T")
+_CHOICE = "choice of "
 
 
 @dataclass(slots=True)
@@ -21,6 +22,7 @@ class _Rendering:
     known: Mapping[str, str]
     present: dict[str, str] = field(default_factory=dict)
     missing: set[str] = field(default_factory=set)
+    choices: dict[str, str] = field(default_factory=dict)
 
 
 _rendering: ContextVar[_Rendering | None] = ContextVar("rendering", default=None)
@@ -41,6 +43,22 @@ def recall(name: str, error: RenderError) -> str | None:
     return rendering.known.get(name)
 
 
+def choose(subject: str, options: Collection[str]) -> str:
+    """Return the only option, or else the option that has last been the only option; "" if that is gone."""
+    rendering = _rendering.get() or _Rendering({})
+    if chosen := choice_in(rendering.known, subject, options):
+        rendering.choices[_CHOICE + subject] = chosen
+    return chosen
+
+
+def choice_in(known: Mapping[str, str], subject: str, options: Collection[str]) -> str:
+    """Return what ``choose`` returns in a rendering with these values."""
+    if len(options) == 1:
+        return next(iter(options))
+    last = known.get(_CHOICE + subject, "")
+    return last if last in options else ""
+
+
 def render_with(known: Mapping[str, str], render: Callable[[], _T]) -> tuple[_T, dict[str, str]]:
     """Return the result of ``render``, and the values to keep. Raises RenderError if no entry is usable."""
     rendering = _Rendering(known)
@@ -51,4 +69,7 @@ def render_with(known: Mapping[str, str], render: Callable[[], _T]) -> tuple[_T,
         _rendering.reset(token)
     if rendering.missing and not rendering.present:
         result = render()  # Now ``recall`` raises the error, which so gets its place in the template.
-    return result, {name: known[name] for name in rendering.missing & known.keys()} | rendering.present
+    kept = {
+        name: value for name, value in known.items() if name in rendering.missing or name.startswith(_CHOICE)
+    }
+    return result, kept | rendering.present | rendering.choices

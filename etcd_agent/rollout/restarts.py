@@ -19,8 +19,8 @@ Processes = dict[str, int]
 
 
 def main_processes(plugins: PluginSet, resource: Resource) -> Processes | None:
-    """Return the processes of the resource's services; None if a restart could go unnoticed."""
-    if not resource.reload.observe:
+    """Return the processes of the resource's services; None if a reload gets the whole bake time."""
+    if resource.has_full_bake or not resource.reload.observe:
         return None
     files = tuple(template.dest for template in resource.templates)
     try:
@@ -28,7 +28,7 @@ def main_processes(plugins: PluginSet, resource: Resource) -> Processes | None:
     except Exception as error:  # any error of a plugin: the pass reports it, and the bake time stays long
         logger.debug("%s: its services cannot be observed: %s", resource.name, error)
         return None
+    # A restart must not go unnoticed.
+    are_known = all(state.is_running and (state.pid or state.keeps_process) for state in states)
     is_opaque_command = resource.reload.cmd is not None and not states
-    if is_opaque_command or not all(state.is_running and state.pid for state in states):
-        return None
-    return {state.name: state.pid for state in states}
+    return {state.name: state.pid for state in states} if are_known and not is_opaque_command else None

@@ -52,6 +52,7 @@ NEWER_SETTINGS = (
     NewerSetting("reloads.NAME.container", "0.5.0", "its resources are disabled"),
     NewerSetting("reload.container", "0.5.0", "neither check nor load", is_vital=True),
     NewerSetting("template.check_certificates", "0.6.0", "0.6.0 checks all PEM files, older releases none"),
+    NewerSetting("resource.full_bake", "0.6.0", "a reload gets the shorter bake time"),
 )
 BESIDE_CONFD = ("probe", "health", "rollback", "rollout", "plugins")
 

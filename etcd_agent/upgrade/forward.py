@@ -48,6 +48,7 @@ def plan_upgrade(place: AgentPlace, config: AgentConfig, store: Store) -> Edits:
         _make_folders_after_boot(edits, resource)
         _add_probe(edits, resource)
         _add_comparison(edits, resource)
+        _add_full_bake(edits, resource)
         _log_in_as_service(edits, place.drop_in_path(config, resource.name), resource)
         if _is_adopted_nginx(config, resource, edits.text_of(resource.source)):
             _check_sites(edits, Draft(place, edits.text_of(place.path)), store, resource)
@@ -90,6 +91,17 @@ def _add_comparison(edits: Edits, resource: Resource) -> None:
     if harms and has_setting(document, "probe") and not has_setting(document, "probe.compare"):
         reason = f"set probe.compare: a change waits while {harms[0]}"
         edits.change(path, with_settings(text, {"probe.compare": True}, path), reason)
+
+
+def _add_full_bake(edits: Edits, resource: Resource) -> None:
+    path, text, setting = resource.source, edits.text_of(resource.source), "resource.full_bake"
+    is_proxy = any(resource.settings(plugin) is not None for plugin in ("nginx", "haproxy"))
+    is_verified = is_proxy or (resource.settings("database") or {}).get("pgbouncer")
+    document = tomllib.loads(text)
+    is_watched = resource.plugins or document.keys() & {"reload", "health"}
+    if resource.rollout.group and is_watched and not is_verified and not has_setting(document, setting):
+        reason = "set full_bake: a value that crashes the service after its reload stops at the canary"
+        edits.change(path, with_settings(text, {setting: True}, path), reason)
 
 
 def _log_in_as_service(edits: Edits, drop_in: str, resource: Resource) -> None:

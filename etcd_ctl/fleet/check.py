@@ -40,7 +40,7 @@ def check_on_hosts(
     for host in sorted(answers):
         for plan in answers[host].resources:
             hosts_by_plan.setdefault(plan, []).append(host)
-    for plan in sorted(hosts_by_plan, key=lambda plan: not plan.error)[:_SHOWN]:
+    for plan in sorted(hosts_by_plan, key=lambda plan: (not plan.error, plan.fails_anyway))[:_SHOWN]:
         verdict = plan.error or ("would change" if plan.diff else "no file changes")
         echo(f"{_named(hosts_by_plan[plan])}: {plan.name}: {verdict}", *plan.diff.splitlines(), err=True)
     if len(hosts_by_plan) > _SHOWN:
@@ -54,14 +54,27 @@ def check_on_hosts(
         raise Failure(f"no host has checked the change, so nothing was written; {advice}", REJECTED)
     for reason in reasons:
         echo(f"Warning: {reason}", err=True)
-    if refusing := sorted({host for plan, hosts in hosts_by_plan.items() if plan.error for host in hosts}):
-        if failing := _failing_already(client, agents_prefix, answers):
-            echo(
-                f"Warning: failing without this change too: {_named(failing)}; see `etcd-pyctl fleet`",
-                err=True,
-            )
-        raise Failure(f"the change is refused by {_named(refusing)}; nothing was written", REJECTED)
-    echo(f"checked on {counted(len(answers), 'host')}", err=True)
+    accepting = _hosts_of(hosts_by_plan, [plan for plan in hosts_by_plan if not plan.error])
+    broken = _hosts_of(hosts_by_plan, [plan for plan in hosts_by_plan if plan.fails_anyway])
+    refusing = _hosts_of(
+        hosts_by_plan, [plan for plan in hosts_by_plan if plan.error and not plan.fails_anyway]
+    )
+    # An earlier release does not compare, and a host may fail in another way.
+    failing = {*broken, *(_failing_already(client, agents_prefix, answers) if refusing else ())}
+    if failing:
+        echo(
+            f"Warning: failing without this change too: {_named(sorted(failing))}; see `etcd-pyctl fleet`",
+            err=True,
+        )
+    if refusing or not accepting:  # If all hosts are broken, nothing shows that the change works.
+        raise Failure(f"the change is refused by {_named(refusing or broken)}; nothing was written", REJECTED)
+    echo(f"checked on {counted(len(accepting), 'host')}", err=True)
+
+
+def _hosts_of(
+    hosts_by_plan: Mapping[ResourcePlan, Sequence[str]], plans: Sequence[ResourcePlan]
+) -> list[str]:
+    return sorted({host for plan in plans for host in hosts_by_plan[plan]})
 
 
 def _failing_already(client: Client, agents_prefix: str, answers: Mapping[str, Answer]) -> list[str]:

@@ -36,6 +36,8 @@ class ResourcePlan:
     name: str = ""
     diff: str = ""
     error: str = ""
+    fails_anyway: bool = False
+    """The host fails in the same way without the change."""
 
 
 @dataclass(frozen=True, slots=True)

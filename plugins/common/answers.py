@@ -5,8 +5,17 @@ from __future__ import annotations
 import enum
 import json
 import re
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from urllib.parse import urljoin, urlsplit
+
+OWN_RESOLVER = "dns@"
+"""Before an address whose name the proxy resolves by itself. The host's resolver need not know that name."""
+_PLAIN_HEAD_BYTES = 1000
+_PLAIN_LINE = re.compile(rb"(?:HTTP/1\.[01] [0-9]{3}(?: [ -~]*)?|[\w-]+:[ -~]*)\r\n")
+_PLAIN_FRAMING = re.compile(
+    rb"(?:content-length: *[0-9]{1,15}|transfer-encoding: *chunked)\r\n", re.IGNORECASE
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +36,8 @@ class Request:
     """The proxy passes all paths of the site to the same servers."""
     lacks_login: bool = False
     """The proxy adds a login that the agent lacks, so a denial says nothing against a server."""
+    buffer_size: str = ""
+    """nginx's ``proxy_buffer_size``, unless that is the default."""
 
     def __str__(self) -> str:
         return f"{self.method} {self.path.partition('?')[0]}"  # A query may have a token.
@@ -48,7 +59,10 @@ class Request:
 
     def dump(self) -> str:
         """Return the form for ``Target.requests``."""
-        return json.dumps(asdict(self))
+        fields = asdict(self)
+        if not self.buffer_size:
+            del fields["buffer_size"]  # Release 0.6.0 refuses that field.
+        return json.dumps(fields)
 
     @classmethod
     def load(cls, dumped: str) -> Request:
@@ -94,12 +108,25 @@ class Answer:
     status: int = 0
     location: str = ""
     sets_cookie: bool = False
+    unusual_path: str = ""
+    """The path, perhaps behind a redirect, whose answer has headers that a proxy may reject."""
 
     def is_worse_than(self, other: Answer) -> bool:
         """Whether clients would lose by this answer. A rate limit says nothing about the page."""
         if (other.status, self.status) == (400, 404):  # The other server may only dislike the agent's Host.
             return True
         return other.grade < self.grade < Grade.UNTRIED and self.status != 429
+
+
+def is_plain_head(lines: Sequence[bytes]) -> bool:
+    """Whether the lines of a response's head are so short and regular that no proxy rejects them."""
+    framing = [line for line in lines if line.lower().startswith((b"content-length", b"transfer-encoding"))]
+    return (
+        sum(map(len, lines)) <= _PLAIN_HEAD_BYTES
+        and all(map(_PLAIN_LINE.fullmatch, lines))
+        and len(framing) <= 1
+        and all(map(_PLAIN_FRAMING.fullmatch, framing))
+    )
 
 
 def graded(request: Request, status: int, *, has_text: bool = True) -> Answer:

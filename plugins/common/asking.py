@@ -20,12 +20,13 @@ from urllib.parse import quote
 
 from etcd_agent import idle, surroundings
 
-from .answers import Answer, Grade, Question, Request, graded
+from .answers import OWN_RESOLVER, Answer, Grade, Question, Request, graded, is_plain_head
 
 _MOST_CONNECTIONS = 256
 _MOST_LOOKUPS = 8
 _MOST_REDIRECTS = 20  # as in browsers
 _MOST_BYTES = 16_384  # as much as a check of HAProxy reads
+_MOST_LINES = 500  # more than a plain head has
 _GREETING_S = 0.25
 _STEPS_OF_A_LIMIT = 20
 _STATUS = re.compile(rb"HTTP/1\.[01] ([1-9][0-9][0-9])\b")
@@ -104,6 +105,7 @@ async def _final_answer(question: Question, timeout_s: float, connect_s: float) 
         visited.add(path)
         request = replace(request, path=path)
         answer = await _answer(replace(question, request=request), timeout_s, connect_s)
+        first = replace(first, unusual_path=first.unusual_path or answer.unusual_path)
         if answer.grade is Grade.ERROR or (answer.status == 404 and request.is_whole_site):
             text = f"redirects {question.request} to a page that answers {answer.status}"
             return Answer(Grade.BAD_REDIRECT, text, answer.status)
@@ -112,12 +114,14 @@ async def _final_answer(question: Question, timeout_s: float, connect_s: float) 
 
 async def _answer(question: Question, timeout_s: float, connect_s: float) -> Answer:
     try:
-        connection = await _connected(question.address, connect_s)
+        connection = await _connected(question.address.removeprefix(OWN_RESOLVER), connect_s)
     except (ValueError, OverflowError):
         return Answer(Grade.UNTRIED, "it is no plain address")
     except TimeoutError:
         return Answer(Grade.NO_CONNECTION, f"no answer in {connect_s:g} s")
     except socket.gaierror:
+        if question.address.startswith(OWN_RESOLVER):
+            return Answer(Grade.UNTRIED, "only the proxy's own resolvers may know the name")
         return Answer(Grade.NO_CONNECTION, "the name does not resolve")
     except OSError as error:
         if error.errno == errno.EPERM and "container" in (error.strerror or ""):
@@ -175,30 +179,38 @@ async def _exchange(connection: socket.socket, question: Question, request: Requ
     try:
         client = "127.0.0.1" if connection.family == socket.AF_UNIX else connection.getsockname()[0]
         writer.write(_encoded(request, client))
-        status, headers = await _head(reader)
+        status, headers, is_plain = await _head(reader)
         while status < 200:  # such as Early Hints
-            status, headers = await _head(reader)
+            status, headers, is_plain = await _head(reader)
         body, text = b"", request.text.encode(errors="replace")
         while text not in body and len(body) < _MOST_BYTES and (part := await reader.read(_MOST_BYTES)):
             body += part
         location = headers.get(b"location", b"").decode(errors="replace") if 300 <= status < 400 else ""
         answer = graded(request, status, has_text=text in body)
-        return replace(answer, location=location, sets_cookie=b"set-cookie" in headers)
+        return replace(
+            answer,
+            location=location,
+            sets_cookie=b"set-cookie" in headers,
+            unusual_path="" if is_plain else request.path,
+        )
     finally:
         writer.transport.abort()
 
 
-async def _head(reader: asyncio.StreamReader) -> tuple[int, dict[bytes, bytes]]:
-    """Read the head of a response. Returns its status, and the headers that matter for a redirect."""
-    found = _STATUS.match(await reader.readline())
+async def _head(reader: asyncio.StreamReader) -> tuple[int, dict[bytes, bytes], bool]:
+    """Read the head of a response. Returns its status, a redirect's headers, and whether it is plain."""
+    lines = [await reader.readline()]
+    found = _STATUS.match(lines[0])
     if found is None:
         raise ValueError("no HTTP")
     headers = {}
-    while line := (await reader.readline()).strip():
-        name, _, value = line.partition(b":")
+    while (line := await reader.readline()).strip():
+        if len(lines) < _MOST_LINES:
+            lines.append(line)
+        name, _, value = line.strip().partition(b":")
         if name.lower() in (b"location", b"set-cookie"):
             headers[name.lower()] = value.strip()
-    return int(found[1]), headers
+    return int(found[1]), headers, is_plain_head(lines)
 
 
 def _encoded(request: Request, client: str) -> bytes:

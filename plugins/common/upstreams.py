@@ -5,18 +5,20 @@ One of its servers must accept connections. With ``probe.compare``, the rules of
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from etcd_agent import Probe, ProbeResult, Resource, Target
 
 from . import asking
-from .answers import Grade, Question
+from .answers import Answer, Grade, Question
 from .comparison import PROTOCOL, Answers, Comparison, answer_of, connections
 from .registered import Registrations
 
 _MOST_NAMED = 3
 _OLD_CONNECT_S = 1.2
 """Leaves time for TCP to repeat a lost packet. A repair must not wait long for a dead server."""
+Review = Callable[[Answers], dict[Question, Answer]]
+"""Gives the answers of servers as the proxy's clients would get them."""
 
 
 def compares(resource: Resource) -> bool:
@@ -43,7 +45,10 @@ def target_of(
 
 
 def probe(
-    targets: Sequence[Target], timeout_s: float, in_use: Mapping[str, Target] | None = None
+    targets: Sequence[Target],
+    timeout_s: float,
+    in_use: Mapping[str, Target] | None = None,
+    review: Review = dict,
 ) -> list[Probe]:
     """Connect to each server of the targets, and compare the changed servers with those ``in_use``."""
     old = in_use or {}
@@ -53,18 +58,18 @@ def probe(
     plain = (
         each for target in targets for server in target.addresses for each in connections(target, server)
     )
-    answers = answers_for(list(comparisons.values()), timeout_s, plain)
+    answers = answers_for(list(comparisons.values()), timeout_s, plain, review)
     return [_verdict(target, comparisons.get(target.name), answers) for target in targets]
 
 
 def answers_for(
-    comparisons: Sequence[Comparison], timeout_s: float, more: Iterable[Question] = ()
+    comparisons: Sequence[Comparison], timeout_s: float, more: Iterable[Question] = (), review: Review = dict
 ) -> Answers:
     """Ask the new servers, and then the servers in use if that is needed."""
     first = {question for each in comparisons for question in each.first_questions()}
-    answers = asking.ask(first.union(more), timeout_s)
+    answers = review(asking.ask(first.union(more), timeout_s))
     second = {question for each in comparisons for question in each.second_questions(answers)}
-    return answers | asking.ask(second - answers.keys(), timeout_s, min(timeout_s, _OLD_CONNECT_S))
+    return answers | review(asking.ask(second - answers.keys(), timeout_s, min(timeout_s, _OLD_CONNECT_S)))
 
 
 def _verdict(target: Target, comparison: Comparison | None, answers: Answers) -> Probe:

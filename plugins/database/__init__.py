@@ -7,11 +7,13 @@ pgbouncer is reloaded, and a marker proves that it has read its files. Attach th
 from __future__ import annotations
 
 import contextlib
+import math
+import os
 import re
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -24,6 +26,7 @@ from etcd_agent import (
     Probe,
     Problem,
     ReloadError,
+    RenderError,
     Resource,
     ServiceState,
     Snapshot,
@@ -36,13 +39,14 @@ from etcd_agent import (
     units,
 )
 
-from ..common import envfile, extra_lines, parts, patroni, processes, urgent
+from ..common import envfile, extra_lines, parts, patroni, processes, undefined, urgent
 from . import (
     application,
     conflicts,
     drivers,
     existing_login,
     formats,
+    former_users,
     in_container,
     model,
     option_file,
@@ -60,10 +64,14 @@ AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
 _PATRONI_KEY = re.compile(r"(?<!/databases)(?<!/clients)/(leader|sync|members(?=/))(?:/[^/]+)?\Z")
 _REPLICA_SETTLE_S = 0.25
+_RESTART_REMEMBERED_S = 90.0
 _PRIVATE = 0o077
 _PASSWORD = re.compile(r"\bpassword\s*=|://[^/@]*:[^/@]*@", re.IGNORECASE)
 _ALIAS = re.compile(r"""(?m)(?:^ {0,4}|^\t|=\s*\{\s*)["']([\w.-]+)["']\s*:""")
 _ENV_PREFIX = re.compile(r"(?:[A-Za-z_][A-Za-z0-9_]*)?")
+
+_restarted_at: dict[pool.Console, float] = {}
+"""When the plugin has last restarted each pgbouncer. Its console shows no process id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,14 +277,27 @@ def agent_parts(resource: Resource) -> list[PartPattern] | None:
 
 @hookimpl
 def agent_adapt(
-    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+    resource: Resource,
+    files: Mapping[str, bytes],
+    previous: Mapping[str, bytes],
+    snapshot: Snapshot = undefined.NO_KEYS,
 ) -> Adapted | None:
-    """Put the rendered lines among the others of each file that the agent shares with an application."""
+    """Keep a pool's former users, and put the rendered lines among the others of each shared file."""
     if (settings := settings_of(resource)) is None:
         return None
-    contents, warnings = {}, []
-    for dest in files.keys() & other_users.dests(resource) if settings.keep_other_users else ():
-        contents[dest] = other_users.merged(files[dest], previous.get(dest, b""))
+    contents: dict[str, bytes] = {}
+    warnings: list[str] = []
+    for dest in files.keys() & other_users.dests(resource):
+        present = previous.get(dest, b"")
+        old = other_users.own(present) if settings.keep_other_users else present
+        former, notes = _former_users(
+            settings, View(resource, snapshot), dest, files, {**previous, dest: old}
+        )
+        warnings += notes
+        if settings.keep_other_users:
+            contents[dest] = other_users.merged(files[dest] + former, present)
+        elif former:
+            contents[dest] = files[dest] + former
     for dest, form in shared_file.formats_of(resource).items():
         present = previous.get(dest, b"")
         if dest not in files or not (settings.keep_other_lines or shared_file.is_shared(form, dest, present)):
@@ -288,9 +309,49 @@ def agent_adapt(
                 f"{dest}: the lines outside the agent's two comments stay, but an older agent would delete "
                 "them: set keep_other_lines = true again, or remove these lines"
             )
-    if not contents:
+    if not contents and not warnings:
         return None
     return Adapted(contents, tuple(warnings), own_parts={dest: files[dest] for dest in contents})
+
+
+def _former_users(
+    settings: Settings, view: View, dest: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+) -> tuple[bytes, list[str]]:
+    """The lines to add to a list of the databases' own users, and the warnings about that list."""
+    resource = view.resource
+    if resource.covers("/clients") and view.ls("/clients"):
+        return b"", []
+    ini = next((each.dest for each in resource.templates if each.src == f"{NAME}:pgbouncer.ini.j2"), "")
+    users, old_users, entries, old_entries = (
+        os.fsdecode(side.get(path, b"")) for path in (dest, ini) for side in (files, previous)
+    )
+    kept = former_users.replaced(users, old_users, entries, old_entries)
+    if entries == old_entries:  # So no change waits for a login, and no proposed address gets a password.
+        ask = partial(_is_out_of_use, settings, view)
+        kept = [each for each in kept if not former_users.has_ended(dest, each, ask)]
+    warnings = [
+        f"/databases/{each.database}: clients can log in to the pool as its former user, until the database "
+        "refuses that user and no such client is connected; keys below /clients end that at once"
+        for each in kept
+    ]
+    if former_users.has_new_password(users, old_users):
+        warnings.append(
+            "the pool's clients need the user's new password; keys below /clients would spare them"
+        )
+    return os.fsencode("".join(each.line for each in kept)), warnings
+
+
+def _is_out_of_use(settings: Settings, view: View, former: former_users.Former) -> bool:
+    """Whether the database refuses a former user but not the present user, and no client is connected so."""
+    resource, timeout_s = view.resource, view.resource.health.timeout_s
+    if settings.pgbouncer and pool.has_clients(settings.console, former.user, timeout_s):
+        return False
+    for present in (each for each in model.valid_databases(view) if each.name == former.database):
+        logins = (replace(present, user=former.user, password=former.password), present)
+        with contextlib.suppress(RenderError):  # The pool needs none of its options.
+            old, new = _log_in(resource, [probe.target_of("", each, resource) for each in logins], timeout_s)
+            return old.is_rejected and not new.is_rejected
+    return False
 
 
 @hookimpl
@@ -318,7 +379,12 @@ def agent_restore(resource: Resource, dest: str, saved: bytes, present: bytes) -
 
 
 @hookimpl
-def agent_targets(resource: Resource, files: Mapping[str, bytes], snapshot: Snapshot) -> list[Target] | None:
+def agent_targets(
+    resource: Resource,
+    files: Mapping[str, bytes],
+    snapshot: Snapshot,
+    known_values: Mapping[str, str] | None = None,
+) -> list[Target] | None:
     """Name the databases of the keys; if those are not known, the one that the files show."""
     if (settings := settings_of(resource)) is None:
         return None
@@ -331,7 +397,7 @@ def agent_targets(resource: Resource, files: Mapping[str, bytes], snapshot: Snap
             env_prefix=settings.env_prefix,
             variables=settings.variables,
         )
-    return list(probe.targets(View(resource, snapshot), settings.name))
+    return list(probe.targets(View(resource, snapshot), settings.name, known_values))
 
 
 @hookimpl
@@ -340,10 +406,15 @@ def agent_probe(resource: Resource, targets: Sequence[Target]) -> list[Probe] | 
     own = [target for target in targets if target.plugin == NAME]
     if not own or resource.probe is None:
         return None
+    return _log_in(resource, own, resource.probe.timeout_s)
+
+
+def _log_in(resource: Resource, targets: Sequence[Target], timeout_s: float) -> list[Probe]:
+    """Try the targets as the resource's service would."""
     if resource.reload.container:
-        return in_container.probe(own, partial(probe.probe, timeout_s=resource.probe.timeout_s))
-    user = application.user_of(resource) if any(target.login for target in own) else None
-    return probe.probe(own, resource.probe.timeout_s, user)
+        return in_container.probe(targets, partial(probe.probe, timeout_s=timeout_s))
+    user = application.user_of(resource) if any(target.login for target in targets) else None
+    return probe.probe(targets, timeout_s, user)
 
 
 @hookimpl
@@ -362,7 +433,9 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
         )
     files = pool.expected(applied.files)
     outdated = "" if files is None or held.marker == files.marker else "it shows the marker of another file"
-    return ServiceState("pgbouncer", Activity.RUNNING, outdated=outdated)
+    since_restart_s = time.monotonic() - _restarted_at.get(settings.console, -math.inf)
+    is_steady = resource.reload.cmd is None and since_restart_s > _RESTART_REMEMBERED_S
+    return ServiceState("pgbouncer", Activity.RUNNING, outdated=outdated, keeps_process=is_steady)
 
 
 @hookimpl
@@ -390,6 +463,7 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     if settings.restart is None or not (kept := pool.kept(settings.console, files, timeout_s)):
         return "pgbouncer reloaded"  # the health test reports what it has kept
     units.reload_by_command(settings.restart, resource, applied, "pgbouncer")
+    _restarted_at[settings.console] = time.monotonic()
     if not pool.await_marker(settings.console, files, time.monotonic() + timeout_s, timeout_s):
         raise ReloadError(f"pgbouncer was restarted, but does not answer after {timeout_s:g} s; see its log")
     return f"pgbouncer restarted, because a reload does not change {kept}"

@@ -17,7 +17,17 @@ from etcd_agent import RenderError, warn
 
 from ..common import envfile
 from . import mysql_drivers, option_file, postgresql_drivers
-from .model import DEFAULT_SOCKET, MARIADB, MONGODB, MONGODB_SRV, MYSQL, POSTGRESQL, REDIS, Database
+from .model import (
+    DEFAULT_SOCKET,
+    MARIADB,
+    MONGODB,
+    MONGODB_SRV,
+    MYSQL,
+    POSTGRESQL,
+    REDIS,
+    Database,
+    default_among,
+)
 from .option_names import POSTGRESQL_OPTIONS, REPEATABLE, is_about_security, standard_name
 from .options import CA_ONLY, VERIFY_CA, Driver, flag, is_standard, refused, standard, translated
 from .urls import Notation
@@ -320,8 +330,8 @@ def django_databases(databases: Iterable[Database], default: str = "", in_use: C
             entry["OPTIONS"] = options
         if alias not in found or database.name == default:  # another database may be called "default"
             found[alias] = entry
-    if not default and len(found) == 1:
-        (found["default"],) = found.values()
+    if not default and "default" not in found and (only := default_among(found, "Django's default")):
+        found["default"] = found[only]
     if "default" not in found:
         known = ", ".join(found) or "none"
         problem = f'Django needs a database "default"; choose it with the setting name (known: {known})'

@@ -23,6 +23,8 @@ _OWNERS = {
     "Doctrine": "serverVersion",
     "Prisma": "connection_limit|pool_timeout|socket_timeout|pgbouncer",
 }
+OPTIONS = "|".join((*_SCHEMAS, "charset", "encoding", *_OWNERS.values()))
+"""A pattern for all options that this module knows."""
 # These log in despite an option that they do not know. "" is my.cnf.
 _IGNORING = ((POSTGRESQL, "rails"), (MYSQL, "php"), (MYSQL, ""))
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
 
@@ -27,6 +27,8 @@ MARIADB, MONGODB_SRV = "mariadb", "mongodb+srv"
 MARKER = "etcd_py_agent"  # the last entry of pgbouncer's [databases]
 FALLBACK = "*"
 """The name of pgbouncer's entry for all databases that have no entry of their own."""
+DEFAULT = "database"
+"""The subject of the choice that ``default_among`` remembers."""
 DEFAULT_SOCKET = ""
 """The host of a PostgreSQL URL that names none: the socket folder that libpq was built with."""
 _FIELDS = ("engine", "host", "port", "user", "password", "database", "patroni", "role", "url")
@@ -186,11 +188,10 @@ def clusters(view: View) -> list[str]:
 
 
 def database(view: View, name: str) -> Database:
-    """The database ``name``; "" for the only one."""
+    """The database ``name``; "" for the only database, or for the one that has been the only database."""
     reader = _Reader(view)
     names = reader.database_names()
-    if not name and len(names) == 1:
-        (name,) = names
+    name = name or default_among(names)
     if name not in names:
         known = ", ".join(names) or "none"
         wanted = f"there is no database {name!r}" if name else "which database? (setting name)"
@@ -200,6 +201,14 @@ def database(view: View, name: str) -> Database:
         missing = "database" if found.user else "user"
         reader.fail(f"/databases/{name}", f"the field {missing!r} is missing; only pgbouncer needs none")
     return found
+
+
+def default_among(names: Collection[str], subject: str = DEFAULT) -> str:
+    """The database of files that name none, or "". The files keep it when further databases are added."""
+    name = last_known.choose(subject, names)
+    if name and len(names) > 1:
+        warn(f"the files keep /databases/{name}, but there are several now; name it in the setting name")
+    return name
 
 
 def pool(view: View) -> Pool:

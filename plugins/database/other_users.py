@@ -29,6 +29,11 @@ def merged(rendered: bytes, present: bytes) -> bytes:
     return _BEGIN + own + _END + others  # At the top, so that appending a user moves no line.
 
 
+def own(present: bytes) -> bytes:
+    """Return the agent's users in a file."""
+    return b"".join(_BLOCK.findall(present))
+
+
 def restored(saved: bytes, present: bytes) -> bytes:
     """Return the present file with the agent's users of a saved file."""
-    return merged(b"".join(_BLOCK.findall(saved)), present)
+    return merged(own(saved), present)

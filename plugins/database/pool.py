@@ -161,11 +161,12 @@ def userlist(databases: Iterable[Database], pool: Pool) -> str:
                 raise RenderError(
                     f"user {database.user!r} has two passwords; say under /clients who logs in to pgbouncer"
                 )
-    return "".join(f"{_user(name)} {_user(password)}\n" for name, password in sorted(users.items()))
+    return "".join(f"{user_line(name, password)}\n" for name, password in sorted(users.items()))
 
 
-def _user(text: str) -> str:
-    return '"' + text.replace('"', '""') + '"'
+def user_line(name: str, password: str) -> str:
+    """A line of userlist.txt, without its end."""
+    return " ".join('"' + text.replace('"', '""') + '"' for text in (name, password))
 
 
 def _canonical(databases: Iterable[Database], pool: Pool) -> str:
@@ -288,6 +289,12 @@ def kept(console: Console, files: Files, timeout_s: float) -> str:
     is_whole = is_main and "%include" not in files.text
     found = differences.between(files.text, databases, users, config, is_whole=is_whole)
     return ", ".join(found[:3]) + (f" and {len(found) - 3} more" if len(found) > 3 else "")
+
+
+def has_clients(console: Console, user: str, timeout_s: float) -> bool:
+    """Whether a client is connected as this user; in doubt, True."""
+    result = _run(console, "SHOW CLIENTS", timeout_s)
+    return not result.ok or any(row.get("user") == user for row in differences.rows(result.output))
 
 
 def weak_tls(console: Console, files: Files, timeout_s: float) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from . import frameworks
 from .model import Database
 from .option_names import POSTGRESQL_OPTIONS
 from .options import POSTGRESQL_MODES, Driver, Translation, by_value, refused, renamed, standard, switch
@@ -43,7 +44,24 @@ def with_implied_mode(database: Database) -> Database:
 
 
 # Many programs other than libpq read its URI, each with options of its own.
-ANY_URL = Driver("a URL", takes_standard=True, own_tls=".*")
+_OF_OTHER_DRIVERS = (
+    _OF_PSYCOPG,
+    frameworks.OPTIONS,
+    # Prisma, node-postgres, asyncpg and Ecto
+    r"statement_cache_size|max_(?:idle_)?connection_lifetime|ssl(?:identity|accept)?|uselibpqcompat|query_timeout",
+    r"prepared_statement_cache_size|command_timeout|pool_size",
+    # pgx and lib/pq
+    r"pool_(?:max|min|health)_\w+|(?:statement|description)_cache_\w+|default_query_exec_mode",
+    r"prefer_simple_protocol|binary_parameters|disable_prepared_binary_result|sslinline|krbspn|x-[\w-]+",
+    # Rails
+    r"timeout|reconnect|(?:max|min)_connections|max_age|keepalive|connection_retries|variables\b.*",
+    # The server's settings, which several drivers pass on, and the names of JDBC and Npgsql.
+    r"(?i:timezone|datestyle)|(?:statement|lock|idle_in_transaction_session)_timeout|default_transaction_\w+",
+    r"work_mem|jit|plan_cache_mode|extra_float_digits|[A-Za-z]+[a-z][A-Z][A-Za-z]+",
+)
+ANY_URL = Driver(
+    "the common drivers", takes_standard=True, own_tls=".*", known_others="|".join(_OF_OTHER_DRIVERS)
+)
 LIBPQ = replace(ANY_URL, title="libpq", known_others=f"{_OF_LIBPQ}|ssl")
 ENVIRONMENT = Driver(
     "libpq's environment variables",
@@ -82,6 +100,7 @@ GO = Driver(
     {**dict.fromkeys(_NOT_IN_GO, refused), "sslmode": _mode("sslmode")},
     takes_standard=True,
     own_tls="sslinline",
+    known_others=ANY_URL.known_others,
 )
 
 NPGSQL = Driver(

@@ -8,7 +8,17 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from etcd_agent import Probe, ProbeResult, RenderError, Resource, Target, View, commands, surroundings
+from etcd_agent import (
+    Probe,
+    ProbeResult,
+    RenderError,
+    Resource,
+    Target,
+    View,
+    commands,
+    last_known,
+    surroundings,
+)
 
 from . import application, doubts, model, options
 from .model import MYSQL, POSTGRESQL, REDIS, Database
@@ -50,22 +60,25 @@ def has_one_database(resource: Resource) -> bool:
     return all(plugin == model.PLUGIN and file not in _OF_ALL_DATABASES for plugin, _, file in sources)
 
 
-def targets(view: View, name: str) -> Iterator[Target]:
+def targets(view: View, name: str, known_values: Mapping[str, str] | None = None) -> Iterator[Target]:
     """Yield the databases that the resource's files may name. ``name`` is the plugin's setting."""
-    has_only_one = has_one_database(view.resource)
-    for database in model.valid_databases(view):
-        is_used = database.name == name or not (name and has_only_one)
+    has_only_one, databases = has_one_database(view.resource), model.valid_databases(view)
+    chosen = name or last_known.choice_in(
+        known_values or {}, model.DEFAULT, [each.name for each in databases]
+    )
+    for database in databases:
+        is_used = database.name == chosen or not (chosen and has_only_one)
         is_elsewhere = database.has_service or "hostaddr" in database.options
         if is_used and database.engine in _SETTINGS and not is_elsewhere:
             # The only database of the files stays the same target, whichever key it comes from.
             title = "database" if has_only_one and not name else f"database {database.name}"
             try:
-                yield _target(title, database, view.resource)
+                yield target_of(title, database, view.resource)
             except RenderError:  # Its options are wrong, so no file has it.
                 continue
 
 
-def _target(title: str, database: Database, resource: Resource) -> Target:
+def target_of(title: str, database: Database, resource: Resource) -> Target:
     """Return the target of a database. Raises RenderError."""
     given = options.standard(database, database.options, set())
     names = _SETTINGS[database.engine]
@@ -83,7 +96,7 @@ def _target(title: str, database: Database, resource: Resource) -> Target:
         settings["prefers_plain"] = "true"
     if database.may_be_standby:
         settings.setdefault("role", "any")
-    if found := doubts.about(database, given):
+    if found := doubts.about(database, given, resource):
         settings["doubts"] = json.dumps(found)
     addresses = tuple(_address(database.engine, host, port) for host, port in database.hosts)
     return Target(model.PLUGIN, title, addresses, settings, _login(database, given, resource))
@@ -222,19 +235,21 @@ def _run_helper(
 
 def _answered(target: Target, answer: Mapping[str, Any]) -> Probe:
     """Return the probe for the helper's answer, with the doubts about the keys."""
+    of_keys = json.loads(target.settings.get("doubts", "[]"))
     return Probe(
         target.name,
         ProbeResult(answer["result"]),
         answer["address"] or (", ".join(target.addresses) if answer["cause"] else ""),
         answer["cause"],
         answer["is_rejected"],
-        (*answer["doubts"], *json.loads(target.settings.get("doubts", "[]"))),
+        (*answer["doubts"], *of_keys),
         answer["counts_against"],
         tuple(answer["server_marks"]),
         answer["is_locked"],
         dict(answer["rights"]),
         tuple(answer["ruled_out"]),
         tuple(answer["minor_doubts"]),
+        (*answer["tolerated"], *doubts.tolerated_after(of_keys)),
     )
 
 

@@ -11,13 +11,16 @@ from itertools import pairwise
 
 from etcd_agent import Probe, ProbeResult, Target, View
 
-from ..common import comparison, registered, upstreams
-from ..common.answers import Request
+from ..common import comparison, registered, resolver, upstreams
+from ..common.answers import OWN_RESOLVER, Request
 from . import check, clusters, fields, frontend_probe, references, sections, site_name
 from .sections import Section
 
 _OF_PATRONI = {"protocol": "postgresql"}
-_LINE = re.compile(r"^[ \t]*(?:frontend|backend|listen|server|mode|chroot)[ \t].*", re.MULTILINE)
+_NAMED = re.compile(rf"{resolver.NAME}:\d+")
+_LINE = re.compile(
+    r"^[ \t]*(?:frontend|backend|listen|server|default-server|mode|chroot)[ \t].*", re.MULTILINE
+)
 
 
 def targets_in(view: View, conf: Sequence[str], files: Mapping[str, bytes]) -> Iterator[Target]:
@@ -43,12 +46,19 @@ def targets_in(view: View, conf: Sequence[str], files: Mapping[str, bytes]) -> I
         (backend, request) for each in proxies for _, backend, request in each.routes(site_name.of(each))
     ]
     pages = dict(sorted(routes, key=lambda route: -len(route[1].path)))
+    parts = (part for text in texts.values() for part in sections.START.split(text))
+    inherited = [
+        words for part in parts if part.startswith("defaults") for words in _lines(part, "default-server")
+    ]
     for section in (part for path in texts if path in staged for part in sections.START.split(texts[path])):
         names = (head[1] for head in _lines(section, "frontend"))
         yield from (frontend_probe.target_of(frontends[name]) for name in names if name in frontends)
         lines = _lines(section, "server")
         for head in _lines(section, "backend") or (_lines(section, "listen") if lines else []):
-            servers = dict(_server(words, chroot) for words in lines if gets_clients(words))
+            defaults = [
+                word for words in (*inherited, *_lines(section, "default-server")) for word in words[1:]
+            ]
+            servers = dict(_server(words, chroot, defaults) for words in lines if gets_clients(words))
             is_http = ["mode", "http"] in _lines(section, "mode")
             target = upstreams.target_of(fields.PLUGIN, f"backend {head[1]}", servers, known, is_http=is_http)
             if any(words[1].startswith(clusters.MEMBER) for words in lines):
@@ -101,12 +111,19 @@ def gets_clients(words: Sequence[str]) -> bool:
     return len(words) > 2 and "disabled" not in options and ("weight", "0") not in pairwise(options)
 
 
-def _server(words: Sequence[str], chroot: str) -> tuple[str, list[str]]:
-    """Return the address of a ``server`` line as a key has it, and the addresses that it stands for."""
+def _server(words: Sequence[str], chroot: str, defaults: Sequence[str] = ()) -> tuple[str, list[str]]:
+    """Return the address of a ``server`` line as a key has it, and the addresses that it stands for.
+
+    ``defaults`` are the options of ``default-server``.
+    """
     address = re.sub(r"\Aipv[46]@", "", words[2])
     if address.startswith(("unix@/", "/")):
         path = address.removeprefix("unix@")
         return f"unix:{path}", [f"unix:{chroot}{path}"]
+    if not _NAMED.fullmatch(address):
+        return address, [address]
+    if "resolvers" in (*defaults, *words[3:]):
+        return address, [OWN_RESOLVER + address]
     methods = dict(pairwise(words[3:])).get("init-addr", "").split(",")
     if "libc" in methods or methods == [""]:
         return address, [address]

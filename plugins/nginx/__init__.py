@@ -55,6 +55,7 @@ from . import (
     names,
     process,
     references,
+    rejections,
     stream,
     upstream_health,
 )
@@ -239,7 +240,12 @@ def agent_probe(
 ) -> list[Probe] | None:
     """Try the servers of the upstreams."""
     own = [target for target in targets if target.plugin == NAME]
-    return upstreams.probe(own, resource.probe.timeout_s, in_use) if own and resource.probe else None
+    settings = settings_of(resource)
+    if not own or resource.probe is None or settings is None:
+        return None
+    trial = rejections.Trial(lambda: _invocation(resource, settings).binary, resource.probe.timeout_s)
+    found = upstreams.probe(own, resource.probe.timeout_s, in_use, trial.review)
+    return list(map(trial.with_warning, found, own))
 
 
 @hookimpl

@@ -20,6 +20,7 @@ from .configuration import Directive
 _PROXIED = re.compile(r"(?P<scheme>https?)://(?P<upstream>[^/$]*)(?P<path>.*)", re.DOTALL)
 _FIXED_START = re.compile(r"(?:=|\^~)? ?(/.*)|~\*? ?\^(/[\w/-]*)")
 _HOST_NAME = re.compile(r"[A-Za-z0-9][\w.-]*", re.ASCII)
+_SIZE = re.compile(r"[0-9]+[kKmM]?")
 _MOST_SITES = 3
 _LOGINS = ("auth_basic", "auth_request", "ssl_verify_client")
 _LOGIN_HEADER = re.compile("auth|token|key|secret|user$")
@@ -38,6 +39,7 @@ class _Route:
     """What it sends as X-Forwarded-Proto; "" if it only passes on what a client or a load balancer sends."""
     is_whole_site: bool
     has_login: bool
+    buffer_size: str
 
 
 class ServerRequests:
@@ -112,7 +114,8 @@ class ServerRequests:
         has_login = any(map(_LOGIN_HEADER.search, headers)) or any(
             self._inherited(line, name) not in ([], ["off"]) for name in _LOGINS
         )
-        return _Route(site, location, path, host, options, scheme, is_whole_site, has_login)
+        buffer_size = next(filter(_SIZE.fullmatch, self._inherited(line, "proxy_buffer_size")), "")
+        return _Route(site, location, path, host, options, scheme, is_whole_site, has_login, buffer_size)
 
     def _inherited(self, line: Directive, name: str) -> list[str]:
         """Return the arguments of a directive in the innermost block around the line that has it."""
@@ -128,4 +131,5 @@ def _request(route: _Route, path: str, routes: Sequence[_Route]) -> Request:
         scheme="http" if is_plain else "https",
         is_whole_site=route.is_whole_site,
         lacks_login=route.has_login,
+        buffer_size=route.buffer_size,
     )

@@ -23,7 +23,7 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.blame import Baseline
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.results import Applied
-from etcd_agent.model.service import Activity, Owed, is_left_alone
+from etcd_agent.model.service import Activity, Owed, are_down, is_left_alone
 from etcd_agent.model.settings import Resource
 
 # The action with the greatest effect comes first: one action covers all changed files.
@@ -203,16 +203,10 @@ class ManagedService(Service):
         running = tuple(
             state.name for state in states if not is_left_alone(replace(state, is_required=False), owed)
         )
-        # Between two of systemd's restarts, a crashing unit looks stopped.
-        crashed = (
-            each
-            for each in states
-            if each.activity is Activity.FAILED or (each.is_in_transition and each.restarts)
-        )
-        if any(state.name in owed for state in crashed):
+        if any(state.name in owed for state in states if state.has_crashed):
             running = tuple(dict.fromkeys((*running, *owed)))  # also the units that its crash has stopped
         stopped = tuple(state.name for state in states if state.name not in running)
-        if not self._resource.rollback.enabled or (states and not any(state.is_running for state in states)):
+        if not self._resource.rollback.enabled or are_down(states):
             return Baseline(running, stopped)
         if is_by_programs:
             return Baseline(running, stopped, record.baseline.failing_checks)
@@ -232,7 +226,7 @@ class ManagedService(Service):
         start_s = self._checks.rest_of_start(states) if self._resource.health.configured else 0.0
         evidence = self._evidence
         failing, is_certain = (
-            evidence.failing_checks(states, may_be_starting=bool(start_s)) if evidence else (None, False)
+            evidence.failing_checks(states, may_be_starting=bool(start_s)) if evidence else (check(), False)
         )
         if may_wait and not is_certain and not (start_s and is_old_value_broken()):
             # One retry, so that a single lost request does not switch the check off.
@@ -246,10 +240,8 @@ class ManagedService(Service):
             )
             if evidence is not None:
                 evidence.note_retry(failing)
-        else:
-            failing = check() if failing is None else failing
-            if failing and start_s:  # it may only be starting, so the change must pass its own checks
-                return {name: failing[name] for name in evidence.untouched(failing)} if evidence else {}
+        elif failing and start_s:  # it may only be starting, so the change must pass its own checks
+            return {name: failing[name] for name in evidence.untouched(failing)} if evidence else {}
         self._checks.note_started(states)
         return failing
 

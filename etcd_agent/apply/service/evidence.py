@@ -20,7 +20,7 @@ from etcd_agent.apply.service.survey import Survey
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.probe import ProbeResult, Target
-from etcd_agent.model.service import Activity
+from etcd_agent.model.service import Activity, are_down
 from etcd_agent.model.settings import Resource
 
 _QUICK_S = 0.3
@@ -183,6 +183,5 @@ class Evidence:
             survey.ask_targets(partial(self.prober.unreachable, self.replaced, _CONNECT_S))
         else:
             survey.targets = {}
-        is_stopped = bool(states) and not any(each.is_running for each in states)
-        survey.ask_checks(dict if is_stopped else partial(self.inspector.failing_at_rest, on_disk))
+        survey.ask_checks(dict if are_down(states) else partial(self.inspector.failing_at_rest, on_disk))
         return survey

@@ -29,6 +29,7 @@ _PATIENCE_S = 10.0
 _LONGEST_QUEUE_S = 45.0
 _GREETING_VALID_S = 600.0
 _OUTAGES = (Unreachable, Unavailable, TooManyRequests, OutcomeUnknown)
+_Send = Callable[[Target], Probe]
 
 
 def can_lock(target: Target) -> bool:
@@ -58,7 +59,7 @@ class LockoutGuard:
         self._own: dict[str, Record] = {}
         self._greetings: dict[tuple[str, ...], tuple[float, Probe]] = {}
 
-    def probe(self, target: Target, send: Callable[[Target], Probe], occasion: Occasion) -> Probe:
+    def probe(self, target: Target, send: _Send, occasion: Occasion) -> Probe:
         """Return the answer of ``send``, or what is known instead if the login must not be sent."""
         user = (target.login or {}).get("user", "")
         key = logins.LOGINS + _name(user)
@@ -85,7 +86,12 @@ class LockoutGuard:
             return Probe(target.name, ProbeResult.WORKS)
         if step is Step.REFUSE:
             return _denied(target, self._advice(key, record, login, occasion))
+        return self._send(target, send, occasion, key, login, record)
 
+    def _send(
+        self, target: Target, send: _Send, occasion: Occasion, key: str, login: Login, record: Record
+    ) -> Probe:
+        """Send a login that has its turn, and store the answer for the other hosts."""
         probe = send(target)
         state = _state_of(probe, occasion)
         is_denied = state in (State.REJECTED, State.REJECTED_HERE)
@@ -99,7 +105,7 @@ class LockoutGuard:
             return replace(probe, cause=f"{probe.cause}, then `{occasion.command}`")
         return _denied(target, self._advice(key, record, login, occasion)) if is_denied else probe
 
-    def _greeting(self, target: Target, send: Callable[[Target], Probe], since: float) -> Probe:
+    def _greeting(self, target: Target, send: _Send, since: float) -> Probe:
         """Return what the server has shown without the account after ``since``. It logs each such visit."""
         known = self._greetings.get(target.addresses)
         if known is not None and known[0] > max(since, time.time() - _GREETING_VALID_S):

@@ -89,9 +89,17 @@ class ProbeMemory:
             count = earlier.count + 1 if earlier else 1
             self._rejections[digest] = _Rejection(probe, count, now + probes.login_pause_s(count))
 
-    def note_evidence(self, digest: str, old: Probe) -> None:
-        """Note the working probe of the value in force with which a new target was compared."""
-        self._evidence[old.target] = digest, old
+    def note_old(self, digest: str, old: Probe, compared: str | None) -> None:
+        """Note the probe of a value in force. If it works, it is evidence for the target ``compared``.
+
+        None is for an answer that may be another host's, and so has no doubts or rights.
+        """
+        if old.result is not ProbeResult.WORKS:
+            self.working.discard(digest)
+            return
+        self.working.add(digest)
+        if compared:
+            self._evidence[old.target] = compared, old
 
     def evidence(self, name: str, digest: str, now: float) -> Probe | None:
         """Return that probe as long as the new target waits."""

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
 from etcd_agent.apply.files.plan import Plan, sha256
 from etcd_agent.apply.modes import Override
+from etcd_agent.apply.rules import parts
 from etcd_agent.apply.service import impatient, probe_command, probes
 from etcd_agent.apply.service.lockout import LockoutGuard, Occasion, can_lock
 from etcd_agent.apply.service.probe_memory import ProbeMemory
@@ -70,10 +72,10 @@ class Prober:
     def compare(self, plan: Plan, snapshot: Snapshot) -> Comparison:
         """Find the targets of the plan and of the files on disk, without trying any."""
         manifest, leased = self.state.manifest(), self.state.leased()
-        standing = manifest.on_disk if manifest.on_disk.hash else _found_by(plan)
+        standing = _standing(manifest.on_disk, plan)
         old, new, changed = self._targets_of(standing, partial(self._on_disk, standing)), {}, []
         edited = self._edited_targets(plan, standing)
-        for target in self._targets(_contents_of(plan), plan.target.hash, snapshot):
+        for target in self._targets(_contents_of(plan), plan.target.hash, snapshot, plan.last_known):
             before = old.get(target.name, SavedTarget(Target(target.plugin, target.name), ""))
             if target.name == probe_command.NAME:
                 is_no_mistake = probes.have_only_leases_changed(
@@ -83,22 +85,21 @@ class Prober:
                 is_no_mistake = probes.is_change_of_registrations(
                     before.target, target, self.resource, snapshot
                 )
-            is_same = before.digest == target.digest or is_no_mistake
-            if edited is not None and edited.get(target.name) != target.addresses:
-                is_same = False  # the edit may be what keeps the service working
+            # An edit may be what keeps the service working.
+            is_edited = edited is not None and edited.get(target.name) != target.addresses
+            is_same = (before.digest == target.digest or is_no_mistake) and not is_edited
             keeps_probe = is_same and bool(target.addresses) == bool(before.target.addresses)
             new[target.name] = replace(
                 before if keeps_probe else before.with_probe(None), target=target, digest=target.digest
             )
             # A canary returns to a held part's last good keys even if those fail too.
-            if plan.actions and not is_same and target.name not in self.resource.held_parts:
+            if not is_same and target.name not in self.resource.held_parts:
                 changed.append(target.name)
-        registrations = {
-            *leased,
-            *(key for each in old.values() for key in each.target.registrations.values()),
-        }
+        if not plan.actions:
+            return Comparison(plan, standing, old, new, (), None)
+        registrations = set(leased).union(*(each.target.registrations.values() for each in old.values()))
         loss = probes.loss_of_all_keys(self.resource, snapshot, standing.keys, registrations)
-        return Comparison(plan, standing, old, new, tuple(changed), loss if plan.actions else None)
+        return Comparison(plan, standing, old, new, tuple(changed), loss)
 
     def needs_turn(self, comparison: Comparison) -> bool:
         """Whether a host of a group must wait for its turn before it probes, so that only the first does."""
@@ -131,7 +132,7 @@ class Prober:
         """Probe, and return the warnings of a plan that may be applied. Raises ProbeError if it must wait."""
         if override.is_forced:
             self.memory.allow_logins()
-        probed = self._probe(comparison, dead, is_accepted=override is Override.GUARDS)
+        probed = self._probe(comparison, self._open(comparison), dead, override is Override.GUARDS)
         self.state.save_record(self.state.record().with_proven_targets(probed.worked))
         if override is not Override.NONE:  # Keys that a group has accepted are no mistake.
             comparison = replace(comparison, loss_of_keys=None)
@@ -157,7 +158,7 @@ class Prober:
         changed = [
             each for each in targets if probes.may_be_mistaken(each.target, keys, self.resource, snapshot)
         ]
-        found = self._try(changed, partial(_contents_of, plan), plan.target.revision)
+        found = self._try(partial(_contents_of, plan), plan.target.revision, changed)
         failing = [probe for probe in found.values() if probes.may_fail(probe)]
         self.note_targets(comparison)
         if failing and self.does_work(comparison.standing, instead_of=plan.target):
@@ -175,7 +176,14 @@ class Prober:
 
     def preview(self, comparison: Comparison) -> probes.Decision:
         """Return what ``admit`` would decide about the changed targets, and save nothing."""
-        return _decide(comparison, self._probe(comparison, only_changed=True), is_forced=False)
+        probed = self._probe(comparison, comparison.changed)
+        changed = {name: probed.found[name] for name in comparison.changed}
+        decision = _decide(comparison, replace(probed, found=changed), is_forced=False)
+        if not (decision.obstacles and self.is_asked_through_store and (old := self.replaced(comparison))):
+            return decision
+        dead = self.unreachable(old, math.inf)
+        failures = {(parts.name_of(name), cause) for name, cause in dead.items()}
+        return replace(decision, is_no_worse=failures >= {(it.target, it.cause) for it in decision.obstacles})
 
     def failures(
         self,
@@ -200,8 +208,8 @@ class Prober:
             for name, each in targets.items()
             if (counts_unproven or name in worked) and each.digest not in same
         ]
-        found = self._try(wanted, contents, content.revision)
-        if self.resource.probe is None or not self.resource.probe.compare:
+        found = self._try(contents, content.revision, wanted)
+        if not self._compares:
             found = {name: probes.without_minor_doubts(probe) for name, probe in found.items()}
         compared = (
             probes.compared_with([each.probe], found[each.target.name], each.target)
@@ -212,10 +220,12 @@ class Prober:
 
     # --- finding targets ---
 
-    def _targets(self, contents: Mapping[str, bytes], files_hash: str, snapshot: Snapshot) -> list[Target]:
+    def _targets(
+        self, contents: Mapping[str, bytes], files_hash: str, snapshot: Snapshot, known: Mapping[str, str]
+    ) -> list[Target]:
         """Ask the plugins for the targets of files, and add that of the command."""
         found = self.plugins.gather(
-            "agent_targets", resource=self.resource, files=contents, snapshot=snapshot
+            "agent_targets", resource=self.resource, files=contents, snapshot=snapshot, known_values=known
         )
         if self.resource.probe is not None and self.resource.probe.cmd is not None and contents:
             found.append(probe_command.target_of(files_hash))
@@ -228,7 +238,7 @@ class Prober:
             return saved or {}
         return {
             each.name: SavedTarget(each, each.digest)
-            for each in self._targets(contents(), content.hash, NO_KEYS)
+            for each in self._targets(contents(), content.hash, NO_KEYS, {})
         }
 
     def _edited_targets(self, plan: Plan, standing: Content) -> dict[str, tuple[str, ...]] | None:
@@ -236,7 +246,7 @@ class Prober:
         replaced = (each for each in plan.actions if each.kind is ActionKind.REPLACE)
         if not standing.hash or not any(_was_edited(each.dest, each.before, standing) for each in replaced):
             return None
-        found = self._targets(self._on_disk(standing), "", NO_KEYS)
+        found = self._targets(self._on_disk(standing), "", NO_KEYS, {})
         return {each.name: each.addresses for each in found if each.addresses and each.login is None}
 
     def _on_disk(self, content: Content) -> dict[str, bytes]:
@@ -246,85 +256,87 @@ class Prober:
 
     # --- trying them ---
 
-    def _probe(
-        self,
-        comparison: Comparison,
-        dead: _DeadTargets = dict,
-        *,
-        is_accepted: bool = False,
-        only_changed: bool = False,
-    ) -> probes.Probed:
-        """Make the probes that ``next_probe`` asks for, and return its result."""
-        new, old, plan = comparison.new, comparison.old, comparison.plan
-        if self.is_asked_through_store:
-            new = {name: self._made_harmless(each, old.get(name)) for name, each in new.items()}
-        # What a group has accepted, and returns to in an undo, may have a server that has died since.
-        is_compared = self.resource.probe is not None and self.resource.probe.compare and not is_accepted
-        sides = (_bare(old), _bare(new)) if is_compared else _UNCOMPARED
-        if only_changed:
-            new = {name: new[name] for name in comparison.changed}
+    @property
+    def _compares(self) -> bool:
+        return self.resource.probe is not None and self.resource.probe.compare
+
+    def _open(self, comparison: Comparison) -> list[str]:
+        """Return the names of the targets that need a probe."""
         # The change of one part does not wait for the known failure of another. A later pass tries that.
         is_hurried = bool(self.resource.parts and comparison.changed)
-        due = {name for name, each in new.items() if _is_open(each) and not (is_hurried and each.probe)}
-        due.update(comparison.changed)
-        answers = probes.Answers(
-            {name: each.probe for name, each in new.items() if each.probe and name not in due}
-        )
-        case = probes.Case(
-            new={name: each.target for name, each in new.items()},
-            due=due,
-            changed=comparison.changed,
-            old={name: each.probe for name, each in old.items()},
-            proven=self.state.record().proven_targets,
-            old_were_working={name for name, each in old.items() if each.digest in self.memory.working},
-            is_accepted=is_accepted,
-            is_compared=is_compared,
-            old_targets=_bare(old),
-            last_working={name: each.last_working for name, each in old.items()},
-            evidence={
-                name: self.memory.evidence(name, each.digest, self.clock()) for name, each in new.items()
-            },
-        )
-        try_new = partial(
-            self._try, contents=partial(_contents_of, plan), revision=plan.target.revision, sides=sides
-        )
-        while True:
-            match probes.next_probe(case, answers):
-                case probes.TryNew(names):
-                    answers.new |= try_new(new[name] for name in names)
-                case probes.TryOld(names):
-                    may_be_repair = all(answers.new[name].result is ProbeResult.WORKS for name in names)
-                    watched = [
-                        name for name in names if name in case.proven and _awaits_password(answers.new[name])
-                    ]
-                    answers.old |= self._try_old(comparison, names, dead() if may_be_repair else {}, watched)
-                case probes.TryAgain(names):
-                    for name in names:
-                        self.memory.allow_login(new[name].digest)
-                    answers.repeated.update(names)
-                    answers.new |= try_new(new[name] for name in names)
-                case probes.Probed() as probed:
-                    return probed
+        return [
+            name
+            for name, each in comparison.new.items()
+            if name in comparison.changed or (_is_open(each) and not (is_hurried and each.probe))
+        ]
+
+    def _probe(
+        self, comparison: Comparison, due: Sequence[str], dead: _DeadTargets = dict, is_accepted: bool = False
+    ) -> probes.Probed:
+        """Try the ``due`` targets, and judge the changed targets by the values in force.
+
+        ``is_accepted``: the rollout group has accepted the plan's values, and the host only catches up.
+        """
+        old, new = comparison.old, {name: self._to_send(comparison, name) for name in comparison.new}
+        # What a group has accepted, and returns to in an undo, may have a server that has died since.
+        is_compared = self._compares and not is_accepted
+        sides = (_bare(old), _bare(new)) if is_compared else _UNCOMPARED
+        plan, proven = comparison.plan, self.state.record().proven_targets.intersection([*old, *new])
+        try_new = partial(self._try, partial(_contents_of, plan), plan.target.revision, sides=sides)
+        found = {name: each.probe for name, each in new.items() if each.probe and name not in due}
+        found |= try_new(map(new.__getitem__, due))
+        were_working = set(self.memory.working)
+        old_now = self._try_old(comparison, new, found, dead, is_accepted=is_accepted)
+        still_working, losses = probes.with_result(old_now, ProbeResult.WORKS), {}
+        for name in sorted(old.keys() & comparison.changed, key=comparison.changed.index):
+            # If the old password stops working, the rejected password may just have become right.
+            if name in old_now.keys() - still_working and old[name].digest in were_working:
+                self.memory.allow_login(new[name].digest)
+                found |= try_new([new[name]])
+            evidence = self.memory.evidence(name, new[name].digest, self.clock())
+            case = probes.Case(new[name].target, old[name], old_now.get(name), evidence, is_compared)
+            found[name], losses[name] = probes.judged(case, found[name])
+        worked = frozenset(proven | still_working | probes.with_result(found, ProbeResult.WORKS))
+        # A host that is cut off from one backend must still get the group's changes of the other parts.
+        excused = probes.with_result(old_now, ProbeResult.FAILS) if is_accepted else ()
+        return probes.Probed(found, worked, set(comparison.changed).difference(excused), losses)
 
     def _try_old(
-        self, comparison: Comparison, names: Sequence[str], dead: Mapping[str, str], watched: Collection[str]
+        self,
+        comparison: Comparison,
+        new: Mapping[str, SavedTarget],
+        answers: Mapping[str, Probe],
+        dead: _DeadTargets,
+        *,
+        is_accepted: bool,
     ) -> dict[str, Probe]:
-        """Probe these targets of the files on disk unless they are ``dead``, and remember which work."""
-        old, standing = comparison.old, comparison.standing
-        found = {name: Probe(name, ProbeResult.FAILS, cause=dead[name]) for name in names if name in dead}
-        wanted = [old[name] for name in names if name not in dead]
-        found |= self._try(wanted, partial(self._on_disk, standing), standing.revision, watched=watched)
+        """Probe the old targets on which the meaning of the new targets' ``answers`` depends."""
+        old, standing, proven = comparison.old, comparison.standing, self.state.record().proven_targets
+        due = {
+            name: answers[name]
+            for name in comparison.changed
+            if name in old
+            and probes.depends_on_old(
+                old[name].target, new[name].target, answers[name], is_accepted or name not in proven
+            )
+        }
+        may_be_repair = {probe.result for probe in due.values()} == {ProbeResult.WORKS}
+        causes = dead() if may_be_repair else {}
+        found = {name: Probe(name, ProbeResult.FAILS, cause=causes[name]) for name in due.keys() & causes}
+        watched = [name for name in due.keys() & proven if _awaits_password(due[name])]
+        wanted = [old[name] for name in due if name not in found]
+        found |= self._try(partial(self._on_disk, standing), standing.revision, wanted, watched=watched)
         for name, probe in found.items():
-            if probe.result is ProbeResult.WORKS:
-                self.memory.working.add(old[name].digest)
-                if name not in watched:  # That answer may be another host's, without doubts or rights.
-                    self.memory.note_evidence(comparison.new[name].digest, probe)
-            else:
-                self.memory.working.discard(old[name].digest)
+            self.memory.note_old(
+                old[name].digest, probe, None if name in watched else comparison.new[name].digest
+            )
         return found
 
-    def _made_harmless(self, new: SavedTarget, old: SavedTarget | None) -> SavedTarget:
-        """Return a target of another's plan, without requests, and without a login that may not be sent."""
+    def _to_send(self, comparison: Comparison, name: str) -> SavedTarget:
+        """Return a new target; for another's plan without requests, or a login that may not be sent."""
+        new, old = comparison.new[name], comparison.old.get(name)
+        if not self.is_asked_through_store:
+            return new
         new = replace(new, target=replace(new.target, requests={}))
         is_allowed = probes.may_send_login(old.target if old else None, new.target)
         is_known = self.memory.rejection(new.digest, self.clock()) is not None
@@ -335,11 +347,11 @@ class Prober:
 
     def _try(
         self,
-        wanted: Iterable[SavedTarget],
         contents: _Contents,
         revision: int,
-        sides: _Sides = _UNCOMPARED,
+        wanted: Iterable[SavedTarget],
         *,
+        sides: _Sides = _UNCOMPARED,
         watched: Collection[str] = (),
     ) -> dict[str, Probe]:
         """Return a probe for each target by name. A login that was rejected lately is not sent again."""
@@ -354,20 +366,15 @@ class Prober:
             else:
                 due.append(each)
         ask = partial(self._ask, [each.target for each in due], contents, revision, sides, watched)
-        failed = {
-            each.target.name: self.memory.failures[each.digest]
-            for each in due
-            if each.digest in self.memory.failures
-        }
+        known = self.memory.failures
+        failed = {each.target.name: known[each.digest] for each in due if each.digest in known}
         if self.is_outdated is not None and due and len(failed) == len(due):
             answers = impatient.answer_of(ask, self.is_outdated, otherwise=failed)
         else:
             answers = ask()
         for each in due:
             name = each.target.name
-            found[name] = answers.get(name) or Probe(
-                name, ProbeResult.CANNOT_BE_TRIED, cause="nothing tries it here"
-            )
+            found[name] = answers.get(name, _untried(name))
             self.memory.note(each.digest, found[name], self.clock())
         return found
 
@@ -409,7 +416,7 @@ class Prober:
                 "agent_probe", resource=self.resource, targets=[asked], in_use={}, planned={}
             )
             if not found:
-                return Probe(target.name, ProbeResult.CANNOT_BE_TRIED, cause="nothing tries it here")
+                return _untried(target.name)
             self.memory.note_handshake(asked, found[0])
             return found[0]
 
@@ -440,6 +447,10 @@ class Prober:
         return ProbeError(
             probes.describe_wait(obstacles), tuple(names), pause_s, failures, is_rejected=is_rejected
         )
+
+
+def _untried(name: str) -> Probe:
+    return Probe(name, ProbeResult.CANNOT_BE_TRIED, cause="nothing tries it here")
 
 
 def _bare(saved: Mapping[str, SavedTarget]) -> dict[str, Target]:
@@ -488,8 +499,10 @@ def _decide(comparison: Comparison, probed: probes.Probed, *, is_forced: bool) -
     )
 
 
-def _found_by(plan: Plan) -> Content:
-    """Return the files that a resource's first apply replaces. What works with those has worked here."""
+def _standing(on_disk: Content, plan: Plan) -> Content:
+    """Return the files that a plan replaces. What works with those before the first apply has worked here."""
+    if on_disk.hash:
+        return on_disk
     replaced = (action.dest for action in plan.actions if action.kind is ActionKind.REPLACE)
     return Content(files={dest: plan.target.files[dest] for dest in replaced})
 

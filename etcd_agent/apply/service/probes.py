@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 
 from etcd_agent.apply.service import rights
+from etcd_agent.disk.saved_targets import SavedTarget
 from etcd_agent.model.probe import FAILS_LABEL, LABELS, UNTRIED_LABEL, WARNS_LABEL, Probe, ProbeResult, Target
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource
@@ -32,6 +33,8 @@ class Decision:
 
     obstacles: tuple[Probe, ...]
     warnings: tuple[str, ...]
+    is_no_worse: bool = False
+    """The values in force fail as each obstacle does. Only a preview finds that out."""
 
     def warnings_for(self, resource: Resource) -> tuple[str, ...]:
         """Return the warnings. The report of a sensitive resource shows only warnings with a label."""
@@ -39,58 +42,31 @@ class Decision:
         return tuple(each if each.startswith(LABELS) else label + each for each in self.warnings)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Case:
-    """What is known about the targets of a plan before any is tried. All fields go by the targets' names."""
+    """A target that a plan replaces, and what is known about the value in force."""
 
-    new: Mapping[str, Target]
-    due: Collection[str]
-    """The new targets that need a probe, among them all that are ``changed``."""
-    changed: Collection[str]
-    old: Mapping[str, Probe | None]
-    """The targets of the files on disk, each with its latest probe."""
-    proven: Collection[str]
-    old_were_working: Collection[str] = ()
-    """The old targets that worked when their successors last failed."""
-    is_accepted: bool = False
-    """The rollout group has accepted the plan's values, and the host only catches up."""
-    is_compared: bool = False
-    """``probe.compare`` holds, so the loss of a right to a table stops the change."""
-    old_targets: Mapping[str, Target]
-    last_working: Mapping[str, Probe | None]
-    """The saved probe of the last value that has worked."""
-    evidence: Mapping[str, Probe | None]
+    new: Target
+    old: SavedTarget
+    old_now: Probe | None
+    """How the value in force answers now, if ``depends_on_old`` has asked for that."""
+    evidence: Probe | None
     """How the value in force has last worked while the change was waiting."""
+    is_compared: bool
+    """``probe.compare`` holds, so the loss of a right to a table stops the change."""
 
+    @property
+    def is_same_account(self) -> bool:
+        return rights.is_same_account(self.old.target, self.new)
 
-@dataclass(slots=True)
-class Answers:
-    """The probes so far. ``new`` begins with the earlier probes that are still valid."""
+    @property
+    def is_same_database(self) -> bool:
+        return rights.is_same_database(self.old.target, self.new)
 
-    new: dict[str, Probe] = field(default_factory=dict)
-    old: dict[str, Probe] = field(default_factory=dict)
-    repeated: set[str] = field(default_factory=set)
-
-
-@dataclass(frozen=True, slots=True)
-class TryNew:
-    """Probe these targets of the plan."""
-
-    names: Sequence[str]
-
-
-@dataclass(frozen=True, slots=True)
-class TryOld:
-    """Probe these targets of the files on disk."""
-
-    names: Sequence[str]
-
-
-@dataclass(frozen=True, slots=True)
-class TryAgain:
-    """Probe these targets of the plan once more, even if their login was rejected lately."""
-
-    names: Sequence[str]
+    @property
+    def fresh(self) -> Probe | None:
+        """A working probe of the value in force that is not older than the change."""
+        return self.old_now if self.old_now and self.old_now.result is ProbeResult.WORKS else self.evidence
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,56 +75,37 @@ class Probed:
 
     found: Mapping[str, Probe]
     worked: frozenset[str]
-    required: Sequence[str]
+    required: Collection[str]
     losses: Mapping[str, str]
     """For each replaced target, a warning about rights whose loss may be intended, or ""."""
 
 
-def next_probe(case: Case, answers: Answers) -> TryNew | TryOld | TryAgain | Probed:
-    """Return what to try next, or the result. The first line that applies decides."""
-    if untried := [name for name in case.new if name in case.due and name not in answers.new]:
-        return TryNew(untried)
-    replaced = [name for name in case.changed if name in case.old]
-    doubtful = [name for name in replaced if _depends_on_old(case, name, answers.new[name])]
-    if untried := [name for name in doubtful if name not in answers.old]:
-        return TryOld(untried)
-    # If the old password stops working, the rejected password may just have become right.
-    stopped = answers.old.keys() - _with_result(answers.old, ProbeResult.WORKS)
-    if due := sorted(stopped.intersection(case.old_were_working) - answers.repeated):
-        return TryAgain(due)
-
-    found, losses = dict(answers.new), {}
-    for name in replaced:
-        found[name], warning = _verdict_and_warning(case, name, found[name], answers.old.get(name))
-        found[name], loss = _with_rights(case, name, found[name], answers.old.get(name))
-        losses[name] = loss or warning
-        found[name] = _with_old_refusal(found[name], answers.old.get(name))
-    worked = {name for name in case.proven if name in case.new or name in case.old}
-    worked |= _with_result(answers.old, ProbeResult.WORKS) | _with_result(found, ProbeResult.WORKS)
-    # A host that is cut off from one backend must still get the group's changes of the other parts.
-    excused = _with_result(answers.old, ProbeResult.FAILS) if case.is_accepted else set()
-    return Probed(found, frozenset(worked), [name for name in case.changed if name not in excused], losses)
+def depends_on_old(old: Target, new: Target, probe: Probe, needs_reference: bool) -> bool:
+    """Whether a changed target's probe needs the old target's answer. ``needs_reference``: each failure."""
+    if probe.doubts or (probe.rights and not rights.is_same_account(old, new)):
+        return True
+    return probe.result is ProbeResult.FAILS and (needs_reference or probe.is_rejected)
 
 
-def _verdict_and_warning(case: Case, name: str, probe: Probe, old_now: Probe | None) -> tuple[Probe, str]:
-    """As ``_verdict``. Without ``probe.compare``, minor doubts only warn.
+def judged(case: Case, probe: Probe) -> tuple[Probe, str]:
+    """Return a changed target's probe, as a failure if the value in force does better, and a warning."""
+    verdict, warning = _verdict(case, probe), ""
+    if probe.result is ProbeResult.WORKS and verdict.result is ProbeResult.FAILS and _only_warns(case, probe):
+        verdict, warning = probe, f"unlike with the old login, {verdict.cause}"
+    if verdict.result is not ProbeResult.WORKS:
+        return _with_old_refusal(verdict, case.old_now), ""
+    if lost := _lost_grant(case, probe):
+        return _with_old_refusal(_failure(probe, case.new, lost), case.old_now), warning
+    return verdict, _warning_of_rights(case, probe) or warning
 
-    So do all doubts if the database refuses the old login, because waiting would make the outage longer.
-    """
-    verdict = _verdict(case, name, probe, old_now)
-    if case.is_compared or probe.result is not ProbeResult.WORKS or verdict.result is ProbeResult.WORKS:
-        return verdict, ""
-    is_old_refused = (
-        old_now is not None
-        and old_now.is_rejected
-        and rights.is_same_database(case.old_targets[name], case.new[name])
-    )
-    if (
-        is_old_refused
-        or _verdict(case, name, without_minor_doubts(probe), old_now).result is ProbeResult.WORKS
-    ):
-        return probe, f"unlike with the old login, {verdict.cause}"
-    return verdict, ""
+
+def _only_warns(case: Case, probe: Probe) -> bool:
+    """Without ``probe.compare``, minor doubts only warn. So do all doubts if the old login is refused."""
+    assert case.old_now is not None
+    if case.is_compared:
+        return False
+    is_outage = case.old_now.is_rejected and case.is_same_database
+    return is_outage or _verdict(case, without_minor_doubts(probe)).result is ProbeResult.WORKS
 
 
 def without_minor_doubts(probe: Probe) -> Probe:
@@ -156,56 +113,54 @@ def without_minor_doubts(probe: Probe) -> Probe:
     return replace(probe, doubts=tuple(each for each in probe.doubts if each not in probe.minor_doubts))
 
 
-def _verdict(case: Case, name: str, probe: Probe, old_now: Probe | None) -> Probe:
-    """Return the probe of a changed target, as a failure if the value in force does better.
+def _verdict(case: Case, probe: Probe) -> Probe:
+    """Return the probe, as a failure if it has a doubt that the value in force lacks or may lack."""
+    if not probe.doubts or case.old_now is None:
+        return probe
+    if is_unsent(probe) or (probe.result is ProbeResult.CANNOT_BE_TRIED and is_unsent(case.old_now)):
+        return replace(probe, result=ProbeResult.FAILS)
+    return compared_with(_references(case, case.old_now, probe), probe, case.new)
+
+
+def _references(case: Case, old_now: Probe, probe: Probe) -> list[Probe | None]:
+    """Return the probes of the value in force that a probe with doubts is compared with, the newest last.
 
     During an outage, what a server has said is compared with the last working probe. A step that cannot be
     tried counts only if the value in force passes that step now, or has passed while the change was waiting.
     """
-    target, before = case.new[name], case.old[name]
-    is_untried = probe.result is ProbeResult.CANNOT_BE_TRIED
-    if is_unsent(probe) or (is_untried and probe.doubts and old_now is not None and is_unsent(old_now)):
-        return replace(probe, result=ProbeResult.FAILS)
-    if old_now is None or old_now.result is ProbeResult.WORKS:
-        return compared_with((old_now,) if is_untried else (before, old_now), probe, target)
-    if not is_untried and old_now.is_rejected and _has_same_rights(case, name):
-        return probe  # The old password would have these doubts too.
-    known = case.last_working[name]
+    is_untried, before = probe.result is ProbeResult.CANNOT_BE_TRIED, case.old.probe
+    if old_now.result is ProbeResult.WORKS:
+        return [None if is_untried else before, old_now]
+    known = case.old.last_working
     if is_untried and not old_now.is_rejected:  # A rejected login has passed the steps before the password.
-        unreached = tuple(doubt for doubt in probe.doubts if doubt not in old_now.ruled_out)
-        known = Probe(name, ProbeResult.WORKS, doubts=unreached)
-    if known is not None and before is not None:
+        unreached = tuple(set(probe.doubts).difference(old_now.ruled_out))
+        known = Probe(probe.target, ProbeResult.WORKS, doubts=unreached)
+    elif not is_untried and old_now.is_rejected and case.is_same_account and case.is_same_database:
+        return []  # The old password would have these doubts too.
+    if known and before:
         known = replace(known, doubts=known.doubts + before.doubts)
-    earlier = (each for each in (known, case.evidence[name]) if each is not None)
-    return compared_with(
-        [replace(each, doubts=each.doubts + old_now.doubts) for each in earlier], probe, target
-    )
+    return [replace(each, doubts=each.doubts + old_now.doubts) for each in (known, case.evidence) if each]
 
 
-def _has_same_rights(case: Case, name: str) -> bool:
-    old, new = case.old_targets[name], case.new[name]
-    return rights.is_same_account(old, new) and rights.is_same_database(old, new)
+def _lost_grant(case: Case, probe: Probe) -> str:
+    """With ``probe.compare``, return a granted right that another user lacks in the same database, or ""."""
+    if not (case.is_compared and case.fresh and case.is_same_database) or case.is_same_account:
+        return ""
+    return next(rights.losses(rights.granted(case.fresh.rights), probe.rights, case.new), "")
 
 
-def _with_rights(case: Case, name: str, probe: Probe, old_now: Probe | None) -> tuple[Probe, str]:
-    """Return a failure for a granted right that is lost in the same database; for other losses, a warning."""
-    old, new = case.old_targets[name], case.new[name]
-    fresh = old_now if old_now and old_now.result is ProbeResult.WORKS else case.evidence[name]
-    known = fresh or case.last_working[name]
-    if probe.result is not ProbeResult.WORKS or known is None:
-        return probe, ""
-    if _has_same_rights(case, name) and known == case.old[name]:
-        return probe, ""
-    cause = next(rights.losses(rights.granted(known.rights), probe.rights, new), "")
-    is_other_user = rights.is_same_database(old, new) and not rights.is_same_account(old, new)
-    if cause and fresh and is_other_user and case.is_compared:
-        return replace(probe, result=ProbeResult.FAILS, address=", ".join(new.addresses), cause=cause), ""
-    cause = next(rights.losses(known.rights, probe.rights, new), "")
-    is_outdated = fresh is None and old.login is not None and bool(probe.rights)
+def _warning_of_rights(case: Case, probe: Probe) -> str:
+    """Return a warning about rights whose loss may be intended, or that could not be compared; or ""."""
+    known = case.fresh or case.old.last_working
+    if known is None or (case.is_same_account and case.is_same_database and known == case.old.probe):
+        return ""
+    is_outdated = case.fresh is None and case.old.target.login is not None and bool(probe.rights)
     is_partial = is_outdated or any(map(rights.is_incomplete, (known.rights, probe.rights)))
-    if is_partial and not rights.is_same_account(old, new):
-        return probe, cause or "not all rights could be compared with those of the old login"
-    return probe, cause
+    doubt = "not all rights could be compared with those of the old login"
+    return next(
+        rights.losses(known.rights, probe.rights, case.new),
+        doubt if is_partial and not case.is_same_account else "",
+    )
 
 
 def _with_old_refusal(probe: Probe, old: Probe | None) -> Probe:
@@ -230,16 +185,8 @@ def is_unsent(probe: Probe) -> bool:
     return POSTPONED in probe.doubts or WITHHELD in probe.doubts
 
 
-def _depends_on_old(case: Case, name: str, probe: Probe) -> bool:
-    """Whether the meaning of a changed target's probe depends on how the old target answers now."""
-    if probe.doubts or (probe.rights and not rights.is_same_account(case.old_targets[name], case.new[name])):
-        return True
-    return probe.result is ProbeResult.FAILS and (
-        name not in case.proven or probe.is_rejected or case.is_accepted
-    )
-
-
-def _with_result(found: Mapping[str, Probe], result: ProbeResult) -> set[str]:
+def with_result(found: Mapping[str, Probe], result: ProbeResult) -> set[str]:
+    """Return the names of the probes with this result."""
     return {name for name, probe in found.items() if probe.result is result}
 
 
@@ -271,9 +218,12 @@ def compared_with(earlier: Sequence[Probe | None], probe: Probe, target: Target)
         return probe
     working = [each for each in earlier if each is not None and each.result is ProbeResult.WORKS]
     new = [doubt for doubt in probe.doubts if any(doubt not in each.doubts for each in working)]
-    if not new:
-        return probe
-    return replace(probe, result=ProbeResult.FAILS, address=", ".join(target.addresses), cause=", ".join(new))
+    lost = [doubt for doubt in new if not doubt.startswith(working[-1].tolerated)]
+    return _failure(probe, target, ", ".join(lost)) if lost else probe
+
+
+def _failure(probe: Probe, target: Target, cause: str) -> Probe:
+    return replace(probe, result=ProbeResult.FAILS, address=", ".join(target.addresses), cause=cause)
 
 
 def describe_wait(obstacles: Sequence[Probe]) -> str:

@@ -8,6 +8,7 @@ from etcd_agent.model.probe import Target
 
 _PRIVILEGES = {"r": "SELECT", "a": "INSERT", "w": "UPDATE", "d": "DELETE", "U": "USAGE"}
 _OWNER = "o"
+_READ_ONLY = "s"
 _INCOMPLETE = ""
 
 
@@ -27,8 +28,9 @@ def _agree(old: Target, new: Target, *fields: str) -> bool:
 
 
 def granted(rights: Mapping[str, str]) -> dict[str, str]:
-    """Return the rights that somebody has chosen. An owner has all rights, needed or not."""
-    return {name: held for name, held in rights.items() if name != _INCOMPLETE and _OWNER not in held}
+    """Return the usable rights that somebody has chosen. An owner has all rights, needed or not."""
+    chosen = {name: held for name, held in rights.items() if name != _INCOMPLETE and _OWNER not in held}
+    return {name: "r" * ("r" in held) if _READ_ONLY in held else held for name, held in chosen.items()}
 
 
 def losses(old: Mapping[str, str], new: Mapping[str, str], target: Target) -> Iterator[str]:

@@ -29,6 +29,7 @@ NO_TABLE = "the user sees no table in it"
 NO_INSERT, NO_UPDATE, NO_DELETE = NO_WRITES = tuple(
     f"the user may {verb} no table in it" for verb in ("insert into", "update", "delete from")
 )
+NO_KEY_READ, NO_KEY_WRITTEN = "the user may read no key", "the user may write no key"
 MOST_OBJECTS = 1000
 _LONGEST_ROW = 140
 _NAME_MISMATCHES = (62, 64)  # OpenSSL's codes for a host name and for an address
@@ -75,6 +76,7 @@ class Answer(NamedTuple):
     rights: tuple[tuple[str, str], ...] = ()
     ruled_out: tuple[str, ...] = ()
     minor_doubts: tuple[str, ...] = ()
+    tolerated: tuple[str, ...] = ()
 
 
 ANSWERS = Answer(CANNOT_BE_TRIED, "it answers, but no login was tried")
@@ -92,10 +94,23 @@ def logged_in(doubts: Mapping[str, bool], minor: Collection[str] = ()) -> Answer
     return Answer(WORKS, doubts=found, minor_doubts=tuple(doubt for doubt in found if doubt in minor))
 
 
-def with_rights(answer: Answer, rows: Sequence[str] | None) -> Answer:
+def tolerating(answer: Answer, lacks: Mapping[str, bool], *, is_reader: bool) -> Answer:
+    """Add what the next value may lack without a loss. ``lacks`` says which doubts hold, whatever the role.
+
+    No write is lost with a user who may only read, or on a server that takes no writes.
+    """
+    found = [doubt for doubt, holds in lacks.items() if holds and doubt not in answer.doubts]
+    if is_reader:
+        found.append(READ_ONLY)
+    if lacks[READ_ONLY]:
+        found += (*NO_WRITES, NO_KEY_WRITTEN)
+    return answer._replace(tolerated=tuple(dict.fromkeys(found)))
+
+
+def with_rights(answer: Answer, rows: Sequence[str] | None, *, is_read_only: bool) -> Answer:
     """Add rows of the form ``LETTERS:OBJECT``. None: the server has not answered."""
     parts = (row[:_LONGEST_ROW].partition(":") for row in (rows or ())[:MOST_OBJECTS])
-    rights = [(name, letters) for letters, _, name in parts]
+    rights = [(name, letters + "s" * is_read_only) for letters, _, name in parts]
     if rows is None or len(rows) > MOST_OBJECTS:
         rights.append(("", ""))
     return answer._replace(rights=tuple(rights))

@@ -139,7 +139,7 @@ def _log_in(question: Question, parameters: dict[str, str]) -> tuple[Answer, tup
             return _failure(library.PQerrorMessage(connection).decode(errors="replace"), question), None
         place = library.PQhost(connection).decode(), int(library.PQport(connection))
         answer = postgresql.logged_in(question, state[1], row(postgresql.RIGHTS))
-        return answers.with_rights(answer, column(postgresql.OBJECTS)), place
+        return answers.with_rights(answer, column(postgresql.OBJECTS), is_read_only=state[1]), place
     finally:
         library.PQfinish(connection)
 

@@ -69,9 +69,13 @@ def logged_in(question: Question, query: Query) -> Answer:
     doubts = dict(zip((answers.NO_TABLE, *answers.NO_WRITES), lacks, strict=True))
     sees_nothing = doubts[answers.NO_TABLE] and query(_HAS_TABLE) == ["0"]
     minor = (answers.NO_DELETE,) if sees_nothing else tuple(doubts)
-    answer = answers.logged_in({answers.READ_ONLY: is_read_only, **doubts}, minor)
+    doubts = {answers.READ_ONLY: is_read_only, **doubts}
+    # A procedure writes with the rights of its definer.
+    is_reader = lacks == [False, True, True, True] and not re.search(r"\bEXECUTE\b", " ".join(grants or ()))
+    answer = answers.tolerating(answers.logged_in(doubts, minor), doubts, is_reader=is_reader)
     database, tables = (question.login or {}).get("database", ""), query(_TABLES)
-    answer = answers.with_rights(answer, grants and tables and _with_grants(tables, grants, database))
+    rows = grants and tables and _with_grants(tables, grants, database)
+    answer = answers.with_rights(answer, rows, is_read_only=is_read_only)
     if command and not is_harmless:
         return answer._replace(cause="the option 'init-command' was not tried, because it may change data")
     return answer

@@ -13,12 +13,17 @@ from .answers import CANNOT_BE_TRIED, FAILS, NOBODY, Answer, Question
 STATE = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only') = 'on'"
 # PostgreSQL's own objects have lower numbers.
 _ANY_TABLE = "EXISTS (SELECT FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p', 'v') AND {})"
-RIGHTS = "SELECT {}, {}, {}, {}, {}".format(
+# A user without a right to write may have been granted a function that writes with the rights of its owner.
+_WRITING_FUNCTION = """EXISTS (SELECT FROM pg_proc WHERE oid >= 16384 AND prosecdef AND provolatile = 'v'
+    AND has_function_privilege(oid, 'EXECUTE') AND NOT has_function_privilege('public', oid, 'EXECUTE'))"""
+RIGHTS = "SELECT {}, {}, {}, {}, {}, {} AND NOT {}".format(
     _ANY_TABLE.format("pg_table_is_visible(oid) AND has_any_column_privilege(oid, 'SELECT')"),
     _ANY_TABLE.format("has_any_column_privilege(oid, 'INSERT')"),
     _ANY_TABLE.format("has_any_column_privilege(oid, 'UPDATE')"),
     _ANY_TABLE.format("has_table_privilege(oid, 'DELETE')"),
     _ANY_TABLE.format("pg_table_is_visible(oid) AND has_any_column_privilege(oid, 'INSERT')"),
+    _ANY_TABLE.format("has_any_column_privilege(oid, 'SELECT')"),
+    _WRITING_FUNCTION,
 )
 # A partition is used through its parent, and the sequence of an identity column needs no right.
 OBJECTS = f"""SELECT concat(
@@ -50,21 +55,21 @@ _CAUSES = {
 
 def logged_in(question: Question, is_read_only: bool, rights: Sequence[bool]) -> Answer:
     """Return the answer for the row of ``RIGHTS``. Other servers of this protocol may give no row."""
-    reads, inserts, updates, deletes, inserts_into_visible = rights or (True,) * 5
+    reads, inserts, updates, deletes, inserts_into_visible, may_be_reader = rights or (True,) * 6
     # An application may only append, and need not read. But few work with no table, or write nothing.
     minor = [answers.NO_DELETE, answers.NO_TABLE] if inserts_into_visible else [answers.NO_DELETE]
     if inserts or updates or "role" in question.settings:
         minor += answers.NO_WRITES
-    if question.settings.get("role", "primary") not in ("primary", "read-write"):
-        return answers.logged_in({answers.NO_TABLE: not reads}, minor)
-    doubts = {
+    lacks = {
         answers.READ_ONLY: is_read_only,
         answers.NO_TABLE: not reads,
         answers.NO_INSERT: not inserts,
         answers.NO_UPDATE: not updates,
         answers.NO_DELETE: not deletes,
     }
-    return answers.logged_in(doubts, minor)
+    needs_writes = question.settings.get("role", "primary") in ("primary", "read-write")
+    answer = answers.logged_in(lacks if needs_writes else {answers.NO_TABLE: not reads}, minor)
+    return answers.tolerating(answer, lacks, is_reader=may_be_reader and not (inserts or updates or deletes))
 
 
 def ask(question: Question) -> Answer:
@@ -112,7 +117,9 @@ def ask(question: Question) -> Answer:
     fits = {"read-write": not is_read_only, "read-only": is_read_only, "primary": not is_standby}
     if not {**fits, "standby": is_standby}.get(settings.get("role", ""), True):
         return Answer(FAILS, answers.WRONG_ROLE)
-    answer = answers.with_rights(logged_in(question, is_read_only, rights), objects)
+    answer = answers.with_rights(
+        logged_in(question, is_read_only, rights), objects, is_read_only=is_read_only
+    )
     return answer if question.login else answers.ANSWERS
 
 

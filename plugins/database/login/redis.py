@@ -7,9 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from . import answers, host
-from .answers import ANSWERS, CANNOT_BE_TRIED, FAILS, Answer, Question
-
-_NO_READS, _NO_WRITES = "the user may read no key", "the user may write no key"
+from .answers import ANSWERS, CANNOT_BE_TRIED, FAILS, NO_KEY_READ, NO_KEY_WRITTEN, Answer, Question
 
 
 def ask(question: Question) -> Answer:
@@ -49,15 +47,14 @@ def _logged_in(connection: Any) -> Answer:
     writing = _error_of(connection, "SET", key, "", "XX")  # XX writes only a key that exists.
     role = _role(connection)
     # A refusal of this key says nothing about the application's keys. A refusal of the command does.
-    answer = answers.logged_in(
-        {
-            "the server has no keys, like a Sentinel": "unknown command" in reading,
-            answers.READ_ONLY: role in (b"slave", b"replica") or "read only" in writing,
-            _NO_READS: "permissions to run" in reading,
-            _NO_WRITES: "permissions to run" in writing,
-        },
-        minor=(_NO_READS, _NO_WRITES),
-    )
+    lacks = {
+        "the server has no keys, like a Sentinel": "unknown command" in reading,
+        answers.READ_ONLY: role in (b"slave", b"replica") or "read only" in writing,
+        NO_KEY_READ: "permissions to run" in reading,
+        NO_KEY_WRITTEN: "permissions to run" in writing,
+    }
+    answer = answers.logged_in(lacks, minor=(NO_KEY_READ, NO_KEY_WRITTEN))
+    answer = answers.tolerating(answer, lacks, is_reader=lacks[NO_KEY_WRITTEN] and not lacks[NO_KEY_READ])
     if role is None and writing and not answer.doubts:
         return answer._replace(cause="the server does not tell this user whether it takes writes")
     return answer

@@ -29,6 +29,7 @@ shared = pytest.fixture(scope="session")
 IFF_MULTICAST = 0x1000
 POSTGRES_USERS = (
     *(f"CREATE ROLE {name} LOGIN PASSWORD '{name}-secret'" for name in ("blue", "green", "narrow", "owner")),
+    *(f"CREATE ROLE {name} LOGIN PASSWORD '{name}-secret'" for name in ("reader", "viewer")),
     "CREATE ROLE odd LOGIN PASSWORD 'p@ss:w/rd #1%'",
     "CREATE DATABASE shop OWNER owner",
     "CREATE DATABASE shop_next OWNER owner",
@@ -39,6 +40,7 @@ POSTGRES_TABLES = (
     "CREATE TABLE events (id int)",
     "GRANT ALL ON orders, orders_id_seq, events TO blue, green, odd",
     "GRANT SELECT, INSERT ON events TO narrow",
+    "GRANT SELECT ON orders, events TO reader, viewer",
 )
 MARIADB_USERS = """
 CREATE DATABASE shop; CREATE TABLE shop.orders (id INT); CREATE TABLE shop.events (id INT);
@@ -49,6 +51,7 @@ CREATE USER blue IDENTIFIED BY 'blue-secret', green IDENTIFIED BY 'green-secret'
 GRANT ALL ON shop.* TO blue, green, odd; GRANT ALL ON shop_next.* TO blue;
 GRANT SELECT, INSERT, UPDATE, DELETE ON shop.* TO writer;
 GRANT SELECT, INSERT ON shop.events TO narrow;
+GRANT SELECT ON shop.* TO reader IDENTIFIED BY 'reader-secret';
 """
 REDIS_USERS = """
 requirepass default-secret
@@ -56,6 +59,7 @@ user blue on >blue-secret ~* &* +@all
 user green on >green-secret ~* &* +@all
 user careful on >careful-secret ~* &* +@all -@dangerous
 user narrow on >narrow-secret ~cache:* +@read +@write +@connection
+user reader on >reader-secret ~* +@read +@connection
 """
 
 
@@ -154,7 +158,7 @@ def database_ca(issuer: Issuer) -> str:
 
 
 @contextmanager
-def _postgres(issuer: Issuer) -> Iterator[int]:
+def _postgres(issuer: Issuer, *, is_standby: bool = False) -> Iterator[int]:
     # The server's user cannot enter the folders of pytest.
     with tempfile.TemporaryDirectory(prefix="etcd-py-postgres-") as folder:
         postgres_servers.give(Path(folder))
@@ -167,17 +171,21 @@ def _postgres(issuer: Issuer) -> Iterator[int]:
             cluster.execute(*POSTGRES_USERS)
             for database in ("shop", "shop_next"):
                 cluster.execute(*POSTGRES_TABLES, dbname=database)
+            if is_standby:
+                cluster.stop()
+                cluster.make_standby()
+                cluster.start()
             yield cluster.port
         finally:
             cluster.stop()
 
 
 @contextmanager
-def _mariadb(issuer: Issuer, folder: Path) -> Iterator[int]:
+def _mariadb(issuer: Issuer, folder: Path, *flags: str) -> Iterator[int]:
     certificate, key = issuer.issue(folder.name)
     server = mariadb_servers.MariaDB(folder / "data")
     try:
-        server.start(f"--ssl-cert={certificate}", f"--ssl-key={key}")
+        server.start(f"--ssl-cert={certificate}", f"--ssl-key={key}", *flags)
         server.execute(MARIADB_USERS)
         yield server.port
     finally:
@@ -185,10 +193,11 @@ def _mariadb(issuer: Issuer, folder: Path) -> Iterator[int]:
 
 
 @contextmanager
-def _redis(folder: Path) -> Iterator[int]:
+def _redis(folder: Path, more: str = "") -> Iterator[int]:
     (number,), log = free_ports(1), folder / "log"
     log.touch()
-    (folder / "conf").write_text(f"bind 127.0.0.1\nport {number}\ndir {folder}\nlogfile {log}\n{REDIS_USERS}")
+    settings = f"bind 127.0.0.1\nport {number}\ndir {folder}\nlogfile {log}\n{REDIS_USERS}{more}"
+    (folder / "conf").write_text(settings)
     with running("redis-server", folder / "conf"):
         wait_until(lambda: "Ready to accept" in log.read_text(), log.read_text)
         yield number
@@ -227,4 +236,23 @@ def redis(tmp_path_factory) -> Iterator[int]:
 @shared
 def redis2(tmp_path_factory) -> Iterator[int]:
     with _redis(tmp_path_factory.mktemp("redis")) as number:
+        yield number
+
+
+@shared
+def postgres_standby(issuer: Issuer) -> Iterator[int]:
+    with _postgres(issuer, is_standby=True) as number:
+        yield number
+
+
+@shared
+def mariadb_replica(issuer: Issuer, tmp_path_factory) -> Iterator[int]:
+    with _mariadb(issuer, tmp_path_factory.mktemp("mariadb"), "--read-only") as number:
+        yield number
+
+
+@shared
+def redis_replica(redis: int, tmp_path_factory) -> Iterator[int]:
+    more = f"replicaof 127.0.0.1 {redis}\nmasterauth default-secret\nrepl-diskless-load swapdb\n"
+    with _redis(tmp_path_factory.mktemp("redis"), more) as number:
         yield number

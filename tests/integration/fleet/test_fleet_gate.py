@@ -505,6 +505,21 @@ def test_only_a_service_that_keeps_its_process_gets_the_bake_time_of_a_reload(
     assert host.gate.bake(fleet.resource(), 0.0) == bake_s
 
 
+@pytest.mark.parametrize(("has_full_bake", "bake_s"), [(False, 3), (True, 30)])
+@pytest.mark.parametrize("known_by", [{"pid": 7}, {"keeps_process": True}], ids=str)
+def test_a_resource_can_give_a_reload_the_whole_bake_time(
+    make: Make, known_by, has_full_bake, bake_s
+) -> None:
+    fleet = make()
+    write_policy(fleet.client, fleet.paths, DEFAULT_POLICY, replaces=0)
+    host, resource = fleet.host("a"), replace(fleet.resource(), has_full_bake=has_full_bake)
+    services = [ServiceState("web", Activity.RUNNING, **known_by)]
+    host.gate.plugins = SimpleNamespace(gather=lambda hook, **_: services)
+    fleet.change()
+    wait_until(lambda: host.ask() is None, "the slot")
+    assert host.gate.bake(resource, 0.0) == bake_s
+
+
 def test_an_agent_without_resources_ends_the_rollout_of_its_last_one(make: Make, monkeypatch) -> None:
     monkeypatch.setattr("etcd_agent.rollout.coordinator.rules.abandonment.DEPLOYMENT_S", 0.0)
     fleet = make()

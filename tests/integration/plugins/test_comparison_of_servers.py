@@ -11,9 +11,12 @@ from typing import Any
 
 import pytest
 
+from etcd_agent import Probe, ProbeResult
 from etcd_agent.errors import ProbeError
 from etcd_client.registry import dump
+from tests.limits import REQUEST_S
 from tests.plugin_load import NGINX
+from tests.plugin_support import plugin_module, resource_of, view_of
 from tests.servers import free_ports
 from tests.waiting import WAIT_S, wait_until
 from tests.web_origin import Origin, get
@@ -265,3 +268,71 @@ def test_a_route_that_loses_its_answer_is_rolled_back(site: Site) -> None:
 def test_a_frontend_may_begin_to_redirect_to_https(site: Site) -> None:
     site.change({"/frontends/web/rules/tls": {"path": "/", "redirect": "https://localhost/"}})
     wait_until(lambda: get(site.port).status == 302, "the redirect holds")
+
+
+COOKIE = ("Set-Cookie", "s=" + "x" * 6000)
+
+
+@pytest.mark.parametrize("site", ["nginx"], indirect=True)
+def test_a_server_whose_headers_nginx_rejects_waits(site: Site) -> None:
+    backup = {"address": site.b.address, "backup": True}
+    for header, cause in (
+        (COOKIE, "exceed proxy_buffer_size"),
+        (("X Bad", "name"), "is invalid"),
+        (("X-Bad", "val\0ue"), "is invalid"),
+    ):
+        site.b.headers = [header]
+        for server in (site.b.address, backup):
+            waits(
+                site,
+                servers(site, b=server),
+                f"{site.b.address}: nginx rejects its answer to GET / .*{cause}",
+            )
+    assert {get(site.port)["name"] for _ in range(4)} == {"a"}
+
+    site.b.headers = [("Content-Security-Policy", "x" * 2000), ("X-Name", "é")]
+    assert not site.change(servers(site, a=site.b.address)).findings.warnings
+    serves(site, "b")
+
+
+@pytest.mark.parametrize("site", ["nginx"], indirect=True)
+def test_large_headers_arrive_with_a_buffer_for_them(site: Site) -> None:
+    site.b.headers = [COOKIE]
+    site.change({"/servers/web/": {"locations/all": {"upstream": "shop", "buffer_size": "8k"}}})
+    assert not site.change(servers(site, a=site.b.address)).findings.warnings
+    serves(site, "b")
+
+
+@pytest.mark.parametrize("site", ["nginx"], indirect=True)
+def test_headers_that_nginx_cannot_try_only_warn(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(plugin_module("nginx.rejections"), "_configuration", lambda *_: "refused;")
+    site.b.headers = [COOKIE]
+    (warning,) = site.change(servers(site, b={"address": site.b.address, "backup": True})).findings.warnings
+    assert "could not be tried whether nginx takes them" in warning
+
+
+@only_haproxy
+def test_a_server_that_is_left_to_haproxys_resolvers_is_not_taken_for_dead(site: Site) -> None:
+    def probe(server: str, defaults: str = "") -> Probe:
+        text = f"defaults\n{defaults}\nbackend shop\n    mode http\n    server b {server}\n"
+        targets = plugin_module("haproxy.targets")
+        found = targets.targets_in(view_of(resource_of("haproxy"), {}), [], {"/etc/own.cfg": text.encode()})
+        return targets.probe(list(found), REQUEST_S)[0]
+
+    named, closed = (each.replace("127.0.0.1", "localhost") for each in (site.b.address, dead()))
+    works, fails, untried = ProbeResult
+    assert probe(f"{named} resolvers dns init-addr last,none").result is works
+    assert probe(f"{named} init-addr none", "    default-server resolvers dns").result is works
+    assert probe(f"{site.b.address} init-addr last,none").result is works
+    assert probe("shop.consul.invalid:80 resolvers dns init-addr last,libc,none").result is untried
+    assert probe(f"{closed} resolvers dns init-addr last,none").result is fails
+    assert probe(f"{named} init-addr last,none").result is fails
+
+
+def test_a_plan_tells_whether_the_server_in_use_is_as_dead(site: Site) -> None:
+    assert not site.plan_through_store(servers(site, a=dead())).is_no_worse
+    site.change(servers(site, a=site.b.address))
+    site.origins.remove(site.b)
+    site.b.close()
+    plan = site.plan_through_store(servers(site, a=dead()))
+    assert plan.waits and plan.is_no_worse

@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import psycopg
@@ -22,6 +23,8 @@ import pytest
 from psycopg import sql
 
 from etcd_agent import Applied
+from etcd_agent.config.agent_file import load
+from etcd_agent.rollout.restarts import main_processes
 from etcd_client import Client
 from tests import postgres
 from tests.limits import REQUEST_S
@@ -260,6 +263,13 @@ def test_a_password_is_rotated(world: World) -> None:
         assert "n\\e" not in world.agent.log, "a sensitive value is never logged"
     finally:
         cluster.execute("ALTER ROLE blue PASSWORD 'blue''s'")
+
+
+def test_a_reload_on_the_console_gets_the_short_bake_time(world: World) -> None:
+    world.start()
+    config = load(str(world.folder / "etc/agent.toml"))
+    plugins = SimpleNamespace(gather=lambda _, **named: [plugin_module("database").agent_observe(**named)])
+    assert main_processes(plugins, config.resources[0]) == {"pgbouncer": 0}
 
 
 def test_a_bad_value_changes_nothing(world: World) -> None:

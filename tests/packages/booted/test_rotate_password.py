@@ -143,9 +143,10 @@ def test_new_hosts_start_their_application_once(hosts):
 
 def test_a_rotation_while_one_host_is_off(hosts, database):
     hosts[1].shut_down()
-    run(database, ROTATE)
+    assert database.run("sh", "-c", ROTATE.removeprefix("$ ")).returncode == 8
     hosts[1].start()
     hosts[1].wait_for("sleep 3; etcd-py-agent status")
+    run(database, ROTATE)
     assert (users(hosts), starts(hosts)) == (["app_green"] * 2, [2, 2])
 
 
@@ -155,7 +156,6 @@ def test_the_undo(hosts, database):
 
 
 def test_a_wrong_password_reaches_only_the_canary(hosts, database):
-    put, wait = ROTATE.replace("new secret", "wrong").splitlines()
-    run(database, put)
-    assert database.run("sh", "-c", wait.removeprefix("$ ")).returncode == 6
+    wrong = ROTATE.replace("new secret", "wrong")
+    assert database.run("sh", "-c", wrong.removeprefix("$ ")).returncode == 8
     assert (users(hosts), sorted(starts(hosts))) == (["app_blue"] * 2, [3, 5])

@@ -90,7 +90,7 @@ def test_an_upgrade_brings_back_what_a_downgrade_has_removed(tmp_path, text):
     before = host.files()
     assert host.settings("app")["probe"].get("compare", False) == ("nginx" in text)
     assert host.run("downgrade 0.5.0 --yes")[0] == 0 and "compare" not in host.settings("app")["probe"]
-    assert (host.files() == before) == ("nginx" not in text)
+    assert "full_bake" not in host.settings("app")["resource"] and host.files() != before
     for _ in range(2):
         assert host.run("downgrade 0.4.0 --yes")[0] == 0
     assert "probe" not in host.settings("app") and not host.settings("app").get("health")
@@ -113,6 +113,22 @@ def test_a_setting_of_any_template_is_removed_and_brought_back(tmp_path, text):
     assert host.run("downgrade 0.6.0 --yes")[0] == 0
     assert host.files()["app.toml"][0] == re.sub("check_certificates.*\n", "", before["app.toml"][0])
     assert host.run("upgrade --yes")[0] == 0 and host.files() == before
+
+
+def test_an_upgrade_gives_the_whole_bake_time_unless_a_plugin_verifies_the_reload(tmp_path):
+    unit = '[reload]\nunit = "app.service"\n'
+    texts = {
+        "app": PLAIN + unit,
+        "dsn": SHARING,
+        "declined": PLAIN.replace("keys", "full_bake = false\nkeys") + unit,
+        "proxy": f"{PLAIN}[plugins.haproxy]\n",
+        "pool": f'{SHARING}pgbouncer = "port=6432"\n',
+    }
+    host = Host(
+        tmp_path, JOINED, **{name: text.replace("FOLDER", f"FOLDER/{name}") for name, text in texts.items()}
+    )
+    assert host.run("upgrade --yes")[0] == 0
+    assert [name for name in texts if host.settings(name)["resource"].get("full_bake")] == ["app", "dsn"]
 
 
 def test_an_upgrade_keeps_a_comparison_switched_off(tmp_path):

@@ -1,0 +1,205 @@
+"""A change of a database waits only if its users would lose by it. The servers are real."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from etcd_agent.config.agent_file import load
+from etcd_agent.daemon.passes import applier_of
+from etcd_agent.errors import ProbeError, RenderError
+from tests import postgres
+from tests.limits import REQUEST_S, with_agent_limits
+from tests.plugin_support import plugin_module, snapshot_of
+from tests.servers import free_ports
+from tests.unit.agent.support import write_tree
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.skipif(not postgres.available(), reason="PostgreSQL is not installed")
+USERS = ("reader", "writer", "other_writer", "caller")
+WAITS = "the change waits"
+GROUP = f'group = "{postgres.account()}"' if postgres.account() else ""
+
+
+@pytest.fixture(scope="module")
+def servers():
+    """A primary, and a standby with the same users and tables."""
+    with tempfile.TemporaryDirectory(prefix="etcd-py-postgres-") as name, ExitStack() as stack:
+        postgres.give(Path(name))
+        primary = postgres.Cluster(Path(name), "primary")
+        stack.callback(primary.stop)
+        primary.start()
+        primary.execute(
+            *(f"CREATE ROLE {user} LOGIN PASSWORD 'right'" for user in USERS),
+            f"CREATE TABLE orders (id int); GRANT SELECT ON orders TO {', '.join(USERS)}",
+            "GRANT ALL ON orders TO writer, other_writer",
+            "CREATE FUNCTION place() RETURNS void AS 'INSERT INTO orders VALUES (1)' LANGUAGE sql "
+            "SECURITY DEFINER",
+            "REVOKE ALL ON FUNCTION place FROM PUBLIC; GRANT ALL ON FUNCTION place TO caller",
+        )
+        primary.stop()
+        standby = postgres.Cluster(Path(name), "standby", primary)
+        stack.callback(standby.stop)
+        standby.make_standby()
+        for server in (primary, standby):
+            server.start()
+        yield {"primary": primary, "standby": standby}
+
+
+class Host:
+    """A host whose resource is as `init` writes it. Each pass is that of a newly started agent."""
+
+    def __init__(self, folder, servers, *templates, settings=""):
+        self.folder, self._servers = folder, servers
+        resource = f'[resource]\nkeys = ["/databases", "/clients"]\n[probe]\ntimeout = "{REQUEST_S:g}s"\n'
+        resource += f"compare = true\n[plugins.database]\n{settings}\n"
+        for name in templates:
+            resource += f'[[template]]\nsrc = "database:{name}.j2"\ndest = "{folder}/{name}"\n'
+            resource += f'sensitive = true\nmode = "0640"\n{GROUP}\n'
+        agent = with_agent_limits(f'state_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\n')
+        write_tree(folder, {"agent.toml": agent, "conf.d/db.toml": resource})
+
+    def url(self, user, server="primary", options="", password="right"):
+        return f"postgresql://{user}:{password}@127.0.0.1:{self._servers[server].port}/postgres{options}"
+
+    def apply(self, main, **others):
+        """Return the warnings, or why the change waits."""
+        keys = {"/databases/main": main, **{f"/{key.replace('__', '/')}": others[key] for key in others}}
+        config = load(str(self.folder / "agent.toml"))
+        applier = applier_of(config)
+        try:
+            return " ".join(applier.run(config.resources[0], snapshot_of(keys)).findings.warnings)
+        except ProbeError as error:
+            return str(error)
+        finally:
+            applier.stop()
+
+
+ANY = "?target_session_attrs=any"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "waits"),
+    [
+        (("reader", "primary"), ("reader", "standby"), False),
+        (("reader", "standby", ANY), ("reader", "primary"), False),
+        (("writer", "standby", ANY), ("writer", "standby"), False),
+        (("writer", "standby"), ("reader", "standby"), False),
+        (("writer", "primary"), ("writer", "standby"), True),
+        (("writer", "primary"), ("reader", "standby"), True),
+        (("writer", "primary", ANY), ("reader", "primary"), True),
+        (("caller", "primary"), ("caller", "standby"), True),
+    ],
+    ids=str,
+)
+def test_only_a_user_who_could_write_needs_a_primary(servers, tmp_path, old, new, waits):
+    host = Host(tmp_path, servers, "env")
+    host.apply(host.url(*old))
+    assert (WAITS in host.apply(host.url(*new))) == waits
+
+
+def test_a_reader_moves_to_the_standby_when_the_primary_has_died(servers, tmp_path):
+    host = Host(tmp_path, servers, "env")
+    host.apply(host.url("reader"))
+    servers["primary"].stop()
+    try:
+        assert WAITS not in host.apply(host.url("reader", "standby"))
+    finally:
+        servers["primary"].start()
+
+
+@pytest.mark.parametrize(
+    ("template", "old", "new", "said"),
+    [
+        ("env", "", "?schema=public&connection_limit=5&pool_max_conns=9&pool=5", ""),
+        ("env", "", "?flavour=mint", "'flavour' is not known"),
+        ("env", "?schema=public", "?schema=public&sslmod=require", WAITS),
+        ("rails.yml", "", "?pool=5&encoding=utf8&prepared_statements=false", ""),
+        ("django.py", "", "?conn_max_age=60&schema=public", ""),
+        ("libpq.uri", "", "?connection_limit=5", WAITS),
+        ("libpq.uri", "?schema=public", "?schema=public&connection_limit=5", "is not known to libpq"),
+    ],
+)
+def test_the_options_of_other_drivers_are_no_typos(servers, tmp_path, template, old, new, said):
+    host = Host(tmp_path, servers, template)
+    host.apply(host.url("writer", options=old))
+    found = host.apply(host.url("writer", options=new))
+    assert said in found and bool(said) == bool(found) and (WAITS in found) == (said == WAITS), found
+
+
+@pytest.mark.parametrize("template", ["env", "django.py"])
+def test_the_files_keep_their_database_when_another_is_added(servers, tmp_path, template):
+    host, file = Host(tmp_path / "host", servers, template), tmp_path / "host" / template
+    reports = {"databases__reports": host.url("reader", "standby")}
+    host.apply(host.url("writer"))
+    assert "keep /databases/main" in host.apply(host.url("writer"), **reports)
+    assert WAITS in host.apply(host.url("other_writer", password="wrong"), **reports)
+    assert WAITS not in host.apply(host.url("other_writer"), **reports)
+    assert "other_writer" in file.read_text()
+    if template == "env":
+        with pytest.raises(RenderError, match="which database"):
+            Host(tmp_path / "new", servers, template).apply(host.url("writer"), **reports)
+
+
+@pytest.mark.parametrize("settings", ["", "keep_other_users = true"])
+def test_a_pool_keeps_the_former_user_until_the_database_refuses_it(servers, tmp_path, monkeypatch, settings):
+    monkeypatch.setattr(plugin_module("database.former_users"), "_ASK_AGAIN_S", 0.0)
+    host = Host(tmp_path, servers, "pgbouncer.ini", "userlist.txt", settings=settings)
+    users, rotated = tmp_path / "userlist.txt", host.url("other_writer")
+    host.apply(host.url("writer"))
+    for _ in range(2):
+        assert "former user" in host.apply(rotated) and '"writer" "right"' in users.read_text()
+    servers["primary"].execute("ALTER ROLE writer NOLOGIN")
+    try:
+        assert not host.apply(rotated) and '"writer"' not in users.read_text()
+    finally:
+        servers["primary"].execute("ALTER ROLE writer LOGIN")
+    assert "former user" in host.apply(host.url("writer"))
+    assert not host.apply(host.url("writer"), clients__web="own") and "writer" not in users.read_text()
+
+
+def test_a_connected_client_keeps_the_former_user_in_the_pool(servers, monkeypatch):
+    monkeypatch.setattr(plugin_module("database.former_users"), "_ASK_AGAIN_S", 0.0)
+    (port,) = free_ports(1)
+    with tempfile.TemporaryDirectory(prefix="etcd-py-pgbouncer-") as name, ExitStack() as stack:
+        folder = Path(name)
+        console = f"host=127.0.0.1 port={port} user=admin dbname=pgbouncer"
+        settings = f'keep_other_users = true\npgbouncer = "{console}"\npassfile = "{folder}/passfile"'
+        host = Host(folder, servers, "pgbouncer.ini", "userlist.txt", settings=settings)
+        main = f"""[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =
+auth_type = scram-sha-256\nauth_file = {folder}/userlist.txt\nadmin_users = admin
+%include {folder}/pgbouncer.ini"""
+        files = {"userlist.txt": '"admin" "own"\n', "passfile": "*:*:*:admin:own\n", "pgbouncer.ini": ""}
+        write_tree(folder, {**files, "main.ini": main})
+        (folder / "passfile").chmod(0o600)
+        postgres.give(folder)
+        host.apply(host.url("writer"))
+        stack.callback(postgres.Pgbouncer(folder / "main.ini", folder / "log").stop)
+        wait_until(lambda: "process up" in (folder / "log").read_text(), (folder / "log").read_text)
+        host.apply(rotated := host.url("other_writer"))
+        client = stack.enter_context(psycopg.connect(f"postgresql://writer:right@127.0.0.1:{port}/main"))
+        assert client.execute("SELECT current_user").fetchone() == ("other_writer",)
+        stack.callback(servers["primary"].execute, "ALTER ROLE writer LOGIN")
+        servers["primary"].execute("ALTER ROLE writer NOLOGIN")
+        assert "former user" in host.apply(rotated)
+        client.close()
+        wait_until(lambda: not host.apply(rotated), "the former user leaves")
+
+
+def test_a_reader_of_patronis_replicas_returns_to_the_leader(servers, tmp_path):
+    host = Host(tmp_path, servers, "env")
+    resource = tmp_path / "conf.d/db.toml"
+    resource.write_text(resource.read_text().replace('"/clients"', '"/pg"'))
+    cluster = {"pg__leader": "primary"}
+    for name, role in (("primary", "primary"), ("standby", "replica")):
+        member = {"conn_url": f"postgres://127.0.0.1:{servers[name].port}/", "state": "running", "role": role}
+        cluster[f"pg__members__{name}"] = json.dumps(member)
+    login = {"patroni": "/pg", "user": "reader", "password": "right", "database": "postgres"}
+    for role, server in (("replicas", "standby"), ("leader", "primary")):
+        assert not host.apply(json.dumps({**login, "role": role}), **cluster)
+        assert str(servers[server].port) in (tmp_path / "env").read_text()
