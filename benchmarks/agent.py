@@ -10,6 +10,8 @@ An agent follows a server; both are new and on the same disk. Rows:
     idle                     the agent's CPU time with a thousand unchanged resources
     for-each                 a file for each of 5,000 keys: from the start of the agent until the first
                              reload, and from a change of one key, and of all, until the next reload
+    sealed                   a change of one of 1,000 sealed values beside plain values, in one file and in a
+                             file each: the median time until the reload, and the agent's CPU time
     nginx                    from the start of a put until nginx has new workers, with probe, check and reload
     probes                   what `[probe]` adds to a change of nginx and of a DSN, and to an idle agent
     commands                 the CPU time of frequent commands, most of which goes to imports
@@ -41,6 +43,7 @@ from benchmarks import agent_failover, agent_peer, agent_probes
 from benchmarks.loads import load
 from benchmarks.servers import MIB, BenchError, Binary, Server, cpu_s, memory, running
 from etcd_client import Client, ops
+from etcd_client.sealing import PrivateKey
 
 MANY = 1000
 LOOK_S = 0.0005
@@ -52,6 +55,7 @@ FILES_LIMIT_S = 5.0
 BURST = 100
 SETTLE_S = (0.1, 1.0)
 ONE_FILE_LIMIT_S = 0.1
+SEALED_LIMIT_S = 0.02
 START_LIMIT_S = 0.3
 PEER_RATIOS = {"change_s": (1.0, 2.0, 3.0), "cpu_s": (0.5, 2.0, 3.0), "memory_mib": (0.7, 0.7, 0.7)}
 """The targets for confd's figure divided by the agent's, by size."""
@@ -67,6 +71,7 @@ ROWS = (
     "coalesced",
     "idle",
     "for-each",
+    "sealed",
     "nginx",
     "probes",
     "commands",
@@ -99,6 +104,16 @@ contents = "{{{{ item.value }}}}"
 for_each = "/items/*"
 dest = "{folder}/out/{{{{ item.name }}}}"
 prune = true
+[reload]
+cmd = "echo $AGENT_REVISION >> {folder}/reloads/each"
+"""
+_ONE_FILE = """\
+[resource]
+prefix = "/bench/each"
+keys = ["/items"]
+[[template]]
+contents = "{{{{ getvs('/items/*') | join(' ') }}}}"
+dest = "{folder}/out/all"
 [reload]
 cmd = "echo $AGENT_REVISION >> {folder}/reloads/each"
 """
@@ -274,6 +289,58 @@ def for_each(agent: Agent, count: int) -> Iterator[Line]:
             raise BenchError("for-each: a file does not have the last value")
 
 
+def sealed(program: Path, folder: Path, server: Server, puts: int) -> Iterator[Line]:
+    """What sealing adds to a change. Both agents run at once and take turns, so noise hits both alike."""
+    private = PrivateKey()
+    for shape, text in (("one file", _ONE_FILE), ("a file each", _FOR_EACH)):
+        with contextlib.ExitStack() as stack:
+            changers = []
+            for kind, stored in (("plain", lambda key, value: value), ("sealed", private.public.seal)):
+                agent = Agent(program, folder / f"{kind}-{len(text)}", server, 0, SETTLE_S)
+                (agent.folder / "agent.keys").mkdir()
+                (agent.folder / "agent.keys" / "bench.key").write_text(private.file_text())
+                changers.append(stack.enter_context(_changing(agent, text, stored)))
+            plain, of_sealed = zip(*([change() for change in changers] for _ in range(puts)), strict=True)
+        for at, (figure, middle) in enumerate((("reload", statistics.median), ("CPU", statistics.mean))):
+            base_s, took_s = (middle(each[at] for each in costs) for costs in (plain, of_sealed))
+            yield Line(
+                "sealed",
+                f"{shape}: {figure}, beyond {_ms(base_s)}",
+                _ms(took_s - base_s),
+                f"≤ {SEALED_LIMIT_S * 1000:.0f} ms",
+                took_s - base_s <= SEALED_LIMIT_S,
+            )
+
+
+@contextlib.contextmanager
+def _changing(
+    agent: Agent, text: str, stored: Callable[[str, str], str | bytes]
+) -> Iterator[Callable[[], tuple[float, float]]]:
+    """Run the agent with MANY values. Yields what changes a value, and returns its time and its CPU time."""
+    prefix = f"/bench/{agent.folder.name}"
+    keys, draw = [f"{prefix}/items/{number:04}" for number in range(MANY)], random.Random(1)
+    resource_text = text.replace("/bench/each", prefix).format(folder=agent.folder)
+    (agent.folder / "conf.d" / "each.toml").write_text(resource_text)
+    puts = [ops.put(key, stored(key, draw.randbytes(12).hex())) for key in keys]
+    for at in range(0, MANY, 100):
+        agent.client.txn(success=puts[at : at + 100])
+
+    def change() -> tuple[float, float]:
+        key, before_s = draw.choice(keys), cpu_s(agent.pid, "etcd-py-agent")
+        revision = agent.client.put(key, stored(key, draw.randbytes(12).hex())).revision
+        begun_s = time.monotonic()
+        agent.wait(lambda: agent.revision("each") >= revision, f"revision {revision} is not applied")
+        took_s = time.monotonic() - begun_s
+        time.sleep(2 * SETTLE_S[0])  # The pass tidies up.
+        return took_s, cpu_s(agent.pid, "etcd-py-agent") - before_s
+
+    with agent:
+        agent.wait(lambda: agent.reloads("each") > 0, "the values are not applied")
+        for _ in range(2):
+            change()
+        yield change
+
+
 def peer(program: Path, confd: str | None, server: Server, changes: int) -> Iterator[Line]:
     """Without confd, only the agent's figures."""
     titles = {"start_s": "start to the file", "change_s": "put to file", "cpu_s": "CPU for a change"}
@@ -426,6 +493,8 @@ def _rows(options: argparse.Namespace, folder: Path) -> Iterator[Line]:
                 yield from latency(agent, options.puts) if "latency" in rows else ()
         if "for-each" in rows:
             yield from for_each(Agent(program, (folder / "each").resolve(), server, 0, SETTLE_S), FILES)
+        if "sealed" in rows:
+            yield from sealed(program, (folder / "sealed").resolve(), server, max(1, options.puts // 10))
         if "nginx" in rows:
             yield from nginx(program, server, max(1, options.puts // 10))
         if "probes" in rows:

@@ -6,6 +6,7 @@
     |- ConfigError              agent.toml or a resource file is wrong            exit status 1
     |- LockedError              another agent works on the same state or file     exit status 1
     |- RenderError              a template or a value cannot be rendered          exit status 3
+    |  `- SealedValueError      a sealed value cannot be opened or written        exit status 3
     |- SchemaError              a value does not match its prefix's JSON Schema   exit status 3
     |- GuardError               a safety guard holds the new files back           exit status 3
     |  `- ProbeError            what the new files point to does not work yet     exit status 3
@@ -77,6 +78,16 @@ class RenderError(AgentError):
     """A template cannot be rendered from the keys as they are."""
 
     exit_status = 3
+
+
+class SealedValueError(RenderError):
+    """A sealed value cannot be opened, or its file would be public. The text is fit for any reader."""
+
+    LABEL = "sealed value: "
+    """Begins the text, by which reports know it."""
+
+    def __init__(self, message: str = "") -> None:
+        super().__init__(self.LABEL + message.removeprefix(self.LABEL))
 
 
 class SchemaError(AgentError):

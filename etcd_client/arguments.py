@@ -41,7 +41,7 @@ _ROWS: tuple[tuple[str, tuple[Any, ...], str], ...] = (
     ("a str", (str,), "sort_order sort_target endpoint user token server_name name address text note host"),
     ("a function", (Callable,), "on_change on_lost condition function"),
     ("a str or a function that returns it", (str, Callable), "password"),
-    ("a path", (str, PathLike), "ca_file cache_file"),
+    ("a path", (str, PathLike), "ca_file cache_file key_file"),
     ("an open binary file", (_Writable,), "file"),
     ("a pair of paths, (certificate, key)", (tuple,), "cert"),
     ("a mapping", (Mapping,), "metadata labels"),

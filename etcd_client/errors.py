@@ -26,6 +26,7 @@
     │   └── Corrupt                the server says that its data are damaged
     ├── ClusterChanged             the endpoint belongs to another cluster than before
     │   └── StoreReplaced          the same cluster with older data: list again, revisions begin anew
+    ├── SealError                  a sealed value is damaged, or needs another private key
     └── Closed                     the client was closed, or the watch was cancelled, by this program
 
 `text` is the server's text where a server answered, else a description of what happened. `code` is the
@@ -60,6 +61,10 @@ class EtcdError(Exception):
 
 class InputError(ValueError):
     """A file or text that this program was given cannot be used. One line: where, what, what was expected."""
+
+
+class SealError(EtcdError):
+    """A value cannot be sealed or opened. The text names the key and the cure, and never has the secret."""
 
 
 class RequestError(EtcdError):

@@ -131,6 +131,8 @@ class LayeredFollow:
         self._layers = layers
         self._idle_timeout_s = idle_timeout_s
         self._prefixes: list[bytes] = []
+        self.stored_keys: dict[bytes, bytes] = {}
+        """The name in the store of each key of the latest listing."""
         self._follows: list[BaseFollow] = []
         self._watchers: list[Background] = []
         self._changed = client._runtime.flag()
@@ -193,6 +195,7 @@ class LayeredFollow:
             for prefix, layer in zip(self._prefixes, results, strict=True)
             for kv in layer.kvs
         }
+        self.stored_keys = {key: kv.key for key, kv in kvs.items()}
         return Listing(done.revision, tuple(replace(kvs[key], key=key) for key in sorted(kvs)), 0)
 
     async def _watch(self, follow: BaseFollow) -> None:

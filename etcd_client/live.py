@@ -29,13 +29,14 @@ from typing import Any
 
 from etcd_client._background import Background
 from etcd_client._fork import is_before_uwsgi_fork
+from etcd_client._live_opener import LiveOpener
 from etcd_client._local_copy import LocalCopy
 from etcd_client._versioned_mapping import VersionedMapping, end_copy
 from etcd_client.arguments import all_of, check, check_given
 from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient, runtime_of
 from etcd_client.connection.runtime import THREADS, Scope, With, blocking, finish
 from etcd_client.connection.session import Backoff
-from etcd_client.errors import Closed, EtcdError, NotNow, ServerError, Unavailable
+from etcd_client.errors import Closed, EtcdError, NotNow, SealError, ServerError, Unavailable
 from etcd_client.follow import BaseFollow, Listing
 from etcd_client.layers import LayeredFollow, spellings
 from etcd_client.types import BytesLike, EventKind, KeyValue, WatchBatch, to_bytes
@@ -89,6 +90,9 @@ class BaseLiveConfig(Scope, VersionedMapping):
 
     In `layers`, %H is `host` (by default this machine's name), and %{NAME} is one of `labels`.
     `cache_file` keeps a local copy, which is loaded if the store is down at the start.
+    `key_file` opens sealed values, which stay sealed in that copy. If a value does not open, the last values
+    stay, and each later write is another try; at the start it raises SealError.
+    Without `key_file`, a sealed key is left out.
     It continues to follow in a forked child, and a `with` block starts it again after `close`.
     `on_change_in_children`: whether such a child calls `on_change` too. None is True, with a warning at the
     child's first call.
@@ -109,10 +113,14 @@ class BaseLiveConfig(Scope, VersionedMapping):
         host: str | None = None,
         cache_file: str | PathLike[str] | None = None,
         on_change_in_children: bool | None = None,
+        key_file: str | PathLike[str] | None = None,
     ) -> None:
         self._runtime = runtime_of(client, self)
         check_given(on_change=on_change, labels=labels, host=host, cache_file=cache_file)
-        check_given(on_change_in_children=on_change_in_children)
+        check_given(on_change_in_children=on_change_in_children, key_file=key_file)
+        self._opener = LiveOpener(key_file)
+        self._stored: Mapping[str, str] = {}  # with sealed text, which the values never have
+        self._seal_error: SealError | None = None
         self._new_follow: Callable[[], BaseFollow | LayeredFollow]
         if not layers:
             check(prefix=prefix)
@@ -174,11 +182,16 @@ class BaseLiveConfig(Scope, VersionedMapping):
             self._replacements = _NOT_LOADED
             if self._reported is None:  # Values from before a `close` are at least as new as the copy.
                 revision, values = copied
-                self._state = Snapshot(revision, MappingProxyType(values))
+                self._stored = values
+                opened = self._opener.opened(values, self._state.values, lambda key: None)
+                self._state = Snapshot(revision, MappingProxyType(opened))
         else:
             if listing is None:
                 raise Closed("the live configuration is closed")
             await self._advance(listing, follow)
+            if self._seal_error and self._reported is None:
+                await _end(follow)
+                raise self._seal_error
         if self._reported is None:
             self._reported = self._state.values
         return follow
@@ -229,7 +242,7 @@ class BaseLiveConfig(Scope, VersionedMapping):
         self._before_use()
         if self._background.is_inherited and not is_before_uwsgi_fork():
             return Unavailable("it has not resumed since the fork; with asyncio, use it in an event loop")
-        return self._follow.last_error
+        return self._follow.last_error or self._seal_error
 
     @property
     def healthy(self) -> bool:
@@ -251,7 +264,7 @@ class BaseLiveConfig(Scope, VersionedMapping):
         return self._state
 
     def bytes_of(self, key: str) -> bytes:
-        """The value of `key` as it is stored. Raises KeyError."""
+        """The value of `key` as it is stored, or as it was sealed. Raises KeyError."""
         return to_bytes(self[key])
 
     async def _wait_for(self, revision: int, timeout_s: float) -> bool:
@@ -307,12 +320,26 @@ class BaseLiveConfig(Scope, VersionedMapping):
     async def _advance(self, item: Listing | WatchBatch, follow: BaseFollow | LayeredFollow) -> None:
         """Puts the state after `item` in force."""
         before = self._state.values
-        after = self._listed(item) if isinstance(item, Listing) else self._changed(before, item)
+        stored = self._listed(item) if isinstance(item, Listing) else self._changed(self._stored, item)
+        self._stored = stored
+        try:
+            after = self._opener.opened(stored, before, partial(self._stored_key, follow))
+        except SealError as error:
+            if str(error) != str(self._seal_error):
+                logger.warning("%s %r: %s; keeping the last values", self._kind, _text(self._name), error)
+            self._seal_error = error
+            return
+        self._seal_error = None
         if self._copy is not None:
-            await self._runtime.offload(partial(self._copy.save, item.revision, after))
+            await self._runtime.offload(partial(self._copy.save, item.revision, stored))
         self._state = Snapshot(item.revision, before if after == before else MappingProxyType(after))
         self._replacements = follow.replacements
         self._moved.notify()
+
+    def _stored_key(self, follow: BaseFollow | LayeredFollow, key: str) -> bytes:
+        """Returns the name that a key has in the store."""
+        name = to_bytes(key)
+        return follow.stored_keys[name] if isinstance(follow, LayeredFollow) else self._prefix + name
 
     def _takes(self, kv: KeyValue) -> bool:
         """Whether a key belongs among the values."""

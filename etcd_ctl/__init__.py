@@ -45,7 +45,7 @@ FAMILIES = {
         "revert": "data.revert:revert",
         "proposal": "data.proposals:proposal",
         "grep": "data.grep:grep",
-        "secret": "data.secrets:secret",
+        "secret": "data.sealing:secret",
         "service": "data.services:service",
     },
     "Hosts": {
@@ -122,8 +122,8 @@ def commands(**options: Any) -> None:
       3    txn, watch: the input cannot be used
       4    the value of an option, or the output format, is not supported
       5    the server ended the watch, or there is no whole snapshot
-      6    fleet, rollout: hosts need attention; --wait: the rollout is paused
-      7    --check, --wait: the hosts or an approver have rejected the change
+      6    fleet, rollout: hosts need attention; --wait: the rollout is paused; reseal: a key is skipped
+      7    the hosts or an approver have rejected the change, or a host could not open a sealed value
       8    --wait: it has failed, or was undone
       9    --wait: another write has replaced it
       10   --wait: the time is up

@@ -30,7 +30,7 @@ _OPTIONS_OF_V2 = frozenset(
      "--timeout", "--total-timeout", "--username"}
 )  # fmt: skip
 """Those with a value, which looks like a command to v3."""
-_ADDED = frozenset({"doctor", "grep", "log", "replace", "revert", "rollout", "secret"})
+_ADDED = frozenset({"doctor", "grep", "log", "replace", "reseal", "revert", "rollout", "secret"})
 """They do not take the beginning of an older command away: `g` stays `get`."""
 _ONLY_IN_FULL = frozenset({"grant", "invite", "join", "profile", "revoke", "upgrade"})
 """At the top level these have no short form, so that `rev` stays `revert`."""

@@ -511,6 +511,13 @@ export const CHINESE = {
   "This change has been compacted.": "该变更已被压缩。",
   "Keys found: {found}; searched: {read}.": "找到 {found} 个键；已搜索 {read} 个。",
   "There may be more: give a longer text, or a prefix.": "可能还有更多：请输入更长的文本或前缀。",
+  sealed: "已加密封存",
+  "Only the holders of the private key can open this value.": "只有持有私钥者才能解开此值。",
+  "This value is sealed. Paste the line that `etcd-pyctl secret seal` prints, not the secret.":
+    "此值已加密封存。请粘贴 `etcd-pyctl secret seal` 输出的那一行，而不是机密本身。",
+  "Replace a sealed value with plain text?": "用明文替换已加密封存的值？",
+  "Plain text replaces a sealed value, and stays in the history and in backups: {keys}":
+    "明文将替换已加密封存的值，并会留在历史记录和备份中：{keys}",
   "Show secrets": "显示机密",
   "Last change": "最近变更",
   "{time} by {user}": "{time}，由 {user}",

@@ -103,9 +103,11 @@ class ResourceApplier:
         self._state_dir = config.state_dir
         self._held_files: dict[str, HeldFile] = {}
         self._other_parts: dict[str, PassOutcome | None] = {}
-        self._sensitive = SensitiveKeys(config.resources, context.files, context.manifest)
         self._announcer = Announcer(config.host_id, plugins, audit, context.manifest)
         self._planner = Planner(config, plugins, context)
+        self._sensitive = SensitiveKeys(
+            config.resources, context.files, context.manifest, self._planner.opener
+        )
         self._versions = PassVersions(plugins, context, self._planner, has_gate=self._gate is not None)
         self._dry_runs = DryRuns(context, self._planner)
         self.protections = Protections(context, plugins)

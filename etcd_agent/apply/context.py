@@ -239,7 +239,7 @@ class ApplyContext:
         has_backups = not resource.sensitive or self._safety.sensitive_backups
         state.tidy(
             generations=self._safety.backups if has_backups else 0,
-            keeps_stage=is_worth_keeping and not resource.sensitive,
+            keeps_stage=is_worth_keeping and has_backups and not resource.has_sensitive_template,
         )
 
 

@@ -24,12 +24,14 @@ from etcd_agent.disk.record import Hold
 from etcd_agent.errors import RenderError, printable
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
+from etcd_agent.masking.sealed_resources import SealedResources, without_old_secrets
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Safety, Template
 from etcd_agent.render import last_known
 from etcd_agent.render.isolation import Isolated
 from etcd_agent.render.render_cache import Offer, RenderCache, Rendered
 from etcd_agent.render.renderer import Renderer, owner_ids
+from etcd_agent.render.sealed import Opener
 from etcd_agent.store import apis, schema
 from etcd_agent.store.keyspace import View
 
@@ -59,6 +61,9 @@ class Planner:
         self.renderer = self._renderers(())
         self._isolated: Isolated | None = None
         self._cache = RenderCache()
+        self.opener = Opener(config)
+        plugins.open_values = self.opener.partly_opened
+        self._sealed = SealedResources(config.resources, context.files, self._state_folder)
         self._holds = Holds(config, context.files)
         self._versions: dict[str, tuple[int, int]] = {}  # of each resource's keys in its last plan
 
@@ -90,6 +95,9 @@ class Planner:
         self, resource: Resource, snapshot: Snapshot
     ) -> tuple[tuple[RenderedFile, ...], Mapping[str, str]]:
         """Return the rendered files, and the last known values of the entries in them."""
+        snapshot = self.opener.opened(snapshot)
+        if snapshot.opened:
+            resource.secrecy.switch_on()
         in_worker = self._isolated or partial(_render, self._renderers, self._plugins)
         values = self._known_values(resource).read() if resource.plugins else {}
 
@@ -103,12 +111,15 @@ class Planner:
 
     def remember(self, resource: Resource, plan: Plan) -> None:
         """Store the plan's last known values. Only a pass may do so: a preview can have made-up keys."""
+        self._sealed.save(resource)
         if resource.plugins:
             self._known_values(resource).save(plan.last_known)
 
     def _known_values(self, resource: Resource) -> KnownValues:
-        folder = self._context.renames.folder_of(resource.name)
-        return KnownValues(self._context.files, f"{self._config.state_dir}/resources/{folder}")
+        return KnownValues(self._context.files, self._state_folder(resource))
+
+    def _state_folder(self, resource: Resource) -> str:
+        return f"{self._config.state_dir}/resources/{self._context.renames.folder_of(resource.name)}"
 
     def plan(
         self,
@@ -156,7 +167,8 @@ class Planner:
         of_backend = apis.warnings(self._config.backend, snapshot)
         warnings = (*of_backend, *plan.warnings, *warnings)
         is_pending = state.record().is_reload_pending
-        return replace(plan, warnings=warnings, reload_pending=is_pending, last_known=values)
+        actions = without_old_secrets(resource, plan.actions)
+        return replace(plan, actions=actions, warnings=warnings, reload_pending=is_pending, last_known=values)
 
     def _patterns_of_programs(
         self, resource: Resource, snapshot: Snapshot, known: Content

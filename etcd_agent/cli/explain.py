@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from itertools import islice
 
@@ -20,9 +21,10 @@ from etcd_agent.cli.support import CHANGES, LoadConfig, complete_key, store_of, 
 from etcd_agent.cli.terminal import counted, echo, json_option, progress
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of
-from etcd_agent.errors import AgentError, ConfigError, StoreError, printable
+from etcd_agent.errors import AgentError, ConfigError, SealedValueError, StoreError, printable
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.render.sealed import Opener
 from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View, in_subtree
 from etcd_agent.store.layers import with_readable_layers
@@ -169,6 +171,8 @@ def _explanation(config: AgentConfig, store: Store, key: str) -> Explanation:
         if follows := _meeting(key, resource.ranges):
             with progress(f"rendering {resource.name}"):
                 snapshot = store.read(resource.ranges)
+                with suppress(SealedValueError):  # Rendering reports it.
+                    snapshot = Opener(config).opened(snapshot)
                 templates = list(_templates(applier, resource, snapshot, key))
             trigger = resource.trigger and resource.prefix + resource.trigger
             layers = _layers(resource, snapshot, key)

@@ -18,7 +18,10 @@ from etcd_agent.config.agent_file import load
 from etcd_agent.config.toml_edit import with_settings
 from etcd_agent.errors import ConfigError, StoreError
 from etcd_agent.model.settings import AgentConfig, Credentials
+from etcd_agent.render.host_keys import add_keys
+from etcd_agent.render.sealed import key_folder
 from etcd_client.errors import EtcdError, InputError
+from etcd_client.sealing import private_keys
 from etcd_fleet.setup import files, host, programs
 from etcd_fleet.setup.invitation import Invitation, Kind
 from etcd_fleet.setup.joining import read_invitation, redeemed
@@ -95,6 +98,10 @@ def _join(place: AgentPlace, invitation: Invitation, *, firewall: bool, force: b
         files.write(password_path, f"{login.profile.password}\n")
         files.write(ca_path, invitation.ca)
         files.write(path.resolve(), text, mode=stat.S_IMODE(os.stat(path).st_mode) if present else 0o640)
+        if invitation.private_keys:
+            config = load(place.path, place.instance)
+            keys = private_keys(invitation.private_keys.encode(), "the invitation")
+            add_keys(key_folder(config), keys, config.state_dir)
         if place.is_packaged:
             host.open_port(zones, _METRICS_PORT, sources)
             agent_setup.start(place)

@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 __all__ = ["CHANGES", "cli", "main"]
 _SYNC_ONLY = click.option("--sync-only", is_flag=True, help="write files; check and reload nothing")
 FAMILIES = {
-    "Set up": ("join", "init", "adopt", "convert", "check-config", "roles", "upgrade", "downgrade"),
+    "Set up": ("join", "init", "adopt", "convert", "check-config", "roles", "secret", "upgrade", "downgrade"),
     "Run": ("run", "reload", "once", "exec"),
     "Change keys": ("explain", "plan", "put", "render"),
     "This host": ("status", "history", "apply", "rollback", "accept-cluster"),
@@ -73,6 +73,7 @@ MODULES = {
     "convert": "convert",
     "check-config": "config_check",
     "roles": "roles",
+    "secret": "secret",
     **dict.fromkeys(("upgrade", "downgrade"), "upgrade"),
     "exec": "child",
     "reload": "reload",
@@ -92,6 +93,7 @@ SUMMARIES = {
     "convert": "Translate the files of confd or consul-template.",
     "check-config": "Check the configuration, without the store.",
     "roles": "Print the commands that create this agent's role and user.",
+    "secret": "Keep the private keys that open sealed values.",
     "upgrade": "Add the protections of a new host to older settings.",
     "downgrade": "Prepare the settings for an earlier release.",
     "exec": "Run a command with keys as its environment.",
@@ -362,8 +364,9 @@ def plugins(load_config: LoadConfig, as_json: bool) -> None:
     metavar="FILE",
     help="a JSON object of absolute keys and values, read instead of the store",
 )
+@click.option("--show-secrets", is_flag=True, help="also print the files that have sealed values")
 @click.pass_obj
-def render(load_config: LoadConfig, name: str, mock_data: str | None) -> None:
+def render(load_config: LoadConfig, name: str, mock_data: str | None, show_secrets: bool = False) -> None:
     """Print the files of a resource; check and write nothing.
 
     This is the output of the templates. `plan` also shows what plugins then adapt to this host.
@@ -389,6 +392,9 @@ def render(load_config: LoadConfig, name: str, mock_data: str | None) -> None:
     with progress(f"rendering {name}"):
         files = applier.render(resource, snapshot)
     for file in files:
+        if file.sensitive and resource.secrecy.is_on and not show_secrets:
+            write_lines(f"# {file.dest}: may have a sealed value; --show-secrets prints it")
+            continue
         write_lines(f"# {file.dest}")
         write(file.content)
 

@@ -33,6 +33,7 @@ from etcd_agent.config.resource_file import on_host
 from etcd_agent.daemon import logs
 from etcd_agent.errors import (
     ConfigError,
+    GuardError,
     SchemaError,
     printable,
 )
@@ -40,7 +41,7 @@ from etcd_agent.model.results import ActionKind
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.operations.other_readers import other_readers
 from etcd_agent.operations.previews import preview_all
-from etcd_agent.operations.put import Put, affected_resources, check_unread_values
+from etcd_agent.operations.put import Put, affected_resources, check_sealed_values, check_unread_values
 from etcd_agent.store.certificate_user import user_of
 from etcd_agent.store.follower import Store
 from etcd_client.changelog import note_warning
@@ -372,7 +373,7 @@ def put(
     if config.backend.type == "etcd":
         raise ConfigError('put writes keys of v3: with backend = "etcd" use ETCDCTL_API=2 etcd-pyctl set')
     if not config.source:
-        _put_unchecked(config, change, note, asks=planned and not yes)
+        _put_unchecked(config, change, note, asks=planned and not yes, force=force)
         return
     affected = affected_resources(config, change)
     check_access(config, (top for resource in affected for top in resource.ranges), change.keys)
@@ -390,7 +391,8 @@ def put(
             sys.exit(status)
         try:
             check_unread_values(config, store, change)
-        except SchemaError as error:
+            check_sealed_values(config, store, change)
+        except (SchemaError, GuardError) as error:
             echo(styled(str(error), fg="red"), err=True)
             status = error.exit_status
         if status not in (0, CHANGES) and not force:
@@ -399,9 +401,11 @@ def put(
         _write(store, pending, note, found, asks=planned and not yes)
 
 
-def _put_unchecked(config: AgentConfig, change: Change, note: str, *, asks: bool) -> None:
+def _put_unchecked(config: AgentConfig, change: Change, note: str, *, asks: bool, force: bool) -> None:
     echo(styled("No host has checked this change: there is no agent on this machine.", fg="yellow"), err=True)
     with store_of(config) as store:
+        if not force:
+            check_sealed_values(config, store, change)
         pending = _prepare(config, store, change, guarded=asks)
         if asks:
             echo(*map(str, pending.changes), err=True)

@@ -18,6 +18,7 @@ from etcd_agent.model.settings import AgentConfig
 from etcd_agent.upgrade.back import RELEASES, plan_downgrade, values_at_risk
 from etcd_agent.upgrade.edits import Edits
 from etcd_agent.upgrade.forward import plan_upgrade
+from etcd_agent.upgrade.sealed_values import refuse_sealed_values
 from etcd_common.display.streams import styled
 from etcd_fleet.setup import SetupError, host
 
@@ -65,8 +66,8 @@ def downgrade(context: click.Context, release: str, dry_run: bool, yes: bool) ->
     does not start, and keeps a copy of each file. It disables a resource whose files that agent would
     damage. It shows the plan and asks. `upgrade` takes all of it back.
 
-    If that agent would load a held, rolled back or undone value, the command names the value and its cure,
-    changes nothing, and exits with 3.
+    If that agent would load a held, rolled back, undone or sealed value, the command names the value and
+    its cure, changes nothing, and exits with 3.
 
     \b
     Example:
@@ -77,6 +78,7 @@ def downgrade(context: click.Context, release: str, dry_run: bool, yes: bool) ->
     config = load(place.path, place.instance)
     edits = plan_downgrade(config, release)
     with progress("looking for held and undone values"):
+        refuse_sealed_values(config, release)
         at_risk = values_at_risk(config, release, edits)
     if any(each.would_be_loaded for each in at_risk):
         echo(*(line for each in at_risk for line in each.lines()), err=True)

@@ -24,6 +24,7 @@ from etcd_agent.daemon.scheduler import Pacer
 from etcd_agent.errors import AgentError, GuardError, StoreError
 from etcd_agent.model.results import APPLIED, PassOutcome, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource, Wait
+from etcd_agent.render.sealed import Opener
 from etcd_agent.store import apis
 from etcd_agent.store.follower import Store
 from etcd_agent.store.sources import Sources
@@ -136,6 +137,7 @@ class Supervisor:
         self._groups = Sources(self._inbox.put)
         self._pacer = Pacer(self._resource, config.backend.retry, math.inf, "retry", random.random)
         self._store = Store(config)
+        self._opener = Opener(config)
         self._child: Child | None = None
         self._accepted: Snapshot | None = None
         self._values: dict[bytes, bytes] = {}
@@ -272,7 +274,8 @@ class Supervisor:
             if before is None or warning not in apis.warnings(backend, before):
                 logger.warning("%s", warning)
         prefixes = [self._config.prefix + prefix for prefix in options.prefixes]
-        found = variables(snapshot.entries, prefixes, upcase=options.upcase, allowed=options.allowed)
+        entries = self._opener.opened(snapshot).entries
+        found = variables(entries, prefixes, upcase=options.upcase, allowed=options.allowed)
         for key in found.left_out:
             if before is None or key not in before.entries:
                 logger.warning("key %r is left out: its variable could load code (see --allow)", key)

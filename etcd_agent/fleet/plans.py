@@ -23,6 +23,8 @@ import threading
 from base64 import b64decode
 from collections import defaultdict
 from collections.abc import Callable
+from copy import copy
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -34,7 +36,7 @@ from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, grant_command, read_resource
 from etcd_agent.store.keyspace import key_text
-from etcd_agent.store.public_errors import SENSITIVE
+from etcd_agent.store.public_errors import public_error
 from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing, PermissionDenied
 from etcd_client._tools.proposal_format import Proposal, decode, folder_of, stored_prefix
 from etcd_client.internal_keys import PROPOSALS
@@ -101,6 +103,8 @@ def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
     plan, error = preview.plan, str(preview.error or preview.held)
     if plan is None:
         text = ""
+    elif preview.resource.secrecy.is_on:  # "No file changes" would confirm a guess of a sealed value.
+        text = "# the resource has sealed values: which files change is not shown\n"
     elif has_secrets:
         text = "".join(
             f"# {action.dest}: {action.kind} (sensitive, content not shown)\n" for action in plan.actions
@@ -113,10 +117,12 @@ def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
         error = preview.undeclared.masked(error)
     if omitted > 0:
         text += f"\n# {omitted} more characters are not shown\n"
+    if has_secrets:
+        error = public_error(error, sensitive=True, is_store_replaced=False)
     return {
         "name": preview.resource.name,
         "diff": text,
-        "error": (SENSITIVE if error and has_secrets else error) or preview.waits[:MAX_ERROR],
+        "error": error or preview.waits[:MAX_ERROR],
     }
 
 
@@ -235,7 +241,7 @@ class PlanResponder:
                 plan = partial(
                     preview_of,
                     applier,
-                    resource,
+                    replace(resource, secrecy=copy(resource.secrecy)),  # A mere question leaves no mark.
                     read,
                     declared=declared,
                     through_store=self._probes[resource.name],
@@ -243,7 +249,7 @@ class PlanResponder:
                     exclusion=exclusion,
                 )
                 preview = plan(change)
-                documents.append(document_of(preview, has_secrets=applier.has_secrets(resource)))
+                documents.append(document_of(preview, has_secrets=applier.has_secrets(preview.resource)))
                 if fails_anyway(preview, applier, partial(plan, Change(), probe=False)):
                     documents[-1]["fails_anyway"] = True
             return documents

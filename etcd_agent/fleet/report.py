@@ -31,10 +31,12 @@ from etcd_agent.model.protection import Protection
 from etcd_agent.model.results import ResourceStatus, State
 from etcd_agent.model.settings import AgentConfig, Retry
 from etcd_agent.process.backoff import backoff_s
+from etcd_agent.render.sealed import key_pairs
 from etcd_agent.store.expiry import expiries
 from etcd_agent.store.follower import with_remedy
 from etcd_agent.store.public_errors import SENSITIVE, public_error
 from etcd_client import Client, EtcdError, KeyValue, Lease, PermissionDenied, RequestError, ops
+from etcd_client._tools.sealed_writes import KEY_PAIRS
 from etcd_fleet.protocol.paths import host_key, resource_key
 from etcd_fleet.protocol.records import MAX_ERROR
 from etcd_fleet.protocol.subtrees import overlap
@@ -141,10 +143,9 @@ class StoreReporter:
         self._credentials = config.credentials
         self._prefix, self._host, self._ttl_s = config.report.prefix, config.host_id, config.report.ttl_s
         self._is_ephemeral = config.report.ephemeral
-        self._sensitive = {
-            resource.name: any(template.sensitive for template in resource.templates)
-            for resource in config.resources
-        }
+        self._config = config
+        self._resources = {resource.name: resource for resource in config.resources}
+        self._key_pairs = key_pairs(config)
         self._keys = {resource.name: list(resource.ranges) for resource in config.resources}
         self._about: Document = {
             "version": metadata.version("etcd-py"),
@@ -181,9 +182,24 @@ class StoreReporter:
         if self._thread.ident is None:
             self._thread.start()
 
+    def follow(self, config: AgentConfig) -> None:
+        """Take the resources of a new configuration, which alone learn of sealed values from now on."""
+        self._resources = {resource.name: resource for resource in config.resources}
+        self._note_key_pairs()
+
+    def _note_key_pairs(self) -> None:
+        """Make all reports due if the host's key pairs have changed."""
+        present = key_pairs(self._config)
+        with self._news:
+            if present != self._key_pairs:
+                self._key_pairs = present
+                self._written.clear()
+                self._news.notify()
+
     def changed(self, status: ResourceStatus) -> None:
         """Queue a resource's status. It replaces one that is not written yet."""
-        document = document_of(status, sensitive=self._sensitive.get(status.name, True))
+        resource = self._resources.get(status.name)
+        document = document_of(status, sensitive=resource is None or resource.sensitive)
         document["keys"] = self._keys.get(status.name, [])
         with self._news:
             self._queue(status.name, document)
@@ -290,16 +306,22 @@ class StoreReporter:
     def _write(self) -> None:
         """Write the due reports, and the host's own if it has changed. Raises EtcdError."""
         self._note_expiry()
+        self._note_key_pairs()
         lease = self._renewed_lease()
         if self._clock() >= self._check_at and not self._closing:
             self._check_at = self._clock() + self._ttl_s / _CHECKS_PER_TTL
             self._check_stored_keys(lease)
         with self._news:
-            due, about = self._due(), self._about
+            due, about, pairs = self._due(), self._about, self._key_pairs
             if self._clock() >= self._revisions_at:
                 self._revisions_at = self._clock() + REVISION_S
         lease_id = lease.lease_id if self._is_ephemeral else 0
-        puts = [self._put(self._resource_key(name), document, lease_id) for name, document in due.items()]
+        # They are in each report, because the host's own key ends with the agent.
+        held = {KEY_PAIRS: pairs} if pairs else {}
+        puts = [
+            self._put(self._resource_key(name), {**document, **held}, lease_id)
+            for name, document in due.items()
+        ]
         if about is not self._written_about:
             puts.append(self._put(host_key(self._prefix, self._host), about, lease.lease_id))
         revisions: list[int] = []
@@ -308,7 +330,7 @@ class StoreReporter:
         for name, revision in zip(due, revisions, strict=False):
             self._mod_revisions[self._resource_key(name).encode()] = revision
         with self._news:
-            self._written.update(due)
+            self._written.update(due if pairs is self._key_pairs else {})
             for name, document in due.items():
                 self._pacers[name].wrote(document)
             self._written_about = about
@@ -339,7 +361,7 @@ class StoreReporter:
 
     def _stale_keys(self) -> list[bytes]:
         """Read the keys of this host's reports about resources that are not configured."""
-        known = {self._resource_key(name).encode() for name in self._sensitive}
+        known = {self._resource_key(name).encode() for name in self._resources}
         found = self._client.get_prefix(f"{host_key(self._prefix, self._host)}/", keys_only=True)
         return [kv.key for kv in found.kvs if kv.key not in known]
 

@@ -43,6 +43,7 @@ class Services:
     def offer(self, config: AgentConfig) -> None:
         """Put a configuration in force: report on it, and register exactly its services while healthy."""
         if self._reporter is not None:
+            self._reporter.follow(config)
             self._reporter.activate()
         self._registrar.set_services(config.services)
         if self.gate is not None:  # Only now has the gate of a former configuration left the group.
@@ -121,7 +122,7 @@ def _settings(config: AgentConfig) -> tuple[object, ...]:
             resource.ranges,
             resource.prefix,
             resource.trigger,
-            resource.sensitive,
+            resource.has_sensitive_template,
             resource.rollout.group,
             resource.rollout.urgent,
         )

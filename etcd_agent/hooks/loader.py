@@ -17,7 +17,7 @@ import re
 import sys
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NoReturn
@@ -33,6 +33,7 @@ from etcd_agent.model.omissions import collected
 from etcd_agent.model.results import NO_KEYS, Applied, FileState, Problem, RenderedFile, Snapshot
 from etcd_agent.model.settings import PluginsConfig, Resource
 from etcd_agent.model.syntax import PluginTemplates, Syntax
+from etcd_agent.store.keyspace import View
 from etcd_agent.systemd import hidden_paths
 
 logger = logging.getLogger(__name__)
@@ -77,6 +78,8 @@ class PluginSet:
         self._manager.add_hookspecs(AgentSpecs)
         # Made once for each hook: making them takes longer than calling them.
         self._callers: dict[str, list[tuple[PluginRecord, Any]]] = {}
+        self.open_values: Callable[[Snapshot], Snapshot] = lambda snapshot: snapshot
+        """Replaces the sealed values in the keys that a hook gets. The planner sets it."""
         self._disabled = set(config.disable)
         self._tolerates_broken = config.tolerates_broken
         os._exit = _exit
@@ -321,9 +324,17 @@ class PluginSet:
         callers = self._callers
         if hook not in callers:
             callers[hook] = list(self._single_callers(hook))
+        if callers[hook]:
+            arguments = {name: self._opened(argument) for name, argument in arguments.items()}
         if not surroundings.involves_container(arguments.get("resource")):
             return ((record, partial(alone, **arguments)) for record, alone in callers[hook])
         return ((record, partial(_in_surroundings, alone, **arguments)) for record, alone in callers[hook])
+
+    def _opened(self, argument: Any) -> Any:
+        """Return the argument of a hook without sealed text."""
+        if isinstance(argument, View):
+            return argument.opened(self.open_values)
+        return self.open_values(argument) if isinstance(argument, Snapshot) else argument
 
     def _single_callers(self, hook: str) -> Iterator[tuple[PluginRecord, Any]]:
         caller = getattr(self._manager.hook, hook)

@@ -10,9 +10,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from etcd_agent.errors import AgentError, ProbeError, StoreError
+from etcd_agent.errors import AgentError, ProbeError, SealedValueError, StoreError
 from etcd_agent.masking import redact
 from etcd_agent.model.results import APPLIED, UNCHANGED, Entry, Snapshot
+from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client._tools.secrets import Secrets
 from etcd_client.types import to_bytes
 
@@ -39,7 +40,8 @@ class DeclaredSecrets:
         def masked(text: str) -> str:
             return text and secrets.masked(text)
 
-        if isinstance(result, StoreError):  # It quotes no file, and another request would fail too.
+        # These quote no file. After a StoreError, another request would fail too.
+        if isinstance(result, StoreError | SealedValueError):
             return result
         if isinstance(result, ProbeError):
             failures = tuple(
@@ -68,4 +70,5 @@ class DeclaredSecrets:
                 self._declared = self._read().for_people()
         for entries in tables:
             for key, entry in entries.items():
-                yield from self._declared.parts(to_bytes(key), entry.value)
+                if not has_sealed_text(entry.value):  # It is no secret, and it has the name of its key.
+                    yield from self._declared.parts(to_bytes(key), entry.value)

@@ -8,6 +8,7 @@ from etcd_agent.disk.manifest import Content
 from etcd_agent.masking import redact
 from etcd_agent.model.results import Action, Snapshot
 from etcd_client._tools.certain_secrets import certain_places
+from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client._tools.secrets import Secrets
 from etcd_client.types import to_bytes
 
@@ -17,7 +18,8 @@ def secrets_of_keys(
 ) -> tuple[redact.Secrets | None, bool]:
     """Return the secrets among the values, and whether the files on disk may have unknown secrets."""
     entries = [pair for each in (stored, planned) for pair in each.entries.items()]
-    found = [(key, part) for key, entry in entries for part in declared.parts(to_bytes(key), entry.value)]
+    plain = [(key, entry.value) for key, entry in entries if not has_sealed_text(entry.value)]
+    found = [(key, part) for key, value in plain for part in declared.parts(to_bytes(key), value)]
     revisions, secret_keys = stored.revisions(), {key for key, _ in found}
     hides_old = any(
         revisions.get(key) != at and (key in secret_keys or declared.covers(to_bytes(key)))

@@ -32,7 +32,7 @@ from types import CodeType
 from typing import Any, TypeVar
 from urllib.parse import quote, quote_plus, unquote_plus
 
-from etcd_agent.errors import AgentError, ProbeError, unexpected
+from etcd_agent.errors import AgentError, ProbeError, SealedValueError, unexpected
 from etcd_agent.model.results import PassOutcome
 from etcd_common.display.escapes import readings
 
@@ -41,6 +41,7 @@ _SHORTEST = 3
 _PIECE = 6
 # Longer parts, such as certificates, are searched only as plain text.
 _LONG = 1000
+_EARLIER_VALUES = 16
 _SCHEME = re.compile(r"^[A-Za-z][A-Za-z0-9+.-]*://")
 _BASE64 = re.compile(r"[A-Za-z0-9+/_-]{8,}={0,2}")
 _VALUE = re.compile(r"[:=]\s*(\S+)")
@@ -60,11 +61,17 @@ Result = TypeVar("Result", bound=AgentError | PassOutcome)
 class Secrets:
     """``values``: values from the store, and files made from them. ``public``: names that may be shown.
 
-    Both are only read when there is a text to mask, which is rare.
+    Both are only read when there is a text to mask, which is rare. ``index`` may have seen most values.
     """
 
-    def __init__(self, values: Callable[[], Iterable[bytes]], public: Callable[[], Iterable[str]]) -> None:
+    def __init__(
+        self,
+        values: Callable[[], Iterable[bytes]],
+        public: Callable[[], Iterable[str]],
+        index: Index | None = None,
+    ) -> None:
         self._values = values
+        self._known = index or Index()
         self._names = public
 
     def masked(self, text: str) -> str:
@@ -102,21 +109,42 @@ class Secrets:
 
     @cached_property
     def _index(self) -> tuple[set[str], _Words]:
-        """The index of all parts: pieces of ``_PIECE`` characters, and shorter parts as a whole."""
-        pieces: set[str] = set()
-        words: set[str] = set()
-        values = set(self._values())
-        parts = {part for value in values for part in _parts(value.decode("utf-8", "replace"))}
-        for part in parts.union(*map(_decoded, values)):
-            for form in _forms(part):
-                if len(form) >= _PIECE:
-                    # Encoded text is rarely truncated, so adjacent pieces are enough.
-                    step = 1 if form == part and len(form) <= _LONG else _PIECE
-                    last = len(form) - _PIECE
-                    pieces.update(form[at : at + _PIECE] for at in (*range(0, last, step), last))
-                elif len(form) >= _SHORTEST and form.lower() not in _COMMON:
-                    words.add(form)
-        return pieces, _Words(words)
+        return self._known.including(set(self._values()))
+
+
+class Index:
+    """The parts of values: pieces of ``_PIECE`` characters, and shorter parts as a whole. Thread-safe.
+
+    It also has the values of earlier calls, until those are the majority.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._values: set[bytes] = set()
+        self._pieces: set[str] = set()
+        self._words: set[str] = set()
+
+    def including(self, values: set[bytes]) -> tuple[set[str], _Words]:
+        """Add the values, and return the pieces and the shorter parts."""
+        with self._lock:
+            if len(self._values) > 2 * len(values) + _EARLIER_VALUES:
+                self._values, self._pieces, self._words = set(), set(), set()
+            new = values - self._values
+            parts = {part for value in new for part in _parts(value.decode("utf-8", "replace"))}
+            for part in parts.union(*map(_decoded, new)):
+                self._add(part)
+            self._values |= new
+            return self._pieces, _Words(self._words)
+
+    def _add(self, part: str) -> None:
+        for form in _forms(part):
+            if len(form) >= _PIECE:
+                # Encoded text is rarely truncated, so adjacent pieces are enough.
+                step = 1 if form == part and len(form) <= _LONG else _PIECE
+                last = len(form) - _PIECE
+                self._pieces.update(form[at : at + _PIECE] for at in (*range(0, last, step), last))
+            elif len(form) >= _SHORTEST and form.lower() not in _COMMON:
+                self._words.add(form)
 
 
 class _Words:
@@ -269,7 +297,8 @@ def masked(text: str) -> str:
 
 def cleaned(result: Result) -> Result:
     """The error or outcome, without the secrets of the resource that this thread works on."""
-    if current_secrets() is None or isinstance(result, ProbeError):  # It has addresses, but no secret.
+    # These have addresses or keys, but no secret. Others read them, and a mask would confirm a guess.
+    if current_secrets() is None or isinstance(result, ProbeError | SealedValueError):
         return result
     if isinstance(result, AgentError):
         return type(result)(masked(str(result)))

@@ -8,21 +8,30 @@ from collections.abc import Callable, Iterable, Iterator
 
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.manifest import Manifest
-from etcd_agent.masking.redact import Secrets
+from etcd_agent.masking.redact import Index, Secrets
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource, minimal_ranges
+from etcd_agent.render.sealed import Opener, sealed_keys
 from etcd_agent.store.keyspace import in_subtree
 
 
 class SensitiveKeys:
-    """The keys of all sensitive resources of a configuration."""
+    """The keys of all sensitive resources of a configuration, and the secrets of its sealed values."""
 
     def __init__(
-        self, resources: Iterable[Resource], files: FileSystem, manifest_of: Callable[[Resource], Manifest]
+        self,
+        resources: Iterable[Resource],
+        files: FileSystem,
+        manifest_of: Callable[[Resource], Manifest],
+        opener: Opener,
     ) -> None:
         self._files = files
         self._manifest_of = manifest_of
-        self._tops = minimal_ranges(top for each in resources if each.sensitive for top in each.ranges)
+        self._tops = minimal_ranges(
+            top for each in resources if each.has_sensitive_template for top in each.ranges
+        )
+        self._opener = opener
+        self._indexes: dict[str, Index] = {}
         self._seen: dict[str, Snapshot] = {}
 
     def concern(self, resource: Resource) -> bool:
@@ -35,21 +44,24 @@ class SensitiveKeys:
         """The values that the resource shares with a sensitive one, now and in the previous pass, or None.
 
         If neither is known, the contents of its files are used.
+        Sealed text in the snapshot makes the resource sensitive, before any of it is opened.
         """
+        if snapshot is not None and not resource.secrecy.is_on and (snapshot.opened or sealed_keys(snapshot)):
+            resource.secrecy.switch_on()
         if not self.concern(resource):
             return None
-        tops = resource.ranges if resource.sensitive else self._tops
+        tops = resource.ranges if resource.has_sensitive_template else self._tops
         seen = [each for each in (snapshot, self._seen.get(resource.name)) if each is not None]
         if snapshot is not None:
             self._seen[resource.name] = snapshot
 
         def values() -> Iterator[bytes]:
-            for each in seen:
-                yield from (
+            for each in map(self._opener.partly_opened, seen):
+                yield from [
                     entry.value
                     for key, entry in each.entries.items()
-                    if any(in_subtree(key, top) for top in tops)
-                )
+                    if key in each.opened or any(in_subtree(key, top) for top in tops)
+                ]
             if not seen and resource.sensitive:
                 files = map(self._files.read, self._manifest_of(resource).owned)
                 yield from (state.content for state in files if state is not None)
@@ -62,4 +74,6 @@ class SensitiveKeys:
             for key in {key for each in seen for key in each.entries}:
                 yield from map(key.removeprefix, ("", *resource.prefixes))
 
-        return Secrets(values, public)
+        # Each pass logs a line. Without an index that lasts, that would cost more with each sealed value.
+        index = self._indexes.setdefault(resource.name, Index()) if resource.secrecy.is_on and seen else None
+        return Secrets(values, public, index)

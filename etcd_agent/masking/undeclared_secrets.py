@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 
 from etcd_agent.masking.redact import Secrets
 from etcd_agent.model.results import Entry
+from etcd_client._tools.sealed_text import has_sealed_text
 
 
 def undeclared_secrets(
@@ -15,6 +16,10 @@ def undeclared_secrets(
     # Pieces of a hidden address would otherwise mask the similar address that the change is about.
     shown = [*new, *(entry.value for key, entry in entries.items() if key not in hidden)]
     return Secrets(
-        lambda: (entry.value for key, entry in entries.items() if key in hidden),
+        lambda: (
+            entry.value
+            for key, entry in entries.items()
+            if key in hidden and not has_sealed_text(entry.value)
+        ),
         lambda: (*entries, *paths, *(value.decode("utf-8", "replace") for value in shown)),
     )

@@ -28,18 +28,19 @@ class Snapshot:
     """Keys (absolute) of some ranges, all at ``revision`` of the cluster ``cluster_id``.
 
     ``schemas`` are the JSON Schemas in force, by the prefix whose values they describe; their revision
-    may be different.
+    may be different. ``opened``: the keys whose values are the secrets of sealed values.
     """
 
     cluster_id: int
     revision: int
     entries: Mapping[str, Entry]
     schemas: Mapping[str, Entry] = field(default_factory=dict)
+    opened: frozenset[str] = frozenset()
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickles columns instead of one object for each key, which takes a twentieth of the time."""
         keys = (*_columns(self.entries), *_columns(self.schemas))
-        return _snapshot_of, (self.cluster_id, self.revision, *keys)
+        return _snapshot_of, (self.cluster_id, self.revision, self.opened, *keys)
 
     @property
     def data_revision(self) -> int:
@@ -72,11 +73,11 @@ def _columns(entries: Mapping[str, Entry]) -> tuple[list[Any], ...]:
     )
 
 
-def _snapshot_of(cluster_id: int, revision: int, *columns: Iterable[Any]) -> Snapshot:
+def _snapshot_of(cluster_id: int, revision: int, opened: frozenset[str], *columns: Iterable[Any]) -> Snapshot:
     entries, schemas = (
         dict(zip(keys, map(Entry, *fields), strict=True)) for keys, *fields in (columns[:4], columns[4:])
     )
-    return Snapshot(cluster_id, revision, entries, schemas)
+    return Snapshot(cluster_id, revision, entries, schemas, opened)
 
 
 @dataclass(frozen=True, slots=True)

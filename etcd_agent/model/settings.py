@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
+from etcd_agent.model.secrecy import Secrecy
 from etcd_client.internal_keys import AGENTS
 from etcd_fleet.protocol.entries import tops_of
 from etcd_fleet.protocol.policy import Rollout as Rollout
@@ -240,6 +241,7 @@ class Resource:
     parts: tuple[PartPattern, ...] = ()
     held_parts: tuple[str, ...] = ()
     has_full_bake: bool = False
+    secrecy: Secrecy = field(default_factory=Secrecy, compare=False, repr=False, kw_only=True)
 
     @property
     def prefixes(self) -> tuple[str, ...]:
@@ -254,9 +256,14 @@ class Resource:
 
     @property
     def sensitive(self) -> bool:
-        """Whether any file is sensitive: messages must then contain neither values nor the
-        output of commands.
+        """Whether any file is sensitive, or a value was sealed: messages must then contain neither values nor
+        the output of commands.
         """
+        return self.secrecy.is_on or self.has_sensitive_template
+
+    @property
+    def has_sensitive_template(self) -> bool:
+        """Whether a template has ``sensitive = true``."""
         return any(template.sensitive for template in self.templates)
 
     @property

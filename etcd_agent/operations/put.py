@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from etcd_agent.apply.applier import snapshot_with
 from etcd_agent.apply.preview import Change, Preview, readers
@@ -18,10 +18,13 @@ from etcd_agent.operations.client import error_of
 from etcd_agent.store import schema
 from etcd_agent.store.follower import Store
 from etcd_client import EtcdError, KeyValue, PermissionDenied, changeset, compare
+from etcd_client._tools.sealed_text import has_sealed_text
+from etcd_client._tools.sealed_writes import CURE, key_pairs_of, lacks
 from etcd_client.changeset import KeyChange
 from etcd_client.compare import Compare
-from etcd_client.errors import InputError
+from etcd_client.errors import InputError, SealError
 from etcd_client.types import prefix_range_end, to_bytes
+from etcd_fleet.operator.queries import read_hosts
 
 
 class Put:
@@ -74,10 +77,23 @@ def check_unread_values(config: AgentConfig, store: Store, change: Change) -> No
 
     Raises SchemaError and StoreError.
     """
-    values = {key: value for key, value in change.values.items() if not readers(config, key)}
+    plain = {key: value for key, value in change.values.items() if not has_sealed_text(value)}
+    values = {key: value for key, value in plain.items() if not readers(config, key)}
     if values and config.schema_prefix:
         schemas = schema.schemas_of(config.schema_prefix, store.read([config.schema_prefix]).entries)
         schema.check(snapshot_with(Snapshot(0, 0, {}, schemas), values))
+
+
+def check_sealed_values(config: AgentConfig, store: Store, change: Change) -> None:
+    """Raise GuardError for a sealed value that a known host could not open, or StoreError."""
+    if sealed := {key: value for key, value in change.values.items() if has_sealed_text(value)}:
+        with _errors_of_the_agent(), suppress(PermissionDenied):  # The manual says who is not checked.
+            try:
+                found = lacks(key_pairs_of(sealed), read_hosts(store.client, config.report.prefix))
+            except SealError as error:
+                raise GuardError(str(error)) from None
+            if found:
+                raise GuardError(f"{found[0]}: {CURE}")
 
 
 def _unchanged(seen: Sequence[Preview]) -> list[Compare]:

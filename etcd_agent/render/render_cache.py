@@ -61,6 +61,7 @@ Render = Callable[[Resource, Snapshot, Sequence[Offer]], Sequence[Rendered]]
 class _Kept(NamedTuple):
     resource: Resource
     entries: Mapping[str, Entry]
+    opened: frozenset[str]
     templates: Sequence[Rendered]
 
 
@@ -76,10 +77,10 @@ class RenderCache:
         if kept is None or kept.resource != resource:
             templates = render(resource, snapshot, ())
         else:
-            changed = _changed_subtrees(resource, kept.entries, snapshot.entries)
+            changed = _changed_subtrees(resource, kept, snapshot)
             answers = render(resource, snapshot, [_offer(each, changed) for each in kept.templates])
             templates = list(map(_completed, answers, kept.templates))
-        self._kept[resource.name] = _Kept(resource, dict(snapshot.entries), templates)
+        self._kept[resource.name] = _Kept(resource, dict(snapshot.entries), snapshot.opened, templates)
         return files_of(resource, templates)
 
     def forget(self, resource: Resource) -> None:
@@ -97,8 +98,11 @@ def files_of(resource: Resource, templates: Sequence[Rendered]) -> tuple[Rendere
     return files
 
 
-def _changed_subtrees(resource: Resource, before: Mapping[str, Entry], now: Mapping[str, Entry]) -> set[str]:
+def _changed_subtrees(resource: Resource, kept: _Kept, snapshot: Snapshot) -> set[str]:
+    before, now = kept.entries, snapshot.entries
     changed = {key: before[key] for key in before.keys() - now.keys()}
+    # The same value, but sealed, needs another mode.
+    changed |= {key: now[key] for key in kept.opened ^ snapshot.opened if key in now}
     for key, entry in now.items():
         old = before.get(key)
         if old is None or old.value != entry.value:

@@ -11,6 +11,7 @@ import grp
 import os
 import posixpath
 import pwd
+import stat
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -22,7 +23,7 @@ import jinja2
 from jinja2 import meta
 from jinja2.exceptions import SecurityError
 
-from etcd_agent.errors import RenderError, described
+from etcd_agent.errors import RenderError, SealedValueError, described
 from etcd_agent.model import omissions
 from etcd_agent.model.results import RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
@@ -205,7 +206,7 @@ class Renderer:
         """As ``render``, by template, without the files that can be taken from its offer."""
         view = reads.RecordingView(resource, snapshot, error_on_missing_key=self._error_on_missing_key)
         context = self._context(view, functions)
-        rendered = []
+        rendered, may_keep_secret = [], False
         for index, (template, offer) in enumerate(zip_longest(resource.templates, offers)):
             with reads.recorded() as loading:
                 compiled = self._load(template)
@@ -219,6 +220,10 @@ class Renderer:
                     file = self._render_file(index, template, compiled, name, view, context, basis.owner)
                 if not read.needs_keys:
                     file = replace(file, needs_keys=False)
+                # The function of a plugin may keep what it has read for one file, and use it for the next.
+                may_keep_secret = may_keep_secret or (read.has_secret and read.is_volatile)
+                if read.has_secret or (may_keep_secret and read.is_volatile):
+                    file = _with_secret(file, template)
                 outputs[name] = Output(file, None if read.is_volatile else tuple(read.subtrees))
                 loaded |= read.templates
             rendered.append(Rendered(basis._replace(templates=frozenset(loaded)), names, outputs))
@@ -321,6 +326,16 @@ class Renderer:
             raise RenderError(f"{src}: cannot be read: {error.strerror}") from error
         except Exception as error:  # a template may call any method of its values
             raise RenderError(f"{_position(src, error)}: {described(error)}") from error
+
+
+def _with_secret(file: RenderedFile, template: Template) -> RenderedFile:
+    """Return a file with an opened value as sensitive. Raises SealedValueError if all users could read it."""
+    if template.mode is not None and template.mode & stat.S_IROTH:
+        raise SealedValueError(
+            f"{template.dest} would have a secret, and its mode {template.mode:04o} lets all users read it: "
+            'set mode = "0640" and the service\'s group in its template'
+        )
+    return replace(file, sensitive=True)
 
 
 def _references(environment: TemplateSandbox, text: str, name: str | None) -> tuple[str | None, ...]:

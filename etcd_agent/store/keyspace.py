@@ -11,7 +11,7 @@ bytes as surrogates.
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import NamedTuple
@@ -147,6 +147,7 @@ class View:
         self._snapshot = snapshot
         self._error_on_missing_key = error_on_missing_key
         self._directories: dict[str, list[str]] = {}
+        self._on_secret: Callable[[], None] = lambda: None
 
     @property
     def resource(self) -> Resource:
@@ -188,7 +189,27 @@ class View:
     def layers(self) -> list[View]:
         """A view of each layer alone, the lowest first; without layers, one view."""
         alone = (replace(self._resource, prefix=prefix, layers=()) for prefix in self._resource.prefixes)
-        return [View(resource, self._snapshot) for resource in alone]
+        views = [View(resource, self._snapshot) for resource in alone]
+        for view in views:
+            view._on_secret = self._on_secret
+        return views
+
+    def opened(self, open_values: Callable[[Snapshot], Snapshot]) -> View:
+        """The same keys after ``open_values``, which the agent calls before a plugin gets them."""
+        snapshot = open_values(self._snapshot)
+        return self if snapshot is self._snapshot else View(self._resource, snapshot)
+
+    @cached_property
+    def _secret_entries(self) -> set[int]:
+        """The identities of the opened entries. A plain value may be equal to a secret."""
+        found = {id(self._snapshot.entries.get(key)) for key in self._snapshot.opened}
+        return found | {id(self._entries[key]) for key, entry in self._stored.items() if id(entry) in found}
+
+    def _value(self, entry: Entry) -> bytes:
+        """The value of an entry. Every value leaves through here, so that the use of a secret is known."""
+        if self._snapshot.opened and id(entry) in self._secret_entries:
+            self._on_secret()
+        return entry.value
 
     def absolute(self, key: str) -> str:
         """The name in the store: with layers, that in the layer which gives the value, or keys below it."""
@@ -239,7 +260,7 @@ class View:
     def stored_values(self, start: str) -> dict[str, bytes]:
         """The values of the keys that begin with ``start``, also of those that end with a slash."""
         keys = [key for key in self.keys(start) if self.absolute(key) in self._snapshot.entries]
-        return {key: self._stored[key].value for key in keys}
+        return {key: self._value(self._stored[key]) for key in keys}
 
     def matching(self, pattern: str) -> Sequence[str]:
         """The keys that match a pattern of ``gets``, sorted. It may reach beyond the watched keys."""
@@ -279,7 +300,7 @@ class View:
     def get_bytes(self, key: str) -> bytes:
         """The value of one key as it is stored, text or not. RenderError if it does not exist."""
         entry = self._entry(key)
-        return self._stored.get(self._watched(key), entry).value
+        return self._value(self._stored.get(self._watched(key), entry))
 
     def has_lease(self, key: str) -> bool:
         """Whether one key expires with a lease or a TTL. RenderError if it does not exist."""
@@ -340,7 +361,7 @@ class View:
 
     def _text(self, key: str, entry: Entry) -> str:
         try:
-            return entry.value.decode("utf-8")
+            return (self._value(entry) if self._snapshot.opened else entry.value).decode("utf-8")
         except UnicodeDecodeError as error:
             raise RenderError(
                 f"the value of {self._absolute(key)} is not UTF-8 (byte {error.start}); "

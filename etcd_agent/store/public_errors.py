@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from etcd_agent.errors import SealedValueError
 from etcd_agent.store.history import ACCEPT
 from etcd_fleet.protocol.records import MAX_ERROR
 
@@ -11,6 +12,6 @@ _REPLACED = f"another cluster answers, or an older copy of it. If that is meant:
 
 def public_error(error: str, *, sensitive: bool, is_store_replaced: bool) -> str:
     """Return an error as one short line; for a sensitive resource, a fixed text in its place."""
-    if error and sensitive:
+    if error and sensitive and not error.startswith(SealedValueError.LABEL):
         return _REPLACED if is_store_replaced else SENSITIVE
     return " ".join(error.split())[:MAX_ERROR]

@@ -14,6 +14,8 @@ from dataclasses import dataclass, field
 from functools import wraps
 from typing import Any
 
+from etcd_agent.model.results import Snapshot
+from etcd_agent.model.settings import Resource
 from etcd_agent.store.keyspace import View
 
 _EVERY_KEY = ""
@@ -28,13 +30,14 @@ class Reads:
     """What the rendering of a file has read.
 
     ``subtrees`` are relative to the resource's prefix, and have no slash at their end. ``needs_keys``: it
-    has listed keys, or read a value without a default.
+    has listed keys, or read a value without a default. ``has_secret``: it has read an opened value.
     """
 
     subtrees: set[str] = field(default_factory=set)
     templates: set[LoadedTemplate] = field(default_factory=set)
     is_volatile: bool = False
     needs_keys: bool = False
+    has_secret: bool = False
 
 
 _reads: ContextVar[Reads | None] = ContextVar("reads", default=None)
@@ -59,6 +62,11 @@ def note_template(name: str, digest: bytes | None) -> None:
 def note_volatile() -> None:
     if reads := _reads.get():
         reads.is_volatile = True
+
+
+def note_secret() -> None:
+    if reads := _reads.get():
+        reads.has_secret = True
 
 
 def volatile(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -96,6 +104,10 @@ class RecordingView(View):
 
     Each method of a View that takes a key first asks whether it is watched; the others are here.
     """
+
+    def __init__(self, resource: Resource, snapshot: Snapshot, *, error_on_missing_key: bool = True) -> None:
+        super().__init__(resource, snapshot, error_on_missing_key=error_on_missing_key)
+        self._on_secret = note_secret
 
     def _watched(self, key: str) -> str:
         return _note_subtree(super()._watched(key))

@@ -21,11 +21,13 @@ from etcd_client._tools.secret_places import MASK, Fields, Place, places, whole
 from etcd_client.client import Client
 from etcd_client.errors import Unsupported
 from etcd_client.internal_keys import LAST_GOOD, PROPOSALS, SECRETS
-from etcd_client.types import RangeResult
+from etcd_client.types import KeyValue, RangeResult
 
 __all__ = ["MASK", "PREFIX", "Secrets", "key_of", "read_secrets"]
 
 PREFIX = f"{SECRETS}/"
+PUBLIC_KEYS = f"{SECRETS}/.public-keys".encode()
+"""Is followed by a prefix with a key pair. All users may read these keys, like the declarations."""
 _COPIES = (f"{LAST_GOOD}/".encode(), f"{PROPOSALS}/".encode())
 """These have values of any keys, compressed or in base64."""
 _PLAN_REQUEST = re.compile(rb"/plan/(request|group/[^/]+)/[^/]*\Z")
@@ -136,11 +138,16 @@ def key_of(pattern: str) -> str:
 
 def read_secrets(client: Client) -> Secrets:
     """The store's declarations. etcd raises PermissionDenied for a user who may not read PREFIX."""
+    kvs = (kv for kv in read_declarations(client) if not kv.key.startswith(PUBLIC_KEYS))
+    return Secrets({_pattern(kv.key): _names(kv.value) for kv in kvs})
+
+
+def read_declarations(client: Client) -> Sequence[KeyValue]:
+    """Return the keys below PREFIX, with the public keys. Raises as `read_secrets` does."""
     try:
-        found = capabilities.call(client, Capability.SECRETS, {}, RangeResult.from_json)
+        return capabilities.call(client, Capability.SECRETS, {}, RangeResult.from_json).kvs
     except Unsupported:
-        found = client.get_prefix(PREFIX)
-    return Secrets({_pattern(kv.key): _names(kv.value) for kv in found.kvs})
+        return client.get_prefix(PREFIX).kvs
 
 
 def _pattern(key: bytes) -> str:

@@ -27,6 +27,7 @@ from etcd_client.types import KeyValue
 from etcd_ctl.cluster import metrics
 from etcd_ctl.cluster.endpoints import all_at_once, ask, member_list, own_version
 from etcd_ctl.cluster.findings import CONNECTIONS_LEFT, SNAPSHOT_TIME, SYNCS
+from etcd_ctl.cluster.key_pairs import missing_key_pairs
 from etcd_ctl.cluster.observed import RETENTIONS_H, Agent, Cluster
 from etcd_ctl.cluster.survey import Seen, survey
 from etcd_ctl.commandline import Failure
@@ -293,10 +294,15 @@ def _examine_keys(settings: Settings, client: Client, cluster: Cluster, scope: S
     with _checking(cluster, "access"):
         # A refused stranger would leave a line in the member's log at each run.
         cluster.is_open = not _has_users(client) and any(_is_open(settings, url) for url in client.endpoints)
+    hosts: list[HostReports] = []
     with _checking(cluster, "agents"):
         reports = (kv for _, kv in _below(client, scope.report_prefix))
         hosts = hosts_of(scope.report_prefix.removesuffix("/"), reports)
         cluster.agents, cluster.held = _agents(hosts), held_in(hosts)
+    with _checking(cluster, "sealed values"):
+        cluster.missing_key_pairs = missing_key_pairs(
+            client, hosts, lambda top: (kv for _, kv in _below(client, top))
+        )
     with _checking(cluster, "rollouts"):
         cluster.rollouts = _rollouts(client, scope.rollout_prefix)
     cluster.past = _past(client)

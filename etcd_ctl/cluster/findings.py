@@ -86,6 +86,7 @@ def findings(cluster: Cluster) -> list[Finding]:
         _encryption,
         _access,
         _agents,
+        _key_pairs,
         _crashes,
         _held_parts,
         _agent_certificates,
@@ -545,6 +546,15 @@ def _agents(cluster: Cluster) -> Iterator[Finding]:
         names = [f"{name} on {host}" for host, name, _ in waiting]
         fix = "etcd-pyctl fleet  # correct the key, or start what it names; the change then follows by itself"
         yield Finding(WARNING, "probe", f"{_listed(names)}: {waiting[0][2]}", fix)
+
+
+def _key_pairs(cluster: Cluster) -> Iterator[Finding]:
+    """Name the hosts that cannot open a sealed value. The console does not look for them."""
+    for lack in cluster.missing_key_pairs:
+        fix = (
+            f"etcd-py-agent secret add <KEY-FILE  # on {lack.hosts[0]}; upgrade an agent without that command"
+        )
+        yield Finding(WARNING, "key-pair", str(lack), fix)
 
 
 def _crashes(cluster: Cluster) -> Iterator[Finding]:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import unquote
 
+from etcd_client._tools.sealed_writes import Lack
 from etcd_client.admin.gateway import Message
 from etcd_client.types import KeyValue
 from etcd_common.member_errors import DISK_FULL, LOST_WRITES
@@ -69,6 +70,7 @@ class Cluster:
     """The numbers of the open proposals that the user may read."""
     held: Sequence[HeldOnHosts] = ()
     """The held parts in the hosts' reports. ``agents`` leaves out the failures that these explain."""
+    missing_key_pairs: Sequence[Lack] = ()
 
     @property
     def is_etcd(self) -> bool:

@@ -12,6 +12,7 @@ from zlib import crc32
 import click
 
 from etcd_client import changeset
+from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client._tools.secrets import Secrets
 from etcd_client.errors import OutOfRange
 from etcd_client.types import KeyValue, to_bytes
@@ -55,6 +56,8 @@ def edit(
     """
     with settings.client(lasting=delivery.check or delivery.wait) as client:
         before = client.get(key)
+        if before and has_sealed_text(before.value):
+            raise Failure(f"{key} is sealed, and an edit would be plain text: use `etcd-pyctl put --seal`")
         old = _text(before)
         if begun and (seen := _seen_revision(key, begun)) not in (None, _revision(before)):
             then = None

@@ -9,6 +9,7 @@ from fnmatch import fnmatchcase
 import click
 
 from etcd_client import changeset, compare
+from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client._tools.secret_places import Place, whole
 from etcd_client._tools.secrets import MASK, Secrets
 from etcd_client.changeset import KeyChange
@@ -186,6 +187,7 @@ def copy(
             )
             return
         _refuse_foreign_keys(changes, origin, destination)
+        _refuse_sealed(changes, origin, destination)
         show_plan(changes)
         if patch:
             masks = Secrets() if show_secrets else secrets.for_people()
@@ -274,6 +276,16 @@ def _refuse_foreign_keys(changes: Sequence[KeyChange], origin: Selection, destin
     if keys := [each.key for each in changes if each.key.startswith(foreign)]:
         reason = "it is within the source, or an internal key; leave it out with --exclude"
         raise Failure(f"{printable(keys[0])} cannot be written: {reason}", ARGUMENTS)
+
+
+def _refuse_sealed(changes: Sequence[KeyChange], origin: Selection, destination: Selection) -> None:
+    """Refuse to copy sealed values. Without them, the target could get a new user and no new password."""
+    names = [each.key[len(destination.prefix) :] for each in changes if has_sealed_text(each.value or b"")]
+    if names:
+        raise Failure(
+            f"a sealed value opens only under its own name, so a copy would not: {some(names)} of "
+            f"{printable(origin.prefix)}; nothing was changed; give --exclude, and use `put --seal` there"
+        )
 
 
 def _check_secrets(copied: Mapping[bytes, KeyValue], secrets: Secrets, *, is_allowed: bool) -> None:

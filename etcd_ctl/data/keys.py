@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from base64 import b64decode
+from dataclasses import replace
 from datetime import datetime
 from threading import Event
 from typing import Any
@@ -22,7 +23,7 @@ from etcd_common.display.streams import echo, write_lines
 from etcd_ctl.commandline import ARGUMENTS, FEATURE, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.proposing import PROPOSE, propose_deletion, propose_put
-from etcd_ctl.fleet.options import Delivery, with_delivery
+from etcd_ctl.fleet.options import FORCE, PUBLIC_KEY, Delivery, with_delivery
 from etcd_ctl.formats import as_text, show, write
 from etcd_ctl.notes import NOTE, warn_of_lost_note
 from etcd_ctl.settings import Settings, with_settings
@@ -150,6 +151,11 @@ def range_request(
 @click.option("--prev-kv", is_flag=True, help="Show the former value.")
 @click.option("--ignore-value", is_flag=True, help="Keep the stored value (only change the lease).")
 @click.option("--ignore-lease", is_flag=True, help="Keep the lease that the key has.")
+@click.option(
+    "--seal", is_flag=True, help="Store it so that only the holders of the private key can open it."
+)
+@PUBLIC_KEY
+@FORCE
 @NOTE
 @PROPOSE
 @with_settings
@@ -162,8 +168,14 @@ def put(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None:
       etcd-pyctl put /app/db postgres://db1/app
       etcd-pyctl put /app/tls.crt < server.crt
       etcd-pyctl put -- /app/offset -5
+      etcd-pyctl put /shop/db/password --seal --check --wait
     """
     note = options.pop("note")
+    if options["seal"]:
+        delivery = replace(delivery, settings=settings.with_password())
+        options["value"] = _sealed(delivery.settings, **options)
+    elif options["public_key"] is not None:
+        raise Failure("--public-key needs --seal", ARGUMENTS)
     if options["propose"]:
         _refuse_in_proposal(options, "lease", "prev_kv", "ignore_value")
         value = b64decode(put_request(**options).get("value", ""))
@@ -174,6 +186,20 @@ def put(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None:
         _put_for_hosts(delivery, put_request(**options), note)
     else:
         write_and_show(delivery, "Put", put_request(**options), note)
+
+
+def _sealed(
+    settings: Settings, *, key: str, value: str | None, public_key: str | None, ignore_value: bool, **_: Any
+) -> str:
+    """Return the sealed line for `put --seal`. It asks for the value only if there is a public key."""
+    from etcd_ctl.data.public_keys import pinned_key, public_key_for, published, read_secret
+
+    if ignore_value:
+        raise Failure("--seal needs a value: it excludes --ignore-value", ARGUMENTS)
+    pinned = pinned_key(public_key)
+    with settings.client() as client:
+        public = public_key_for(to_bytes(key), published(client, is_pinned=pinned is not None), pinned)
+    return public.seal(key, read_secret(key, value)).decode()
 
 
 def _put_for_hosts(delivery: Delivery, request: Json, note: str) -> None:
@@ -189,8 +215,10 @@ def _put_for_hosts(delivery: Delivery, request: Json, note: str) -> None:
 
 
 def write_and_show(delivery: Delivery, method: str, request: Json, note: str) -> None:
-    """Send a Put, DeleteRange or Txn, and print the response. The write comes before any other request."""
+    """Send a Put, DeleteRange or Txn, and print the response. Only a sealed value needs earlier requests."""
     with delivery.settings.client() as client, waiting("waiting for the server"):
+        for key, value in _puts(method, request):
+            delivery.check_sealed(client, {key: value})
         response = call(client, method, request, note=note)
         warn_of_lost_note(client, note)
         writes = [request]
@@ -203,6 +231,16 @@ def write_and_show(delivery: Delivery, method: str, request: Json, note: str) ->
         if keys:
             delivery.warn_of_undone(client, keys, response["header"]["revision"] - 1)
     show(delivery.settings, method, response)
+
+
+def _puts(method: str, request: Json) -> list[tuple[str, bytes]]:
+    """Return the keys and values that a request may put."""
+    operations = [*request.get("success", ()), *request.get("failure", ())]
+    bodies = [request] if method == "Put" else [each.get("request_put", {}) for each in operations]
+    return [
+        (b64decode(body.get("key", "")).decode("utf-8", "surrogateescape"), b64decode(body.get("value", "")))
+        for body in bodies
+    ]
 
 
 def _refuse_in_proposal(options: dict[str, Any], *names: str) -> None:
@@ -246,6 +284,7 @@ def set_(settings: Settings, *, key: str, value: str) -> None:
       etcd-pyctl set site www.example.com
     """
     with settings.client() as client:
+        Delivery(settings).check_sealed(client, {key: to_bytes(value)})
         call(client, "Put", ops.put_body(key, to_bytes(value)))
     write_lines(value)
 

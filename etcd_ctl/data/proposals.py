@@ -25,7 +25,7 @@ from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import show_plan
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.value_diff import difference, echo_diff
-from etcd_ctl.fleet.options import AGENTS_PREFIX, Delivery, with_delivery
+from etcd_ctl.fleet.options import AGENTS_PREFIX, FORCE, Delivery, with_delivery
 from etcd_ctl.formats import Unsupported
 from etcd_ctl.notes import NOTE, warn_of_lost_note
 from etcd_ctl.output import write_json, write_table
@@ -176,6 +176,7 @@ def _document(review: Review, secrets: Secrets | None = None) -> dict[str, Any]:
 @click.option("--unverified", is_flag=True, help="Although its proposer cannot be verified. The log says so.")
 @SHOW_SECRETS
 @NOTE
+@FORCE
 @with_settings
 @with_delivery
 def approve(

@@ -25,7 +25,7 @@ from etcd_ctl.data.log import byline
 from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import SHOW_SECRETS
 from etcd_ctl.data.selection import EXACT, Selection, with_selection
-from etcd_ctl.fleet.options import Delivery, with_delivery
+from etcd_ctl.fleet.options import FORCE, Delivery, with_delivery
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import PastTime, revision_for
 from etcd_fleet.protocol.records import REVERT_NOTE
@@ -43,6 +43,7 @@ _NAMED = 20
 @SHOW_SECRETS
 @plan_options
 @PROPOSE
+@FORCE
 @EXACT
 @with_selection
 @with_settings

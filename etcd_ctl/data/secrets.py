@@ -1,4 +1,4 @@
-"""The commands `secret`, and the option that shows secrets."""
+"""The commands `secret` that declare what is masked, and the option that shows secrets."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from etcd_client._tools.secrets import PREFIX, Secrets, key_of, read_secrets
 from etcd_client.client import Client
 from etcd_client.errors import PermissionDenied
 from etcd_client.types import KeyValue, to_bytes
+from etcd_common.display import printable
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.data.selection import Selection
@@ -71,16 +72,17 @@ def refuse_unmasked(exposed: Sequence[bytes], text: str, *, is_allowed: bool) ->
         echo(f"Warning: {text}", err=True)
 
 
-@click.group(short_help="Declare what is masked on screens.")
+@click.group(short_help="Seal values, and declare what is masked.")
 def secret() -> None:
-    """Keys and fields that are masked on screens: add, list, remove.
+    """Sealed values: keygen, seal, reseal. Keys and fields that are masked on screens: add, list, remove.
 
-    The console, log, history, diff, grep and plans mask them until asked. `get`, `export` and the API do not:
-    only permissions keep a value from a user. Private keys and the passwords of URLs need no declaration,
-    except in formats for programs, such as -w json.
+    The console, log, history, diff, grep and plans mask declared secrets until asked; `get`, `export` and the
+    API do not. Private keys and the passwords of URLs need no declaration, except in formats for programs,
+    such as -w json.
 
     \b
     Examples:
+      etcd-pyctl secret keygen /shop/ >shop.key
       etcd-pyctl secret add '/app/*/token'
       etcd-pyctl secret add /databases --field password
     """
@@ -151,18 +153,21 @@ def _pages(settings: Settings, client: Client, prefix: str) -> Iterator[KeyValue
 @secret.command("list")
 @with_settings
 def list_(settings: Settings) -> None:
-    """List what is declared secret.
+    """List what is declared secret, and without -w json the public keys.
 
     \b
     Example:
       etcd-pyctl secret list
     """
+    from etcd_ctl.data.public_keys import published  # `cryptography` is slow to load.
+
     with settings.client() as client:
-        declared = read_secrets(client).declared
+        declared, public_keys = read_secrets(client).declared, published(client)
     if settings.write_out == "json":
         write_json(declared)
     else:
-        echo(*(_line(pattern, list(fields)) for pattern, fields in declared.items()))
+        lines = [_line(pattern, list(fields)) for pattern, fields in declared.items()]
+        echo(*lines, *(printable(b"%b: sealed with %b" % each) for each in public_keys.items()))
 
 
 @secret.command()

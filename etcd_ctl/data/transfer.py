@@ -31,7 +31,7 @@ from etcd_ctl.data.last_apply import LastApply
 from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked, secrets_of, split_secrets
 from etcd_ctl.data.selection import Selection, with_selection
-from etcd_ctl.fleet.options import Delivery, with_delivery
+from etcd_ctl.fleet.options import FORCE, Delivery, with_delivery
 from etcd_ctl.formats import write
 from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings, with_settings
@@ -148,6 +148,7 @@ def export(
 @SHOW_SECRETS
 @plan_options
 @PROPOSE
+@FORCE
 @with_selection
 @with_settings
 @with_delivery

@@ -140,8 +140,13 @@ def operation(line: str) -> Json:
     if name not in forms:
         raise Failure(f"invalid txn request: {line}; expected get, put or del", INPUT)
     command, request, field = forms[name]
+    if name == "put" and "--seal" in (arguments[: arguments.index("--")] if "--" in arguments else arguments):
+        # Unlike the other errors, this does not quote the line, which has the secret.
+        raise Failure("a txn has no --seal: put the line that `etcd-pyctl secret seal` prints", INPUT)
     try:
         options = command.make_context(name, arguments).params
+        if options.get("seal") or options.get("public_key") or options.get("force"):
+            raise Failure("a txn has no --seal, --public-key or --force")
         if name == "put" and options["value"] is None and not options["ignore_value"]:
             raise Failure("expected a value")
         if options.get("note"):

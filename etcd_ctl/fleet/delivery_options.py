@@ -27,3 +27,5 @@ class DeliveryOptions:
     files_before: dict[tuple[str, str], object] = field(default_factory=dict)
     """The hashes of the hosts' files before the write. `Delivery.before` fills it in."""
     exclusion: Exclusion | None = None
+    is_forced: bool = False
+    """Sealed values are written even if a host cannot open them."""

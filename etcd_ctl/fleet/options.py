@@ -14,8 +14,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client.client import Client
 from etcd_client.internal_keys import AGENTS
+from etcd_common.display import printable
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.fleet.delivery_options import DeliveryOptions
@@ -32,6 +34,11 @@ AGENTS_PREFIX = click.option(
     callback=lambda context, option, prefix: prefix.rstrip("/"),
     help=f"Above the agents' status/, rollout/ and plan/.  [default: {AGENTS}]",
 )
+FORCE = click.option("--force", is_flag=True, help="Write a sealed value even if a host cannot open it.")
+"""For a command with `with_delivery`, which takes its value."""
+PUBLIC_KEY = click.option(
+    "--public-key", metavar="KEY|FILE", help="Seal only with this public key, as `secret list` prints it."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +51,9 @@ class Delivery(DeliveryOptions):
 
     def before(self, client: Client, changes: Iterable[KeyChange], proposal: Proposal | None = None) -> None:
         """Warn of undone values, and refuse the changes if the hosts do, or if they could not be followed."""
-        values = _values(changes)
+        values = _values(changes := list(changes))
+        self.check_sealed(client, values)
+        _warn_of_unsealed(changes)
         self.warn_of_undone(client, values)
         self._warn_of_failed(client, values)
         if self.wait:
@@ -66,6 +75,13 @@ class Delivery(DeliveryOptions):
 
             waiter = Waiter(self, client, values)
             waiter.end(waiter.for_proposal(revision) if is_proposal else waiter.for_hosts(revision))
+
+    def check_sealed(self, client: Client, values: Mapping[str, bytes | None]) -> None:
+        """Refuse sealed values that a known host could not open. Plain values cost no request."""
+        if sealed := {key: value for key, value in values.items() if value and has_sealed_text(value)}:
+            from etcd_ctl.fleet.sealed import check_sealed
+
+            check_sealed(client, self.agents_prefix, sealed, is_forced=self.is_forced)
 
     def warn_of_undone(self, client: Client, keys: Iterable[str], revision: int = 0) -> None:
         """Name the undone values that go out with a write of these keys. revision: the one before it."""
@@ -90,6 +106,12 @@ class Delivery(DeliveryOptions):
         with suppress(OSError, LookupError, ValueError):  # A certificate from a pipe cannot be read again.
             return self.settings.user_name()
         return None
+
+
+def _warn_of_unsealed(changes: Iterable[KeyChange]) -> None:
+    for change in changes:
+        if change.value and has_sealed_text(change.old_value or b"") and not has_sealed_text(change.value):
+            echo(f"Warning: {printable(change.key)} is sealed, and its new value is not", err=True)
 
 
 def _values(changes: Iterable[KeyChange]) -> Mapping[str, bytes | None]:
@@ -125,7 +147,13 @@ def with_delivery(function: Callable[..., None]) -> Callable[..., None]:
         function(
             settings,
             delivery=Delivery(
-                settings, check, wait, timeout_s or math.inf, agents_prefix, require_all=require_all
+                settings,
+                check,
+                wait,
+                timeout_s or math.inf,
+                agents_prefix,
+                require_all=require_all,
+                is_forced=options.pop("force", False),
             ),
             **options,
         )

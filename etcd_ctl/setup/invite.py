@@ -25,6 +25,7 @@ from etcd_client.certificates.pem import read_certificates, text_of
 from etcd_client.changelog import records_authors
 from etcd_client.client import Client
 from etcd_client.errors import EtcdError
+from etcd_client.sealing import read_key_file
 from etcd_common.display.streams import echo
 from etcd_common.invited import new_password, own_role
 from etcd_ctl.cluster.endpoints import member_list
@@ -119,6 +120,10 @@ def member(settings: Settings, *, text: str, ttl_s: float | None) -> None:
 @_WRITE
 @_SHARED
 @_TTL
+@click.option(
+    "--private-key", "key_files", multiple=True, metavar="FILE",
+    help="Give the host this key file for sealed values. The invitation then stays secret after its use.",
+)  # fmt: skip
 @with_settings
 def agent(
     settings: Settings,
@@ -129,6 +134,7 @@ def agent(
     write: Sequence[str],
     shared: bool,
     ttl_s: float | None,
+    key_files: Sequence[str] = (),
 ) -> None:
     """Invite the agent of a host.
 
@@ -137,8 +143,10 @@ def agent(
       etcd-pyctl invite agent web1 --group web --read /nginx/ | ssh web1 etcd-py-agent join
     """
     _check_lifetime(ttl_s, is_shared=shared)
+    private_keys = "".join(key.file_text() for path in key_files for key in read_key_file(path))
     with settings.client(lasting=True) as client:
-        invitation = replace(_draft(settings, client, Kind.AGENT, name), group=group, is_shared=shared)
+        draft = _draft(settings, client, Kind.AGENT, name)
+        invitation = replace(draft, group=group, is_shared=shared, private_keys=private_keys)
         role = permissions.group_role(group)
         wanted = permissions.of_group(group, read, write)
         if role not in Users(client).roles():

@@ -48,6 +48,7 @@ class Invitation:
     """What a host, a program or a person needs to fetch their login.
 
     password: of the temporary user. key: decrypts the login. ca: in PEM. hosts: a member's addresses.
+    private_keys: the text of a key file for an agent. Only the invitation has it, never the store.
     """
 
     kind: Kind
@@ -60,14 +61,16 @@ class Invitation:
     group: str = ""
     is_shared: bool = False
     metrics_sources: list[str] = field(default_factory=list)
+    private_keys: str = field(default="", repr=False)
 
     @property
     def user(self) -> str:
         return self.kind.user(self.name)
 
     def encode(self) -> str:
-        # zlib's checksum and end mark show any damage.
-        return _MARK + base64.b64encode(zlib.compress(json.dumps(asdict(self)).encode())).decode()
+        # Earlier releases refuse unknown fields. zlib's checksum and end mark show any damage.
+        fields = {name: value for name, value in asdict(self).items() if value or name != "private_keys"}
+        return _MARK + base64.b64encode(zlib.compress(json.dumps(fields).encode())).decode()
 
 
 def decode(content: bytes, kind: Kind, *others: Kind) -> Invitation:

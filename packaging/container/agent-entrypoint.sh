@@ -14,5 +14,8 @@ if [ ! -e /data/joined ]; then
     etcd-py-agent --config $config join $invitation
     : >/data/joined
 fi
+for key in /run/secrets/etcd-py-key*; do
+    [ ! -f "$key" ] || etcd-py-agent --config $config secret add "$key"
+done
 [ $# -gt 0 ] || set -- run
 exec etcd-py-agent --config $config "$@"

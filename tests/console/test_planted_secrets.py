@@ -14,6 +14,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from etcd_client import Client, ops
+from etcd_client.sealing import PrivateKey
 from tests.console.site import Site, button, row, type_value
 from tests.ctl import run_ctl
 from tests.limits import with_agent_limits
@@ -228,3 +229,25 @@ def test_an_open_view_obeys_a_new_declaration(site: Site) -> None:
     expect(row(watch, "/late/new")).to_be_visible()
     for page in (key, watch):
         assert_masked(page)
+
+
+def test_an_edit_does_not_replace_a_sealed_value_unawares(site: Site) -> None:
+    site.put("/vault/password", PrivateKey().public.seal("/vault/password", SECRET).decode())
+    page = site.open(key="/vault/password")
+    expect(page.get_by_text("sealed", exact=True)).to_be_visible()
+    button(page, "Edit").click()
+    type_value(page, "plain")
+    button(page, "Save").click()
+    dialog = page.get_by_role("dialog")
+    expect(dialog.get_by_text("Replace a sealed value with plain text?")).to_be_visible()
+    expect(dialog.get_by_text("stays in the history and in backups: /vault/password")).to_be_visible()
+    expect(button(dialog, "Save")).not_to_be_focused()
+
+
+def test_the_password_of_a_url_needs_no_declaration(site: Site) -> None:
+    site.put("/undeclared/url", f"postgres://app:{SECRET}@db1/app")
+    page = site.open(key="/undeclared/url")
+    assert_masked(page)
+    site.open("search", page=page, text="/undeclared")
+    expect(row(page, "/undeclared/url")).to_be_visible()
+    assert_masked(page)

@@ -14,6 +14,7 @@ ALLOWED = (
     "ETCDCTL37 names no etcdctl 3.7",
     "ETCD_PROGRAMS names no folder with etcd .*",
     "neither confd nor consul-template is in PATH",
+    "there is no Go with crypto/hpke",
     # Combinations of parameters that have no meaning.
     "etcd before 3.6 does not tell its quota",
     "etcd records no (times|users)",

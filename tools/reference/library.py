@@ -25,7 +25,8 @@ from tools.surface.library import KINDS, parts
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 _CLIENT_MODULES = (
-    "changeset", "changelog", "past", "admin.users", "admin.gateway", "copies.mirror", "copies.takeover",
+    "changeset", "changelog", "past", "sealing", "admin.users", "admin.gateway", "copies.mirror",
+    "copies.takeover",
 )  # fmt: skip
 """The modules for programs that `etcd_client` does not import itself."""
 _WIDTH = 84

@@ -97,3 +97,10 @@ export function maskOf(declarations: Pair[], masksCertain = false): Mask {
     places(key, value).map(({ start, end }) => value.slice(start, end));
   return Object.assign(mask, { parts, covers: (key: Bytes) => declared(key).length > 0 });
 }
+
+/** Whether a value is or contains a sealed line, as in etcd_client/_tools/sealed_text.py. */
+export const isSealed = (value?: Bytes) => /etcd-py-sealed-\d{1,9}:/.test(value ?? "");
+
+/** Whether a change puts plain text in the place of a sealed value. */
+export const unseals = ({ old, value }: { old?: Bytes; value?: Bytes }) =>
+  isSealed(old) && !!value && !isSealed(value);

@@ -1,9 +1,9 @@
 /** Two values of a key as a diff of lines, without secrets. Each view that compares values uses it. */
 
 import { useMemo, useState } from "preact/hooks";
-import { type Bytes, EMPTY } from "../model/bytes";
+import { type Bytes, EMPTY, escaped } from "../model/bytes";
 import type { KeyChange } from "../model/changeSet";
-import type { Mask } from "../model/secrets";
+import { type Mask, unseals } from "../model/secrets";
 import { count } from "../model/units";
 import { comparable } from "../model/values";
 import { t } from "../strings";
@@ -68,10 +68,18 @@ function Kind({ change: { value, seen } }: { change: KeyChange }) {
 export function Changes({ changes }: { changes: KeyChange[] }) {
   const [most, setMost] = useState(PAGE_CHANGES);
   const masking = useMasking(changes);
+  const unsealed = changes.filter(unseals).map(({ key }) => escaped(key));
   return (
     <Wait of={masking}>
       {({ mask }) => (
         <div class="stack changes">
+          {unsealed.length > 0 && (
+            <p class="note bad">
+              {t("Plain text replaces a sealed value, and stays in the history and in backups: {keys}", {
+                keys: unsealed.join(", "),
+              })}
+            </p>
+          )}
           {changes.slice(0, most).map((change) => (
             <div class="change" key={change.key}>
               <div class="bar">

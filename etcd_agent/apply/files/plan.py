@@ -100,7 +100,7 @@ def make_plan(
     for file in files:
         before, mark = disk[file.dest], marks[file.template]
         record = standing.get(file.dest)
-        if before is not None and record is not None and _stays(file, mark, before, record):
+        if before is not None and record is not None and _stays(file, mark, before, record, default_owner):
             records[file.dest] = record
             continue
         known = before or _remembered(record)
@@ -118,13 +118,14 @@ def make_plan(
             guard_empty(file.dest, before, after)
         actions.append(Action(kind, file.dest, before, after, file.sensitive))
     actions.extend(_removals(resource, files, disk, manifest))
+    files_hash = content_hash(records | _records_of_own_parts(files, records))
     return Plan(
         resource=resource.name,
         target=Content(
             cluster_id=snapshot.cluster_id,
             revision=snapshot.revision,
             data_revision=snapshot.data_revision,
-            hash=content_hash(records | _records_of_own_parts(files, records)),
+            hash=resource.secrecy.blinded(files_hash) if any(f.sensitive for f in files) else files_hash,
             files=records,
             keys=snapshot.revisions(),
         ),
@@ -165,15 +166,17 @@ def _taken_files(
     )
 
 
-def _stays(file: RenderedFile, mark: int, before: FileState, record: FileRecord) -> bool:
+def _stays(
+    file: RenderedFile, mark: int, before: FileState, record: FileRecord, agent: tuple[int, int]
+) -> bool:
     """Whether the file is as wanted and as recorded. Most are, so this builds no values."""
     mode, uid, gid = before.mode, before.uid, before.gid
+    usual = (SENSITIVE_FILE_MODE, *agent) if file.sensitive else (mode, uid, gid)
     return (
         file.content == before.content
-        and not file.sensitive
-        and file.mode in (None, mode)
-        and file.uid in (None, uid)
-        and file.gid in (None, gid)
+        and mode == (usual[0] if file.mode is None else file.mode)
+        and uid == (usual[1] if file.uid is None else file.uid)
+        and gid == (usual[2] if file.gid is None else file.gid)
         and (record.mode, record.uid, record.gid, record.template) == (mode, uid, gid, mark)
         and record.sha256 == sha256(file.content)
     )

@@ -49,7 +49,7 @@ def go_back(
             file = RenderedFile(
                 dest, after.content, template.mode, *owner_ids(template), template.sensitive, position
             )
-            if dest in content.files:
+            if dest in content.files and not resource.secrecy.may_be_in(after):
                 after = _with_access(after, wanted_state(file, before or after, default_owner))
             else:
                 after = without_wider_mode(after, before)
@@ -61,7 +61,7 @@ def go_back(
             assert kind is not None
             actions.append(Action(kind, dest, before, after, template.sensitive))
     if content_hash(records) != content_hash(content.files):
-        content = replace(content, hash=content_hash(records))
+        content = replace(content, hash=resource.secrecy.blinded(content_hash(records)))
     released = sorted(content.files.keys() & saved.keys() - templates.keys())
     return Plan(
         resource.name,

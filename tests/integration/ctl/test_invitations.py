@@ -24,7 +24,7 @@ from etcd_client import PermissionDenied, Unauthenticated
 from etcd_ctl.settings import taken
 from etcd_fleet.setup import SetupError, profiles
 from etcd_fleet.setup.accounts import record_key
-from etcd_fleet.setup.invitation import Invitation, Kind, decode
+from etcd_fleet.setup.invitation import Invitation, Kind, _unpacked, decode
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.limits import with_agent_limits
@@ -395,3 +395,21 @@ def test_a_shared_invitation_drops_the_name_of_an_earlier_one(
     assert f"reports as {expected}." in join("clones --shared")
     assert load(str(path)).host_id == expected
     admin("revoke agent clones")
+
+
+def test_a_writer_seals_but_publishes_no_key_and_an_invitation_brings_the_private_key(admin, tmp_path):
+    (key_file := tmp_path / "shop.key").write_text(admin("secret keygen /shop/").stdout)
+    assert person("join", admin("invite operator sam --write /shop/").stdout).returncode == 0
+    refused = person("secret keygen /shop/ --replace")
+    assert "only an administrator" in refused.stderr and not refused.stdout
+    assert person("put /shop/password --seal", "hunter2").stdout == "OK\n"
+
+    plain = admin("invite agent sealed1 --group sealed --read /shop/").stdout
+    assert b"private_keys" not in _unpacked(plain.partition(":")[2])  # Earlier agents would refuse it.
+    text = admin(f"invite agent sealed1 --group sealed --read /shop/ --private-key {key_file}").stdout
+    (path := tmp_path / "agent.toml").write_text(with_agent_limits(f'state_dir = "{tmp_path}/state"\n'))
+    joined = CliRunner().invoke(agent_cli, ["--config", str(path), "join"], input=text)
+    assert joined.exit_code == 0, joined.output
+    (saved,) = (tmp_path / "agent.keys").iterdir()
+    assert saved.read_text() == key_file.read_text() and saved.stat().st_mode & 0o777 == 0o600
+    assert saved.read_text().split("\n")[3] not in admin("get --prefix /").stdout

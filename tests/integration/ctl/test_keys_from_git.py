@@ -246,12 +246,15 @@ def test_the_pipeline_of_the_page(client, url, tmp_path):
         return ""
 
     def commit(pool):
-        write({"app.yaml": f"pool: {pool}", "db/main.yaml": "host: db1"})
+        write({"app.yaml": f"pool: {pool}", "db/main.yaml": f"host: db1\npassword: {sealed}"})
         run("git add production\ngit commit -m pool")
 
     client.put("/shop/pool", "1")
-    client.put("/shop/db/password", "secret")
+    Path("shop.key").write_text(run_ctl(url, "secret", "keygen", "/shop/").stdout)
+    sealed = run_ctl(url, "secret", "seal", "/shop/db/password", stdin=b"secret").stdout.strip()
+    client.put("/shop/db/password", sealed)
     with AgentFleet(tmp_path, 1, [url], "plan.enabled = true\n") as fleet:
+        fleet.run("h00", "secret", "add", "shop.key")
         start_host(fleet, tmp_path, "{{ getv('/shop/pool') }}")
         wait_until(lambda: run_ctl(url, "fleet").stdout.endswith("1 APPLIED\n"), "the report")
         command, file = export.strip().split(" > ")
@@ -272,4 +275,4 @@ def test_the_pipeline_of_the_page(client, url, tmp_path):
         run(revert)
         run(nightly)
         assert fleet.content("h00") == "20"
-        assert keys(client) == {"pool": "20", "db/host": "db1", "db/password": "secret"}
+        assert keys(client) == {"pool": "20", "db/host": "db1", "db/password": sealed}

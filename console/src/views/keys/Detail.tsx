@@ -9,6 +9,7 @@ import { mayWrite, mustPropose } from "../../api/proposals";
 import { type Bytes, escaped, toArray, toText } from "../../model/bytes";
 import { changeOf } from "../../model/changeSet";
 import { follows, type Host } from "../../model/fleet";
+import { isSealed } from "../../model/secrets";
 import { single } from "../../model/spans";
 import { duration, hexId, size } from "../../model/units";
 import { formatted, type Mode, modeOf } from "../../model/values";
@@ -16,7 +17,7 @@ import { t } from "../../strings";
 import { Code } from "../../ui/Code";
 import { ask } from "../../ui/dialogs";
 import { useCell, useFollow, useLoad, useNowS } from "../../ui/hooks";
-import { download, Facts, Literal, NoteField, Problem, Wait } from "../../ui/parts";
+import { Badge, download, Facts, Literal, NoteField, Problem, Wait } from "../../ui/parts";
 import { Reveal, useMasking } from "../../ui/secrets";
 import { Changes } from "../../ui/ValueDiff";
 import { UndoneWarning } from "../fleet/RolloutChanges";
@@ -101,6 +102,12 @@ function Value({ name, stored, mayChange }: { name: Bytes; stored?: KeyValue; ma
   return (
     <>
       <Facts facts={facts} />
+      {isSealed(stored.value) && (
+        <p class="bar">
+          <Badge tone="good">{t("sealed")}</Badge>
+          <span class="quiet">{t("Only the holders of the private key can open this value.")}</span>
+        </p>
+      )}
       <Code text={shown.text} mode={shown.mode} label={t("Value")} />
       <div class="bar">
         {mayChange && (

@@ -8,6 +8,7 @@ import { readKey } from "../../api/keys";
 import { mustPropose } from "../../api/proposals";
 import type { Bytes } from "../../model/bytes";
 import type { KeyChange } from "../../model/changeSet";
+import { isSealed, unseals } from "../../model/secrets";
 import { formatted, type Mode, modeOf, MODES, problemOf, valueOf } from "../../model/values";
 import { t } from "../../strings";
 import { Code } from "../../ui/Code";
@@ -81,13 +82,15 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
     const saved = typed();
     const change = { key: name, value: value(), seen: saved.seen, old: saved.old };
     const hosts = refused.current?.value === change.value ? refused.current.hosts : [];
+    const isPlain = unseals(change);
     ask({
       title: hosts.length ? t("Save a value that hosts refuse?") : t("Save this value?"),
       action: hosts.length ? t("Save anyway") : t("Save"),
       ...(isProposal && { title: t("Propose this change?"), action: t("Propose") }),
-      isDangerous: hosts.length > 0,
+      ...(isPlain && { title: t("Replace a sealed value with plain text?") }),
+      isDangerous: hosts.length > 0 || isPlain,
       isWide: true,
-      isActionFocused: !hosts.length,
+      isActionFocused: !hosts.length && !isPlain,
       children: (
         <>
           {hosts.length > 0 && (
@@ -127,6 +130,8 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
     );
   }
 
+  // A request for a plan puts the value into the store.
+  const wouldLeak = isSealed(draft.old) && !isSealed(draft.text as Bytes);
   const plan = async (proposed: Bytes) =>
     show((onClose) => (
       <PlanDialog
@@ -145,6 +150,11 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
     >
       {latest && (latest[0]?.mod_revision ?? 0n) !== draft.seen && (
         <p class="note warn">{t("This key has changed in the store. Saving shows both values.")}</p>
+      )}
+      {isSealed(draft.old) && (
+        <p class="note warn">
+          {t("This value is sealed. Paste the line that `etcd-pyctl secret seal` prints, not the secret.")}
+        </p>
       )}
       <Code
         text={draft.text}
@@ -187,7 +197,9 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
         <button class="primary" onClick={submit}>
           {isProposal ? t("Propose") : t("Save")}
         </button>
-        {mayPlan() && <button onClick={() => act(async () => plan(value()))}>{t("Plan")}</button>}
+        {mayPlan() && !wouldLeak && (
+          <button onClick={() => act(async () => plan(value()))}>{t("Plan")}</button>
+        )}
         {(draft.mode === "json" || draft.mode === "yaml") && (
           <button onClick={() => change({ text: formatted(draft.text, draft.mode) })}>{t("Format")}</button>
         )}

@@ -47,5 +47,7 @@ etcd_py_agent_labels: {}
 etcd_py_agent_settings: ""
 # A folder with conf.d, templates and services.d. A file that you remove from it stays on the hosts.
 etcd_py_agent_files: ""
+# Key files of `etcd-pyctl secret keygen`, which may be in a vault. A key that you remove stays on the hosts.
+etcd_py_agent_private_keys: []
 # Directories to which the agent may write, in addition to those of its unit. Missing ones are created.
 etcd_py_agent_writable: []

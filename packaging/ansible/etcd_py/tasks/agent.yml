@@ -39,6 +39,16 @@
     dest: /etc/etcd-py-agent/agent.toml
     mode: "0640"
 
+# The agent reads these files when it needs them, so the restart below leaves them out.
+- name: Give the agent its private keys
+  ansible.builtin.command:
+    argv: [etcd-py-agent, secret, add]
+    stdin: "{{ lookup('ansible.builtin.file', item) }}"
+  loop: "{{ etcd_py_agent_private_keys }}"
+  register: _added_keys
+  changed_when: "'Added' in _added_keys.stdout"
+  no_log: true
+
 - name: Permit the agent to write to further directories
   when: etcd_py_agent_writable | length > 0
   block:
@@ -72,7 +82,7 @@
     unit: etcd-py-agent
     watched: >-
       /etc/etcd-py-agent {{ '/etc/systemd/system/etcd-py-agent.service.d' if etcd_py_agent_writable else '' }}
-      -name tls -prune -o -type f
+      -name tls -prune -o -name agent.keys -prune -o -type f
   ansible.builtin.shell: |
     set -e
     changes=$({{ _changed_since_start }} -print)

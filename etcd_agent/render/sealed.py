@@ -1,0 +1,101 @@
+"""Opens sealed values with the host's private keys. This is the only place where the agent opens a value.
+
+Invariant: a snapshot that leaves here has no sealed text. Only templates, plugins and ``exec`` get such a
+snapshot; whatever is stored, compared or shared has the sealed text.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from etcd_agent.errors import SealedValueError
+from etcd_agent.model.results import Entry, Snapshot
+from etcd_agent.model.settings import AgentConfig
+from etcd_client._tools.sealed_text import has_sealed_text
+from etcd_client.errors import SealError
+from etcd_fleet.protocol.entries import Entries
+
+if TYPE_CHECKING:
+    from etcd_agent.render.host_keys import HostKeyring
+
+_MOST_KEPT = 50_000
+_RECENT = 2
+
+
+def key_folder(config: AgentConfig) -> Path:
+    """Return the folder of the host's private keys: ``agent.keys`` beside ``agent.toml``."""
+    return Path(config.source or f"{config.confdir}/agent.toml").with_suffix(".keys")
+
+
+def key_pairs(config: AgentConfig) -> list[str]:
+    """Return the IDs of the key pairs that the host has now."""
+    if not os.path.isdir(folder := key_folder(config)):
+        return []
+    from etcd_agent.render.host_keys import key_files  # `cryptography` takes 9 MiB.
+
+    return sorted({key.public.id for keys in key_files(folder).values() for key in keys})
+
+
+def sealed_keys(snapshot: Snapshot) -> list[str]:
+    """Return the keys whose values have sealed text."""
+    return [key for key, entry in snapshot.entries.items() if has_sealed_text(entry.value)]
+
+
+class Opener:
+    """Opens snapshots. It keeps each key's latest value, so a change costs one decryption. Thread-safe."""
+
+    def __init__(self, config: AgentConfig) -> None:
+        self._folder = key_folder(config)
+        self._latest: dict[str, tuple[Entry, Entry]] = {}
+        self._recent: list[tuple[Entries, Entries, frozenset[str]]] = []
+
+    @cached_property
+    def _keyring(self) -> HostKeyring:
+        from etcd_agent.render.host_keys import HostKeyring  # `cryptography` takes 9 MiB.
+
+        return HostKeyring(self._folder)
+
+    def opened(self, snapshot: Snapshot) -> Snapshot:
+        """Return the snapshot with secrets in place of its sealed values. Raises SealedValueError."""
+        opened, errors = self._attempt(snapshot)
+        if errors:
+            raise errors[min(errors)]
+        return opened
+
+    def partly_opened(self, snapshot: Snapshot) -> Snapshot:
+        """As ``opened``, but leave out the keys that do not open."""
+        return self._attempt(snapshot)[0]
+
+    def _attempt(self, snapshot: Snapshot) -> tuple[Snapshot, dict[str, SealedValueError]]:
+        """Return the snapshot without sealed text, and the error of each key that is left out."""
+        for stored, entries, keys in self._recent:  # A pass asks several times.
+            if stored == snapshot.entries:
+                return replace(snapshot, entries=entries, opened=snapshot.opened | keys), {}
+        secrets, errors = {}, {}
+        for key, entry in snapshot.entries.items():
+            if (known := self._latest.get(key)) and known[0] is entry:
+                secrets[key] = known[1]
+            elif has_sealed_text(entry.value):
+                try:
+                    secrets[key] = known[1] if known and known[0] == entry else self._open(key, entry)
+                except SealError as error:
+                    errors[key] = SealedValueError(str(error))
+        if not (secrets or errors):
+            return snapshot, {}
+        entries, keys = {**snapshot.entries, **secrets}, frozenset(secrets)
+        for key in errors:
+            del entries[key]
+        if not errors:
+            self._recent = [(dict(snapshot.entries), entries, keys), *self._recent[:_RECENT]]
+        return replace(snapshot, entries=entries, opened=snapshot.opened | keys), errors
+
+    def _open(self, key: str, entry: Entry) -> Entry:
+        opened = replace(entry, value=self._keyring.open(key, entry.value))
+        if len(self._latest) >= _MOST_KEPT:  # Keys that have come and gone.
+            self._latest = {}
+        self._latest[key] = entry, opened
+        return opened

@@ -1,0 +1,88 @@
+"""Replaces the sealed lines in files of any format, and keeps every other byte."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+import tempfile
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+from etcd_client._tools.sealed_text import LINE, has_sealed_text, parse
+from etcd_client.errors import InputError, SealError
+
+
+class SealedFiles:
+    """The files with sealed text at or below a path. As `apply` does, it leaves out hidden names.
+
+    ``faults`` names each line of a file whose sealed text cannot be replaced. Methods raise InputError.
+    """
+
+    def __init__(self, top: Path) -> None:
+        try:
+            contents = ((path, path.read_bytes()) for path in _files(top))
+            self._contents = {path: content for path, content in contents if has_sealed_text(content)}
+        except OSError as error:
+            raise InputError(f"{error.filename}: {error.strerror}") from None
+        self.faults = [
+            f"{path}:{number}: the sealed value is damaged, escaped or wrapped"
+            for path, content in self._contents.items()
+            for number, line in enumerate(content.split(b"\n"), 1)
+            if has_sealed_text(_replaced(line, lambda name, sealed: b""))
+        ]
+
+    def replaced(self, new_line: Callable[[bytes, bytes], bytes]) -> dict[Path, bytes]:
+        """Return the new contents of the files that change. new_line: gets a key and its sealed line."""
+        once = cache(new_line)  # Equal lines stay equal.
+        contents = {path: _replaced(content, once) for path, content in self._contents.items()}
+        return {path: content for path, content in contents.items() if content != self._contents[path]}
+
+    def write(self, contents: Mapping[Path, bytes]) -> None:
+        """Replace each file as a whole, unless someone has edited it meanwhile."""
+        for path, content in contents.items():
+            try:
+                if path.read_bytes() != self._contents[path]:
+                    raise InputError(f"{path} has changed meanwhile: run the command again")
+                _replace_file(path, content)
+            except OSError as error:
+                raise InputError(f"{path}: {error.strerror}; the command can be repeated") from None
+
+
+def _files(top: Path) -> list[Path]:
+    """Return each file once, behind its links. Raises OSError."""
+
+    def fail(error: OSError) -> None:
+        raise error
+
+    found = [] if top.is_dir() else [top]
+    for folder, folders, names in os.walk(top, onerror=fail) if top.is_dir() else ():
+        folders[:] = [name for name in folders if not name.startswith(".")]
+        found += (Path(folder, name) for name in names if not name.startswith("."))
+    return sorted({path.resolve() if path.is_symlink() else path for path in found if path.is_file()})
+
+
+def _replaced(content: bytes, new_line: Callable[[bytes, bytes], bytes]) -> bytes:
+    def replacement(found: re.Match[bytes]) -> bytes:
+        try:
+            name = parse(None, found[0]).name
+        except SealError:
+            return found[0]
+        return new_line(name, found[0])
+
+    return LINE.sub(replacement, content)
+
+
+def _replace_file(path: Path, content: bytes) -> None:
+    status = path.stat()
+    with tempfile.TemporaryDirectory(dir=path.parent, prefix=".") as folder:
+        with open(new := Path(folder, path.name), "wb") as file:
+            file.write(content)
+            file.flush()
+            with suppress(PermissionError):  # Only root can keep the owner of another user's file.
+                os.fchown(file.fileno(), status.st_uid, status.st_gid)
+            os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
+            os.fsync(file.fileno())
+        new.replace(path)

@@ -1,0 +1,226 @@
+"""The commands `secret keygen`, `secret seal` and `secret reseal`, which complete the group `secret`."""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import click
+
+from etcd_client import changeset
+from etcd_client._tools.sealed_text import has_sealed_text, parse
+from etcd_client._tools.secrets import PUBLIC_KEYS
+from etcd_client.changeset import KeyChange
+from etcd_client.client import Client
+from etcd_client.errors import PermissionDenied, SealError
+from etcd_client.sealing import Keyring, PrivateKey, PublicKey
+from etcd_client.types import KeyValue, to_bytes
+from etcd_common.display import printable
+from etcd_common.display.sizes import counted
+from etcd_common.display.streams import echo, write_lines
+from etcd_ctl.commandline import ARGUMENTS, NEEDS_OPERATOR, Failure, confirm
+from etcd_ctl.completion import complete_key
+from etcd_ctl.data.confirmation import carry_out, plan_options, show_plan
+from etcd_ctl.data.public_keys import pinned_key, public_key_for, published, read_secret
+from etcd_ctl.data.sealed_files import SealedFiles
+from etcd_ctl.data.secrets import secret
+from etcd_ctl.fleet.options import FORCE, PUBLIC_KEY, Delivery, with_delivery
+from etcd_ctl.fleet.unsettled import unsettled_keys
+from etcd_ctl.settings import Settings, with_settings
+
+
+@secret.command(short_help="Create the key pair of a prefix.")
+@click.argument("prefix", shell_complete=complete_key)
+@click.option("--replace", "replaces", is_flag=True, help="Replace the public key that PREFIX has.")
+@with_settings
+def keygen(settings: Settings, *, prefix: str, replaces: bool) -> None:
+    """Create a key pair for the keys below PREFIX: store its public half, and print its private half.
+
+    Keep the file: nobody can open a value without it. Give it to each host that reads these keys.
+
+    \b
+    Example:
+      etcd-pyctl secret keygen /shop/ >shop.key
+    """
+    if not prefix.startswith("/"):
+        raise Failure(f"expected a prefix such as /shop/, not {prefix!r}", ARGUMENTS)
+    if sys.stdout.isatty():
+        raise Failure("the private key would be on the screen: add >KEY-FILE", ARGUMENTS)
+    prefix, private = f"{prefix.rstrip('/')}/", PrivateKey()
+    record = PUBLIC_KEYS + to_bytes(prefix)
+    with settings.client() as client:
+        try:
+            present = client.get(record)
+            change = KeyChange.of(record, str(private.public).encode(), present)
+            changeset.check(client, [change])
+        except PermissionDenied:
+            raise Failure(f"only an administrator may write {printable(record)}") from None
+        if present and not replaces:
+            raise Failure(f"{prefix} has a public key already; --replace makes another, for a new file")
+        _print_private(private.file_text())  # First, so that no value is sealed for a key that nobody has.
+        changeset.write(client, [change])
+    echo(f"{prefix} has the key pair {private.public.id}, with the public key {private.public}", err=True)
+    then = "; then `etcd-pyctl secret reseal` with the old file" if present else ""
+    echo(f"Next, on each host that reads it: `etcd-py-agent secret add <KEY-FILE`{then}", err=True)
+
+
+def _print_private(text: str) -> None:
+    """Print a private key. A file that the shell has opened for it becomes private first, and durable."""
+    descriptor = None
+    with suppress(OSError):  # Not every file system has modes.
+        if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
+            os.fchmod(descriptor := sys.stdout.fileno(), 0o600)
+    try:
+        sys.stdout.write(text)
+        sys.stdout.flush()
+        if descriptor is not None:
+            os.fsync(descriptor)
+    except OSError as error:
+        raise Failure(f"the private key cannot be written: {error.strerror}; nothing was changed") from None
+
+
+@secret.command(short_help="Print a sealed value, for a file in git.")
+@click.argument("key", shell_complete=complete_key)
+@PUBLIC_KEY
+@with_settings
+def seal(settings: Settings, *, key: str, public_key: str | None) -> None:
+    """Ask for a value, or read standard input, and print it as one line that opens only as KEY.
+
+    It writes nothing. With --public-key it needs no store.
+
+    \b
+    Example:
+      etcd-pyctl secret seal /shop/db/password
+    """
+    if (public := pinned_key(public_key)) is None:
+        with settings.client() as client:
+            public = public_key_for(to_bytes(key), published(client))
+    write_lines(public.seal(key, read_secret(key, None)).decode())
+
+
+@secret.command(short_help="Seal values anew, for the present key pair.")
+@click.argument("prefix", shell_complete=complete_key)
+@click.option("--private-key", required=True, metavar="FILE", help="The old key pairs.")
+@click.option(
+    "--files", type=click.Path(exists=True, path_type=Path),
+    help="Change the lines in this file or folder, and not the store.",
+)  # fmt: skip
+@PUBLIC_KEY
+@FORCE
+@plan_options
+@with_settings
+@with_delivery
+def reseal(
+    settings: Settings,
+    *,
+    delivery: Delivery,
+    prefix: str,
+    private_key: str,
+    files: Path | None,
+    public_key: str | None,
+    dry_run: bool,
+    yes: bool,
+    note: str,
+) -> None:
+    """Seal the values below PREFIX that have an old key pair for the present pair. No service is reloaded.
+
+    It skips and names each key that does not open, or whose write waits or is stopped: new text would send
+    that value out again. The exit status is then 6.
+
+    \b
+    Examples:
+      etcd-pyctl secret reseal /shop/ --private-key old.key --wait
+      etcd-pyctl secret reseal /shop/ --private-key old.key --files production
+    """
+    if files and (delivery.check or delivery.wait):
+        raise Failure("--files writes no key: give --check and --wait to `apply`", ARGUMENTS)
+    folder = to_bytes(f"{prefix.rstrip('/')}/")
+    with settings.client(lasting=True) as client:
+        stored = {kv.key: kv for kv in client.get_prefix(folder).kvs}
+        if not prefix.endswith("/") and (own := client.get(prefix)):
+            stored[own.key] = own
+        sealer = _Resealer(client, delivery, stored, Keyring(private_key), pinned_key(public_key))
+        if files:
+            texts = SealedFiles(files)
+            for fault in texts.faults:
+                sealer.skip(fault)
+            changed = texts.replaced(
+                lambda name, line: sealer.line(name, line) if (name + b"/").startswith(folder) else line
+            )
+            for path in changed:
+                echo(f"~ {path}")
+            if changed and not dry_run:
+                confirm(f"Change {counted(len(changed), 'file')}?", yes=yes)
+                texts.write(changed)
+            has_changes = bool(changed)
+        else:
+            sealed = (kv for kv in stored.values() if has_sealed_text(kv.value))
+            planned = (KeyChange.of(kv.key, sealer.line(kv.key, kv.value), kv) for kv in sealed)
+            changes = [each for each in planned if each.value != each.old_value]
+            if has_changes := bool(changes):
+                show_plan(changes)
+                with _ending_with(sealer):
+                    carry_out(
+                        client, changes, dry_run=dry_run, yes=yes, note=note, propose=False, delivery=delivery
+                    )
+    sealer.fail_if_skipped()
+    if not sealer.has_met_any:  # The prefix or the folder is probably mistyped.
+        raise Failure(f"{files or 'the store'} has no sealed value of {prefix}")
+    if not has_changes:
+        echo("no value has an old key pair")
+
+
+class _Resealer:
+    """Seals lines anew, and names those that it skips. ``stored``: the keys of the prefix."""
+
+    def __init__(
+        self,
+        client: Client,
+        delivery: Delivery,
+        stored: Mapping[bytes, KeyValue],
+        keyring: Keyring,
+        pinned: PublicKey | None,
+    ) -> None:
+        self._keyring, self._pinned = keyring, pinned
+        self._published = published(client, is_pinned=pinned is not None)
+        self._unsettled = unsettled_keys(client, delivery, stored.values())
+        self._skipped = 0
+        self.has_met_any = False
+
+    def line(self, key: bytes, line: bytes) -> bytes:
+        """Return the key's line for its present key pair, or the same line. Raises Failure."""
+        self.has_met_any = True
+        try:
+            key_pair, public = parse(key, line).key_pair, public_key_for(key, self._published, self._pinned)
+            if key_pair == public.id:
+                return line
+            if key not in self._unsettled:
+                return public.seal(key, self._keyring.open(key, line))
+            self.skip(f"{printable(key)}: its write waits or is stopped {self._unsettled[key]}")
+        except SealError as error:
+            self.skip(str(error))
+        return line
+
+    def skip(self, reason: str) -> None:
+        self._skipped += 1
+        echo(f"Skipped: {reason}", err=True)
+
+    def fail_if_skipped(self) -> None:
+        if self._skipped:
+            text = f"skipped {counted(self._skipped, 'value')}: keep the old key pair, and repeat this later"
+            raise Failure(text, NEEDS_OPERATOR)
+
+
+@contextmanager
+def _ending_with(sealer: _Resealer) -> Iterator[None]:
+    """Keep --wait from ending the command with success after a skipped value."""
+    try:
+        yield
+    except click.exceptions.Exit as end:
+        if end.exit_code == 0:
+            sealer.fail_if_skipped()
+        raise

@@ -1,0 +1,190 @@
+"""The commands that seal values, with the real agents of a rollout group."""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+from pathlib import Path
+
+import pytest
+
+from etcd_client import Client
+from etcd_client.sealing import Keyring
+from tests.ctl import run_ctl
+from tests.integration.fleet_support import AgentFleet
+from tests.servers import start_server
+from tests.waiting import wait_until
+
+KEY = "/app/value"
+OLD, NEW = "hunter-one", "opensesame"
+
+
+class Site:
+    """A store, and what its commands have printed. `old.key` has the key pair of /app/."""
+
+    def __init__(self, folder: Path, url: str) -> None:
+        self.folder, self.url, self.said = folder, url, ""
+        self.old = self.keygen("old.key")
+
+    def ctl(self, line: str, stdin: str = "", status: int | None = 0) -> str:
+        done = run_ctl(self.url, *line.split(), stdin=stdin.encode())
+        self.said += done.stdout + done.stderr
+        assert status in (None, done.returncode), done
+        return done.stdout + done.stderr
+
+    def keygen(self, name: str, *options: str) -> Path:
+        done = run_ctl(self.url, "secret", "keygen", "/app", *options)
+        assert done.returncode == 0, done
+        (path := self.folder / name).write_text(done.stdout)
+        return path
+
+    def shows(self, line: str, pattern: str) -> None:
+        wait_until(lambda: re.search(pattern, self.ctl(line, status=None)), lambda: self.said[-2000:])
+
+    def value(self, key: str = KEY) -> str:
+        return self.ctl(f"get {key} --print-value-only").strip()
+
+
+@pytest.fixture
+def site(tmp_path):
+    with start_server("etcd-py", tmp_path) as server:
+        site = Site(tmp_path, server.url)
+        yield site
+        everything = site.ctl("log / -p --include-internal --show-secrets") + site.said
+        assert OLD not in everything and NEW not in everything
+
+
+@pytest.fixture
+def fleet(site, tmp_path):
+    """Two hosts with a plain value, of which h00 has the private key."""
+    with AgentFleet(tmp_path, 2, [site.url], "plan.enabled = true\n") as fleet:
+        fleet.run("h00", "secret", "add", site.old)
+        site.ctl(f"put {KEY} plain")
+        fleet.start(*fleet.names)
+        site.shows("rollout status web", "#1: DONE")
+        yield fleet
+        assert not any(secret in fleet.log(name) for name in fleet.names for secret in (OLD, NEW))
+
+
+def runs(fleet, secret):
+    wait_until(
+        lambda: all(fleet.content(name).startswith(secret) for name in fleet.names), lambda: fleet.log("h01")
+    )
+
+
+def test_a_host_without_the_key_is_named_and_catches_up(site, fleet):
+    line = site.ctl(f"secret seal {KEY}", OLD).strip()
+    (file := site.folder / "keys.yaml").write_text(f"{KEY}: {line}\n")
+    for command in (f"put {KEY} {line}", f"put {KEY} {line} --propose", f"apply {file} --yes"):
+        assert re.search(
+            r"key pair \w{16} on h01: run `etcd-py-agent secret add", site.ctl(command, status=7)
+        )
+    assert "on h01" in fleet.run("h00", "put", f"{KEY}={line}").stderr
+    assert site.value() == "plain"
+
+    assert "Warning" in site.ctl(f"put {KEY} {line} --force")
+    site.shows("fleet", f"h01.*FAILED(?s:.*)sealed value: {KEY} .* this host lacks it")
+    assert re.search(f"warning: {KEY} cannot be opened .* on h01\n", site.ctl("doctor", status=None))
+    assert fleet.content("h01").startswith("plain")
+
+    assert fleet.run("h01", "secret", "add", site.old).returncode == 0
+    runs(fleet, OLD)
+    site.shows("rollout status web", "DONE")
+    assert "applied" in site.ctl(f"put {KEY} --seal --check --wait", NEW)
+    runs(fleet, NEW)
+    assert "cannot be opened" not in site.ctl("doctor", status=None)
+
+    # A writer who may not read learns nothing from a right guess.
+    answers = set()
+    for guess in (NEW, OLD):
+        file.write_text(f"{KEY}: {site.ctl(f'secret seal {KEY}', guess)}")
+        answers.add(site.ctl(f"apply {file} --dry-run --check"))
+    assert len(answers) == 1 and "which files change is not shown" in answers.pop()
+
+    fleet.signal("h01", signal.SIGTERM)
+    site.shows("doctor", "1 of 2 agents are stopped")
+    site.ctl(f"put {KEY} --seal", NEW)
+
+
+def test_a_key_pair_is_replaced_without_a_reload_and_releases_no_stopped_value(site, fleet):
+    fleet.run("h01", "secret", "add", site.old)
+    site.ctl("put /app/other --seal --wait", NEW)
+    site.ctl(f"put {KEY} --seal --wait", OLD)
+    with Client(site.url) as client:
+        good = client.get(KEY)
+    reloads, new = len(fleet.events), site.keygen("new.key", "--replace")
+    reseal = f"secret reseal /app/ --private-key {site.old} --yes"
+    assert "on h00, h01" in site.ctl(reseal, status=7)
+    for name in fleet.names:
+        fleet.run(name, "secret", "add", new)
+    assert "2 changes made" in site.ctl(f"{reseal} --wait")
+    assert Keyring(new).open(KEY, site.value()) == OLD.encode() and len(fleet.events) == reloads
+    assert "no value has an old key pair" in site.ctl(reseal)
+    site.ctl(f"revert /app/ --to {good.mod_revision} --yes --wait")
+    assert site.value() == good.value.decode() and len(fleet.events) == reloads
+
+    site.ctl(f"put {KEY} --seal --wait", f"BAD {NEW}", status=8)
+    stopped = site.value()
+    site.keygen("newest.key", "--replace")
+    said = site.ctl(f"secret reseal /app/ --private-key {new} --yes", status=6)
+    assert f"Skipped: {KEY}: its write waits or is stopped in group web" in said and site.value() == stopped
+    site.ctl("rollout undo web --keys")
+    assert site.value() == good.value.decode()
+    runs(fleet, OLD)
+
+
+def test_an_older_or_stopped_agent_counts_as_unable(site):
+    with Client(site.url) as client:
+        client.put("/_agents/status/old1/app", json.dumps({"state": "APPLIED", "keys": ["/app/db"]}))
+    said = site.ctl("put /app/db/password --seal", OLD, status=7)
+    assert "on old1" in said and "after an upgrade" in said and "fleet --forget" in said
+    line = site.ctl("secret seal /app/db/password", OLD).strip()
+    site.ctl("txn", f"\nput /app/db/password {line}\n\n\n", status=7)
+    assert "has no --seal" in site.ctl("txn", f"\nput /app/a {OLD} --seal\n\n\n", status=3)
+    site.ctl("put /app/dbs --seal", OLD)
+
+
+def test_a_sealed_value_is_not_copied_edited_or_misplaced(site):
+    site.ctl("put /app/staging/password --seal", OLD)
+    site.ctl("put /app/staging/user blue")
+    assert "opens only under its own name" in site.ctl("copy /app/staging/ /app/live/ --yes", status=1)
+    site.ctl("copy /app/staging/ /app/live/ --exclude password --yes")
+    line = site.value("/app/staging/password")
+    assert "was sealed for /app/staging/password" in site.ctl(f"put /app/live/password {line}", status=7)
+    assert "put --seal" in site.ctl("edit /app/staging/password", status=1)
+    plain = write(site, "a.yaml", "/app/staging/password: plain")
+    assert "its new value is not" in site.ctl(f"apply {plain} --dry-run")
+    assert "line break" in site.ctl("secret seal /app/a", f"{OLD}\n")
+    assert "no prefix of /application/a has a public key" in site.ctl("put /application/a --seal", OLD, 1)
+
+
+def write(site, name, text):
+    (path := site.folder / name).parent.mkdir(exist_ok=True)
+    path.write_bytes(text.encode())
+    return path
+
+
+def test_a_pipeline_pins_the_public_key(site):
+    pin = write(site, "app.pub", site.ctl("secret list"))
+    assert site.ctl("secret list -w json").strip() == "{}"
+    site.ctl(f"put {KEY} --seal --public-key {pin}", OLD)
+    assert "has a public key already" in site.ctl("secret keygen /app/", status=1)
+    site.keygen("new.key", "--replace")
+    assert "but --public-key is" in site.ctl(f"put {KEY} --seal --public-key {pin}", NEW, status=1)
+    offline = run_ctl("", "secret", "seal", KEY, "--public-key", str(pin), stdin=NEW.encode())
+    assert Keyring(site.old).open(KEY, offline.stdout) == NEW.encode()
+
+
+def test_files_are_sealed_anew_and_keep_all_other_bytes(site):
+    line = site.ctl(f"secret seal {KEY}", OLD).strip()
+    text = '\ufeff# the database\r\nvalue: "{}"  # sealed\r\nport: 80\r\n'
+    file, hidden = (write(site, f"git/{name}", text.format(line)) for name in ("app.yaml", ".hidden"))
+    write(site, "git/cut.yaml", f"a: 1\nb: {line[:-9]}\n")
+    new = site.keygen("new.key", "--replace")
+    said = site.ctl(f"secret reseal /app/ --private-key {site.old} --files {file.parent} --yes", status=6)
+    assert "cut.yaml:2: the sealed value is damaged" in said
+    resealed = file.read_bytes().decode().split('"')[1]
+    assert file.read_bytes().decode() == text.format(resealed) and line in hidden.read_text()
+    assert Keyring(new).open(KEY, resealed) == OLD.encode()
+    assert "has no sealed value" in site.ctl(f"secret reseal /ap/ --private-key {site.old}", status=1)
