@@ -10,7 +10,7 @@ from dataclasses import replace
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.preview import Preview
-from etcd_agent.errors import AgentError, CheckError
+from etcd_agent.errors import AgentError, CheckError, SealedValueError
 from etcd_agent.model.results import Snapshot
 
 # Times, process ids, line numbers and temporary folders differ between two runs of a check.
@@ -21,6 +21,8 @@ def fails_anyway(preview: Preview, applier: ResourceApplier, unchanged: Callable
     """Whether the preview's fault is there without its change. ``unchanged`` previews the stored keys."""
     if preview.error is None:
         return preview.is_no_worse and not preview.held
+    if preview.resource.secrecy.is_on and not isinstance(preview.error, SealedValueError):
+        return False  # Whether two masked texts are equal would tell whether a proposed text is in a secret.
     # The stored keys may have a bad value that no host uses, so a check is repeated with the files in use.
     has_files = isinstance(preview.error, CheckError) and applier.manifest(preview.resource).on_disk.hash
     if has_files and preview.plan and preview.snapshot:

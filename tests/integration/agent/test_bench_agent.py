@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-from benchmarks.agent import SETTLE_S, Agent, coalesced, failover, for_each, latency, nginx, probes
+from benchmarks.agent import SETTLE_S, Agent, coalesced, failover, for_each, latency, nginx, probes, sealed
 from benchmarks.servers import Binary, running
 
 PROGRAMS = Path(sys.executable).parent
@@ -47,3 +47,11 @@ def test_the_cost_of_probes(tmp_path: Path) -> None:
         lines = list(probes(PROGRAMS / "etcd-py-agent", server, 1, 0))
     assert [line.figure.partition(":")[0] for line in lines] == ["nginx"] * 2 + ["dsn"] * 2 + ["idle"] * 2
     assert lines[-1].value == "0"
+
+
+def test_the_cost_of_sealed_values(tmp_path: Path, monkeypatch) -> None:
+    """The row fails by itself unless each change is reloaded."""
+    monkeypatch.setattr("benchmarks.agent.MANY", 3)
+    with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
+        lines = list(sealed(PROGRAMS / "etcd-py-agent", tmp_path / "sealed", server, 1))
+    assert [line.figure.partition(":")[0] for line in lines] == ["one file"] * 2 + ["a file each"] * 2

@@ -19,9 +19,12 @@ from etcd_agent.fleet.permissions import needs
 from etcd_agent.fleet.plans import MAX_DIFF, PlanResponder, parse_request
 from etcd_agent.fleet.sharing import Services
 from etcd_agent.model.settings import AgentConfig, ServiceCheck, ServiceConfig
+from etcd_agent.render.host_keys import add_keys
+from etcd_agent.render.sealed import key_folder
 from etcd_agent.store.follower import Store
 from etcd_agent.store.public_errors import SENSITIVE
 from etcd_client import Client
+from etcd_client.sealing import PrivateKey
 from etcd_client.types import base64_text
 from tests.live import LiveServer
 from tests.unit.agent.support import load_config
@@ -142,3 +145,23 @@ def test_the_checks_of_services_are_reported(config: AgentConfig, server: LiveSe
         finally:
             services.close()
         assert client.get("/_agents/status/a%2Fb") is None
+
+
+def test_a_failing_check_tells_nothing_about_a_sealed_value(config: AgentConfig) -> None:
+    private = PrivateKey()
+    add_keys(key_folder(config), [private], config.state_dir)
+    (Path(config.template_dir) / "app.j2").write_text("BAD {{ getv('/app/token') }} {{ getv('/app/value') }}")
+    store = Store(config)
+    responder = PlanResponder(config, store, partial(applier_of, config))
+    try:
+        store.client.put("/app/token", private.public.seal("/app/token", "hunter2"))
+        store.client.put("/app/value", "nothing")
+        for guess in ("hunter2", "nothing"):
+            request(store.client, f"guess-{guess}", b"/app/value", guess.encode())
+        right, wrong = (answer(store.client, f"guess-{guess}") for guess in ("hunter2", "nothing"))
+    finally:
+        responder.close()
+        store.client.delete("/app/token")
+        store.close()
+    assert right == wrong and right[0]["error"] == SENSITIVE and "hunter2" not in str(right)
+    assert not config.resources[0].sensitive  # The question has left no mark.
