@@ -78,15 +78,13 @@ class Endpoints:
         known = self.known
         if endpoint not in known:
             return
-        if endpoint == self._beginning_with(self._preferred, known)[0]:
-            self._preferred = known[(known.index(endpoint) + 1) % len(known)]
+        order = self._beginning_with(self._preferred, known)
+        if endpoint == order[0]:
+            self._preferred = order[1 % len(order)]
         if self._find is None:
             return
         self._failed.add(endpoint)
-        if (
-            not self._failed.issuperset(self._beginning_with("", known))
-            or self._clock() - self._asked_s < _PAUSE_S
-        ):
+        if not self._failed.issuperset(order) or self._clock() - self._asked_s < _PAUSE_S:
             return
         if self._lock.acquire(blocking=False):
             try:
