@@ -148,21 +148,18 @@ def gather_on(deployment, member):
 def test_a_member_dies_with_the_primary(deployment, members):
     """As if one machine had the primary and the store's leader. The member's own host is not judged."""
     (old, new), member = members, MEMBERS[-1]
-    lost = [deployment.site[old], deployment.site[member]]
     gather_on(deployment, member)
-    deployment.hosts.remove(member)
-    try:
-        with failover(deployment, new):
-            at_once(lambda computer: computer.cut_power(), lost)
-            try:
-                judge_arrival(deployment, new)
-            finally:
-                for computer in lost:
-                    computer.host.plug_in()
-                    computer.start()
-                deployment.site[member].shell("systemctl start pgbouncer haproxy app traffic")
-    finally:
-        deployment.hosts.append(member)
+    with failover(deployment, new):
+        deployment.hosts.remove(member)
+        deployment.site[member].host.unplug()  # For the others, that is the same as a loss of power.
+        deployment.site[old].cut_power()
+        try:
+            judge_arrival(deployment, new)
+        finally:
+            for name in (member, old):
+                deployment.site[name].host.plug_in()
+            deployment.site[old].start()
+            deployment.hosts.append(member)
 
 
 def test_the_undo_of_a_change_from_before_the_failover(deployment, members):
