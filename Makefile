@@ -147,8 +147,8 @@ machines-deployments: machines ## build the machines' layers with Patroni, pgbou
 	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; $(DEPLOYMENT_TESTS)/make_layer.sh "$$disks/base" "$$disks/deployments" $(PYTHON)
 	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; tests/packages/booted/make_services.sh "$$disks/base" "$$disks/certificates" certbot pebble
 
-machines-containers: machines ## build the machines' layer with podman, Docker's client and compose (root)
-	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; $(BOOTED)/containers/make_layer.sh "$$disks/base" "$$disks/containers"
+machines-containers: machines ## build the machines' layer with podman, Docker and the compose programs (root, micromamba)
+	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; $(BOOTED)/containers/make_layer.sh "$$disks/base" "$$disks/containers" $(PYTHON)
 
 test-packages: machines deb ## install, run, upgrade and remove the packages on machines that are booted for it (root)
 	@$(PACKAGE_TESTS)
@@ -169,7 +169,7 @@ mysql: ## install MySQL into build/mysql with micromamba, unless MYSQL_BIN names
 test-deployments: mysql machines-deployments $(if $(UNOPTIMISED),rpm-unoptimised,rpm) ## real programs such as Patroni write the keys, under traffic: EVENTS="killed and halt" selects (root)
 	@$(ON_MACHINES) $(DEPLOYMENT_TESTS) -k "$(EVENTS)"
 
-test-containers: machines-containers $(if $(UNOPTIMISED),rpm-unoptimised,rpm) ## services in containers of real podman, and the sidecar, on booted machines (root)
+test-containers: machines-containers $(if $(UNOPTIMISED),rpm-unoptimised,rpm) ## services in real podman, Docker and compose, and the sidecar, on booted machines (root)
 	@$(ON_MACHINES) $(BOOTED)/containers
 
 test-plugins: machines rpm ## each plugin with its real service, set up as init and its README say, on booted machines (root)

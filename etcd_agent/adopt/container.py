@@ -13,7 +13,8 @@ from etcd_agent.containers import engine, privileged
 from etcd_agent.containers.container import Container, option_values
 from etcd_agent.containers.network import ContainerNetwork
 from etcd_agent.containers.owners import owner_of
-from etcd_agent.containers.service import PROGRAMS
+from etcd_agent.containers.service import is_task
+from etcd_agent.containers.signals import PROGRAMS
 from etcd_agent.errors import ConfigError
 from etcd_agent.process import procfs
 
@@ -24,6 +25,8 @@ _ADMIN_SOCKET = re.compile(r"(?m)^\s*stats\s+socket\s+(?:unix@)?(/\S+)[^#\n]*\sl
 def named(name: str) -> Container:
     """Return the container of --container. Raises an AgentError."""
     if container := engine.find(name):
+        if container.is_task_of_swarm:
+            raise ConfigError(f"--container: {is_task(name)}")
         return container
     names = ", ".join(each.name for each in engine.running()) or "none"
     raise ConfigError(f"--container: there is no container {name}; running: {names}")

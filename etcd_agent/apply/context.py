@@ -30,6 +30,7 @@ from etcd_agent.apply.service.reloads import Reloads
 from etcd_agent.apply.service.service_watch import ServiceWatch
 from etcd_agent.apply.service.startup import Startup
 from etcd_agent.apply.service.urgent_keys import UrgentKeys
+from etcd_agent.containers.compose.deployment import deployments
 from etcd_agent.disk import stage
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import DestinationLocks
@@ -80,6 +81,7 @@ class ApplyContext:
     ) -> None:
         self._lockout = lockout or LockoutGuard()
         self._state_dir = state_dir
+        deployments.keep_in(state_dir)
         self._plugins = plugins
         self._resources = resources
         self._safety = safety

@@ -18,6 +18,7 @@ from etcd_agent.apply.holds import Holds
 from etcd_agent.apply.known_values import KnownValues
 from etcd_agent.apply.modes import Override
 from etcd_agent.apply.service import certificate_guard
+from etcd_agent.containers import service as containers
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.record import Hold
@@ -163,7 +164,7 @@ class Planner:
         if self._context.has_services:
             warnings += tuple(
                 certificate_guard.warnings(resource, plan, manifest.on_disk, self._context.clock())
-            )
+            ) + containers.warnings(resource)
         of_backend = apis.warnings(self._config.backend, snapshot)
         warnings = (*of_backend, *plan.warnings, *warnings)
         is_pending = state.record().is_reload_pending

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -10,10 +12,15 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from etcd_agent.disk.mounts import is_replaced, moved
+from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
 from etcd_agent.process import procfs
 from etcd_agent.systemd.unit_state import SHORTEST_RUN_S
 
+COMPOSE = "com.docker.compose."
+"""The beginning of compose's labels."""
+SHARED_NAMESPACES = ("NetworkMode", "IpcMode", "PidMode")
 _AFTER_STOP = (128 + 9, 128 + 15)
+_ONE_OFF = re.compile(r"_tmp\d+$|\.etcd-py-(?:new|old-\w+)$")
 
 
 class Volume(NamedTuple):
@@ -83,6 +90,68 @@ class Container:
                 return ["/bin/sh", "-c", " ".join(words)]
         return []
 
+    @property
+    def start_period_s(self) -> float:
+        """The time that its health check allows for its start; 0 if the check states none."""
+        period_ns = self.get("Config", "Healthcheck", "StartPeriod") if self.health_command else 0
+        return float(period_ns or 0) / 1e9
+
+    @property
+    def start_timeout_s(self) -> float:
+        """How long it may take to start, even if the engine never calls it unhealthy."""
+        return self.start_period_s + DEFAULT_START_TIMEOUT_S
+
+    @property
+    def has_failed_to_start(self) -> bool:
+        """Whether the engine calls it unhealthy after the start period that its health check states."""
+        verdict = self.get("State", "Health", "Status") or self.get("State", "Healthcheck", "Status")
+        return verdict == "unhealthy" and 0 < self.start_period_s <= time.time() - self.time_s("StartedAt")
+
+    @property
+    def image_name(self) -> str:
+        """The name of its image when it was created."""
+        return str(self.get("Config", "Image") or "")
+
+    @property
+    def addresses(self) -> dict[str, str]:
+        """Its address in each network."""
+        networks = self.get("NetworkSettings", "Networks") or {}
+        return {name: each.get("IPAddress", "") for name, each in networks.items()}
+
+    @property
+    def is_meant_to_run(self) -> bool:
+        return self.status in ("running", "restarting", "paused")
+
+    @property
+    def is_of_podman(self) -> bool:
+        """Whether podman runs it, even if Docker's client has described it."""
+        return self.engine == "podman" or self.variables.get("container") == "podman"
+
+    @property
+    def is_of_compose(self) -> bool:
+        return bool(self.label(f"{COMPOSE}service") and self.label(f"{COMPOSE}project.config_files"))
+
+    @property
+    def is_of_podman_compose(self) -> bool:
+        return bool(self.label("io.podman.compose.project"))
+
+    @property
+    def is_one_off(self) -> bool:
+        """Whether it has the labels of a service, but is no replica: as of ``compose run``."""
+        return self.label(f"{COMPOSE}oneoff") == "True" or bool(_ONE_OFF.search(self.name))
+
+    @property
+    def is_task_of_swarm(self) -> bool:
+        return bool(self.label("com.docker.swarm.task.id"))
+
+    def shares_a_namespace_of(self, other: Container) -> bool:
+        modes = {self.get("HostConfig", name) for name in SHARED_NAMESPACES}
+        return not modes.isdisjoint((f"container:{other.id}", f"container:{other.name}"))
+
+    def needs(self, other: Container) -> bool:
+        """Whether it cannot outlive the other container."""
+        return other.id in (self.get("Dependencies") or ()) or self.shares_a_namespace_of(other)
+
     def label(self, name: str) -> str:
         return str(self.get("Config", "Labels", name) or "")
 
@@ -130,11 +199,29 @@ class Container:
     @property
     def _given_volumes(self) -> list[Volume]:
         found = (
-            Volume(os.path.normpath(each["Source"]), os.path.normpath(each["Destination"]), each["RW"])
+            Volume(
+                os.path.normpath(f"{each['Source']}/{self._subpath(each)}"),
+                os.path.normpath(each["Destination"]),
+                each["RW"],
+            )
             for each in self.get("Mounts") or ()
             if each.get("Type") in ("bind", "volume")
         )
         return sorted(found, key=lambda volume: -len(volume.target))
+
+    def _subpath(self, mount: Mapping[str, Any]) -> str:
+        """Return the part of a volume that is mounted. An engine names the whole volume as the source."""
+        target, found = os.path.normpath(mount["Destination"]), mount.get("SubPath")
+        for given in self.get("HostConfig", "Mounts") or ():
+            if os.path.normpath(given["Target"]) == target:
+                found = (given.get("VolumeOptions") or {}).get("Subpath")
+        for text in option_values(self.get("Config", "CreateCommand") or (), "--mount"):  # podman before 5.3
+            options = dict(option.partition("=")[::2] for option in text.split(","))
+            if target in (
+                os.path.normpath(options.get(name, "")) for name in ("target", "destination", "dst")
+            ):
+                found = found or options.get("subpath") or options.get("volume-subpath")
+        return str(found or "")
 
     def on_host(self, path: str) -> str | None:
         """Return the host's path for a path of the container; None if it is not mounted."""

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+
+from etcd_agent.model.settings import Resource
 
 _OWN_LINES = re.compile(r"^# BEGIN etcd-py-agent:.*?^# END etcd-py-agent:", re.MULTILINE | re.DOTALL)
 _VERBATIM = re.compile(r"^[ \t]*([A-Za-z_][\w.-]*)=(.*?)\r?$", re.MULTILINE)
@@ -11,6 +13,33 @@ _QUOTED = re.compile(
     r"""^(?:export )?([A-Za-z_][\w.-]*)=(?:'([^']*)'|"((?:[^"\\$]|\\["\\$`])*)"|([^\s'"\\$]*))$""",
     re.MULTILINE,
 )
+_SHORTEST_SECRET = 4
+
+
+def written_for(resource: Resource, dest: str, reader: str) -> str:
+    """Return the ``env_reader`` with which a plugin has written a file; ``reader`` for a user's template."""
+    settings = resource.settings(_plugin_of(resource, dest))
+    return reader if settings is None else str(settings.get("env_reader", ""))
+
+
+def own_lines(resource: Resource, dest: str, text: str) -> str:
+    """Return the agent's part of a file. The plugin "database" marks its lines among those of others."""
+    if own := _OWN_LINES.search(text):
+        return own[0]
+    return "" if _plugin_of(resource, dest) == "database" else text
+
+
+def _plugin_of(resource: Resource, dest: str) -> str:
+    template = resource.template_of(dest)
+    return template.src.partition(":")[0] if template else ""
+
+
+def masked(text: str, values: Iterable[str]) -> str:
+    """Return a program's message without these values."""
+    for value in sorted(values, key=len, reverse=True):
+        if len(value) >= _SHORTEST_SECRET and value != "podman":  # podman sets container=podman
+            text = text.replace(value, "***")
+    return text
 
 
 def variables_in(text: str, reader: str) -> dict[str, str]:
@@ -28,7 +57,7 @@ def variables_in(text: str, reader: str) -> dict[str, str]:
 def difference(wanted: Mapping[str, str], present: Mapping[str, str], *, gets_all: bool) -> str:
     """Return how the container's variables differ from those of a file; "" if they agree.
 
-    Without ``gets_all``, a unit or compose may pass only some of the values on, and under other names.
+    Without ``gets_all``, a unit may pass only some of the values on, and under other names.
     """
     if other := [name for name, value in wanted.items() if present.get(name, value) != value]:
         is_quoted = present[other[0]][1:-1] == wanted[other[0]]

@@ -7,16 +7,18 @@ import fnmatch
 import glob
 import io
 import os
+import re
 from collections.abc import Mapping
 from functools import lru_cache
 from pathlib import Path
 
-from etcd_agent.containers import privileged
+from etcd_agent.containers import entry_point, privileged
 from etcd_agent.containers.container import Container
 from etcd_agent.disk.mounts import moved
 from etcd_agent.errors import ReloadError
 
 _MOST_LINKS = 40
+_MISSING = re.compile(r"(?i)no such (?:file|container:path)|could not find the file")
 
 
 class HostFiles:
@@ -43,6 +45,10 @@ class HostFiles:
 
     def glob(self, pattern: str) -> list[str]:
         return glob.glob(pattern)
+
+    def overwritten_by(self, path: str) -> str:
+        """Return what writes the file anew at each start of the service, or ""."""
+        return ""
 
 
 class ContainerFiles(HostFiles):
@@ -83,6 +89,9 @@ class ContainerFiles(HostFiles):
             if wanted.startswith(".") or not name.startswith(".")
         ]
 
+    def overwritten_by(self, path: str) -> str:
+        return entry_point.writer_of(self._container, path, self.exists)
+
     def _names(self, folder: str) -> set[str]:
         if on_host := self.on_host(folder):
             paths = os.listdir(on_host) if os.path.isdir(on_host) else []
@@ -92,9 +101,12 @@ class ContainerFiles(HostFiles):
         return {path.lstrip("/").partition("/")[0] for path in paths} - {""}
 
     def _of_image(self, path: str) -> Mapping[str, bytes | None]:
+        container = self._container
         try:
-            return _copied(self._container.engine, self._container.id, self._resolved(path))
-        except ReloadError:  # It is missing. The service's own check names it.
+            return _copied(
+                container.engine, container.id, self._resolved(path), container.time_s("StartedAt")
+            )
+        except ReloadError:  # The service's own check names the file, or the engine's fault.
             return {}
 
     def _resolved(self, path: str) -> str:
@@ -113,12 +125,20 @@ class ContainerFiles(HostFiles):
 
 
 @lru_cache(maxsize=256)
-def _copied(engine: str, container_id: str, path: str) -> Mapping[str, bytes | None]:
-    """Return the names below a path of the container, and as "" a file's content. Raises ReloadError."""
+def _copied(engine: str, container_id: str, path: str, started_s: float) -> Mapping[str, bytes | None]:
+    """Return the names below a path of the container, and as "" a file's content. Raises ReloadError.
+
+    ``started_s`` renews the answer, because an entry point writes files at each start.
+    """
     import tarfile  # slow to import
 
     follow = ["--follow-link"] if engine == "docker" else []
-    archive = privileged.output((engine, "cp", *follow, f"{container_id}:{path}", "-"))
+    try:
+        archive = privileged.output((engine, "cp", *follow, f"{container_id}:{path}", "-"))
+    except ReloadError as error:
+        if _MISSING.search(str(error)):
+            return {}
+        raise
     found: dict[str, bytes | None] = {}
     with tarfile.open(fileobj=io.BytesIO(archive)) as members:
         for member in members:

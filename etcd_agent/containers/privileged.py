@@ -5,10 +5,14 @@ systemd runs each as a transient unit, so the sandbox stays as it is for templat
 
 from __future__ import annotations
 
+import contextlib
 import os
+import shlex
 import shutil
 import subprocess
-from collections.abc import Sequence
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 
 from etcd_agent.errors import ReloadError
 from etcd_agent.process import commands, procfs, workers
@@ -50,6 +54,28 @@ def command(
 def run(words: Sequence[str], timeout_s: float = ASK_LIMIT_S, *, is_logged: bool = False) -> commands.Result:
     """Run a program as ``commands.run`` does. ``is_logged``: the journal keeps the engine's events."""
     return commands.run(command(words, timeout_s, is_logged=is_logged), timeout_s=timeout_s)
+
+
+def run_hidden(words: Sequence[str], variables: Mapping[str, str], timeout_s: float) -> commands.Result:
+    """Run a program so that systemd sees neither its words nor its variables. Raises ReloadError."""
+    exports = (
+        f"export {name}={shlex.quote(value)}\n" for name, value in variables.items() if name.isidentifier()
+    )
+    with private_folder() as folder:
+        script = Path(folder, "script")
+        script.write_bytes(os.fsencode(f"{''.join(exports)}exec {shlex.join(words)}\n"))
+        return run(("sh", str(script)), timeout_s, is_logged=True)
+
+
+@contextlib.contextmanager
+def private_folder() -> Iterator[str]:
+    """Yield a temporary folder that only the agent's user and these programs can read. Raises ReloadError."""
+    parent = "/run" if os.access("/run", os.W_OK) else None  # They do not see the /tmp of the agent's unit.
+    try:
+        with tempfile.TemporaryDirectory(prefix="etcd-py-agent-check-", dir=parent) as folder:
+            yield folder
+    except OSError as error:
+        raise ReloadError(f"the files for the container's engine cannot be prepared: {error}") from error
 
 
 def output(words: Sequence[str]) -> bytes:

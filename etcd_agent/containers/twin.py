@@ -1,7 +1,7 @@
 """Runs a check in a short-lived twin of a container, which has the staged files in place of the real ones.
 
-The twin has the container's image, user, variables, mounts and network. So the check needs no shell in the
-image and no rewritten path, works while the container is stopped, and shows what a new container would do.
+The twin has the container's image, user, variables, mounts and network, and the configuration that its entry
+point has written. So the check needs no shell in the image and no rewritten path, and works after a stop.
 """
 
 from __future__ import annotations
@@ -10,14 +10,13 @@ import logging
 import os
 import shutil
 import stat
-import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
-from etcd_agent.containers import engine, privileged
+from etcd_agent.containers import engine, entry_point, privileged
 from etcd_agent.containers.container import Container, Volume
 from etcd_agent.containers.service import ContainerService
-from etcd_agent.errors import CheckError
+from etcd_agent.errors import CheckError, ReloadError
 from etcd_agent.model.results import Staged
 from etcd_agent.model.settings import Resource
 from etcd_agent.process import commands, procfs
@@ -42,7 +41,7 @@ def check(
         return result  # A check in the original would read the old files.
     if now.pid and not _run(now, command, resource, Staged(staged.directory, ())).ok:
         original = privileged.run((now.engine, "exec", now.id, *command), resource.check.timeout_s)
-        if original.ok:  # The twin lacks something, such as a file that the entry point writes.
+        if original.ok:  # The twin lacks something, such as a file in the container's /tmp.
             reason = result.ending(resource.check.timeout_s)
             logger.warning("%s: only the reload tests the files; a new container fails: %s", now.name, reason)
             return original
@@ -50,18 +49,17 @@ def check(
 
 
 def _run(container: Container, command: Sequence[str], resource: Resource, staged: Staged) -> commands.Result:
-    # The engine does not see the /tmp of the agent's unit.
-    parent = "/run" if os.access("/run", os.W_OK) else None
     try:
-        with tempfile.TemporaryDirectory(prefix="etcd-py-agent-check-", dir=parent) as folder:
+        with privileged.private_folder() as folder:
             volumes = _Volumes(container, folder)
+            volumes.take_over(entry_point.written_paths(container))
             volumes.stage(resource, staged)
             lines = (f"{name}={value}\n" for name, value in container.variables.items() if "\n" not in value)
             Path(folder, "variables").write_bytes(os.fsencode("".join(lines)))
             name = os.path.basename(folder)
             words = (
                 *(container.engine, "run", "--rm", f"--name={name}", f"--env-file={folder}/variables"),
-                *_options(container),
+                *_options(container, volumes.targets),
                 *volumes.options(),
                 *(f"--entrypoint={command[0]}", container.get("Image"), *command[1:]),
             )
@@ -69,18 +67,19 @@ def _run(container: Container, command: Sequence[str], resource: Resource, stage
             if result.timed_out:
                 privileged.run((container.engine, "rm", "--force", name))
             return result
-    except (OSError, LookupError) as error:
-        raise CheckError(f"the files cannot be prepared for the container's check: {error}") from error
+    except (ReloadError, LookupError) as error:
+        raise CheckError(f"the container's check cannot run: {error}") from error
 
 
-def _options(container: Container) -> Iterator[str]:
+def _options(container: Container, mounted: Collection[str]) -> Iterator[str]:
     # The mounts may have the private SELinux label of the original.
     yield from ("--no-healthcheck", "--security-opt=label=disable")
     for option, name in (("user", "User"), ("workdir", "WorkingDir")):
         if value := container.get("Config", name):
             yield f"--{option}={value}"
     for option, name in (("group-add", "GroupAdd"), ("cap-add", "CapAdd"), ("tmpfs", "Tmpfs")):
-        yield from (f"--{option}={value}" for value in container.get("HostConfig", name) or ())
+        values = container.get("HostConfig", name) or ()
+        yield from (f"--{option}={value}" for value in values if value not in mounted)
     if container.has_host_network or not procfs.is_alive(container.pid):
         networks = [] if container.has_host_network else container.get("NetworkSettings", "Networks") or []
         yield f"--network={next(iter(networks), container.get('HostConfig', 'NetworkMode'))}"
@@ -102,6 +101,20 @@ class _Volumes:
         self._folder = folder
         self._by_target = {volume.target: volume for volume in container.volumes}
         self._copies: dict[str, str] = {}
+
+    @property
+    def targets(self) -> Collection[str]:
+        return self._by_target.keys()
+
+    def take_over(self, paths: Sequence[str]) -> None:
+        """Give the twin these files or folders of the container, which its image does not have so."""
+        container = self._container
+        for number, path in enumerate(paths):
+            copy = f"{self._folder}/own-{number}"
+            # The copy belongs to root, and the folder above keeps the host's users out.
+            script = '"$0" cp "$1" "$2" && [ ! -L "$2" ] && chmod -R a+rX "$2"'
+            if privileged.run(("sh", "-c", script, container.engine, f"{container.id}:{path}", copy)).ok:
+                self._by_target[path] = Volume(copy, path, is_writable=True)
 
     def options(self) -> Iterator[str]:
         for target, volume in sorted(self._by_target.items()):

@@ -42,6 +42,7 @@ class ServiceState:
     ``can_reload``: it takes new files without a restart. ``is_ready``: its start is seen to be complete.
 
     ``keeps_process`` is for a plugin that knows no ``pid``: no reload has restarted the service lately.
+    ``has_failed_to_start``: its own health check has given up, so the rest of its time to start is not used.
     """
 
     name: str
@@ -63,6 +64,7 @@ class ServiceState:
     can_reload: bool = field(default=True, compare=False)
     is_ready: bool = field(default=False, compare=False)
     keeps_process: bool = field(default=False, compare=False)
+    has_failed_to_start: bool = field(default=False, compare=False)
 
     @property
     def is_unit(self) -> bool:

@@ -341,8 +341,16 @@ class _Proposal:
         for server in upstream.servers:
             if server.file.real in self._generated:
                 raise CannotMoveError(f"a resource of the agent writes {server.file.path}")
+            self._check_lasting(server.file)
             if self._uses[server.statement] > 1:
                 raise CannotMoveError(f"another upstream also includes the servers of {server.file.path}")
+
+    def _check_lasting(self, file: File) -> None:
+        """Raise CannotMoveError if the next start of nginx's container would undo an edit of the file."""
+        if writer := self._configuration.view.overwritten_by(file.path):
+            raise CannotMoveError(
+                f"{writer}; move the upstream into a mounted file of its own, and adopt again"
+            )
 
     def add_address(self, sites: Sites, directive: Directive) -> None:
         """Add a directive that names no upstream. Raises CannotMoveError, and has then added nothing."""
@@ -350,6 +358,7 @@ class _Proposal:
         for file in (directive.file, site_file):
             if file.real in self._generated:
                 raise CannotMoveError(f"a resource of the agent writes {file.path}")
+            self._check_lasting(file)
         server = {"address": target.address}
         try:
             converted(fields.UPSTREAM_SERVER, server, _ANY_SOCKET)

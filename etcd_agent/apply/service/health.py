@@ -127,7 +127,7 @@ class HealthChecks:
             if state.is_running
             and state.age_s is not None
             and state.pid not in self._memory.started_pids
-            and not state.is_ready
+            and not (state.is_ready or state.has_failed_to_start)
         ]
         return max([0.0, *rests_s]) if self._resource.health.waits_for_start else 0.0
 

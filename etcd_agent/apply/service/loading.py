@@ -258,7 +258,11 @@ class Load:
             return not is_on_trial(failing) or self._memory.interrupted_checks < _MOST_INTERRUPTED_CHECKS
 
         self._checks.repeat(
-            check, retries=self._resource.health.retries, start_s=start_s, gives_way=gives_way
+            check,
+            retries=self._resource.health.retries,
+            start_s=start_s,
+            gives_way=gives_way,
+            has_start_failed=lambda: any(state.has_failed_to_start for state in states),
         )
         failing = inspector.last_failing
         if is_on_trial(failing) and gives_way(failing) and inspector.is_outdated():

@@ -1,6 +1,7 @@
 """Machines with real podman. m1 is the store, and each host has a database and two web servers."""
 
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,8 @@ from tests.waiting import SCENARIO_S
 def deployment(request, make, base, disks):
     """The module's HOSTS, in the group "web"."""
     layer = disks / "containers"
-    subprocess.run([Path(__file__).with_name("make_layer.sh"), base, layer], check=True, timeout=SCENARIO_S)
+    script = Path(__file__).with_name("make_layer.sh")
+    subprocess.run([script, base, layer, sys.executable], check=True, timeout=SCENARIO_S)
     network = Network(len(MACHINES))
     try:
         deployment = Deployment(make, network, layer)

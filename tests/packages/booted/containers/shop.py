@@ -1,4 +1,4 @@
-"""`shop.py PORT` logs in to DATABASE_URL for each request, and answers with the name of its database.
+"""`shop.py PORT [ADDRESS]` logs in to DATABASE_URL for each request, and answers with its name.
 
 It crashes with the database "crash", and answers 500 with the database "sick". The login to both works.
 """
@@ -27,4 +27,5 @@ class Handler(http.server.BaseHTTPRequestHandler):
 if NAME == "crash":
     sys.exit("unknown schema")
 signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
-http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
+ADDRESS = sys.argv[2] if sys.argv[2:] else "127.0.0.1"
+http.server.HTTPServer((ADDRESS, int(sys.argv[1])), Handler).serve_forever()

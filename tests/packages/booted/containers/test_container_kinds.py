@@ -127,6 +127,36 @@ def test_an_adopted_container_follows_its_releases(deployment, m1):
     m1.shell("systemctl stop web")
 
 
+def test_files_that_the_entry_point_writes(deployment, m1):
+    """It fills conf.d from templates, as nginx's image does. The check sees them; adopt spares them."""
+    entry = (
+        "for each in /etc/nginx/templates/*; do cp $each /etc/nginx/conf.d/$(basename $each .template); done"
+    )
+    m1.write("/srv/filled/entry", f'#!/bin/sh\n{entry}\nexec "$@"\n', 0o755)
+    m1.write("/srv/filled/templates/a.conf.template", SITE.format(85))
+    m1.write("/srv/filled/own.conf", "")
+    mounts = "-v /srv/filled/entry:/entry -v /srv/filled/templates:/etc/nginx/templates --entrypoint /entry"
+    run = f"podman run -d --replace --name filled {OPTIONS} {mounts}"
+    m1.shell(f"mkdir /srv/filled/conf.d && {run} -v /srv/filled/conf.d:/etc/nginx/conf.d {NGINX}")
+    await_page(m1, 85, "blue")
+    said = m1.shell("etcd-py-agent adopt nginx --container filled --name filled --yes 2>&1 || true")
+    assert "from /etc/nginx/templates/a.conf.template at each start" in said
+    assert m1.read("/srv/filled/conf.d/a.conf") == SITE.format(85)
+
+    m1.shell(f"{run} -v /srv/filled/own.conf:/etc/nginx/conf.d/own.conf {NGINX}")
+    await_page(m1, 85, "blue")
+    template = 'contents = "{{ getv(\'/app/filled\') }}"\ndest = "/srv/filled/own.conf"'
+    resource = (
+        f'[resource]\nkeys = ["/app/filled"]\n[[template]]\n{template}\n[reload]\ncontainer = "filled"\n'
+    )
+    m1.write("/etc/etcd-py-agent/conf.d/filled.toml", f"{resource}[plugins.nginx]\n")
+    deployment.write({"/app/filled": SITE.format(86).splitlines()[1]})
+    assert "No check failed" in m1.shell("etcd-py-agent plan || true")
+    assert 'duplicate upstream "app"' in m1.refuses(
+        f"etcd-py-agent plan --set '/app/filled={SITE.format(86)}'"
+    )
+
+
 def test_haproxy(deployment, m1):
     m1.write("/srv/lb/0.cfg", "global\n stats socket /state/s level admin\nlisten own\n bind :8404\n")
     m1.shell("install -d -o 99 /srv/lbrun")

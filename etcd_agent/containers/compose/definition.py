@@ -1,0 +1,236 @@
+"""Reads a service from the compose files that its container names, with its variables left as templates.
+
+The files only say by which way a variable comes. They may have been edited since, so they create nothing.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import os
+import re
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from etcd_agent.containers.compose import interpolation
+from etcd_agent.containers.container import COMPOSE, Container
+
+PINS = "etcd-py-agent-image.json"
+"""The name of the short-lived file with which the agent tells compose to keep an image."""
+_REPLACED = "!replaced"
+_WIRING = ("build", "depends_on", "develop", "env_file", "environment", "profiles", "pull_policy")
+_VARIABLE = re.compile(r"\$\{.*\}|\$\w+")
+_ANY_FOLDER = "/-" * 16
+
+Service = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Definition:
+    """The service of a container. ``service`` is empty if the files cannot be read."""
+
+    container: Container
+    service: Service
+
+    @classmethod
+    def of(cls, container: Container) -> Definition:
+        """Return what the files say now."""
+        import yaml  # slow to import
+
+        service: Service = {}
+        name, folder = container.label(f"{COMPOSE}service"), project_folder(container)
+        try:
+            for path in project_files(container, "config_files"):
+                service = _merged(service, _service_in(path, name, folder))
+        except (OSError, yaml.YAMLError, AttributeError, KeyError, TypeError, ValueError, RecursionError):
+            service = {}  # An edit that is not deployed may have any fault.
+        return cls(container, service)
+
+    @property
+    def environment(self) -> Mapping[str, str | None]:
+        """The template of each variable under ``environment``; None for a name that is only passed on."""
+        return dict(self.service.get("environment", {}))
+
+    @property
+    def settings(self) -> dict[str, list[str]]:
+        """The templates in each other setting that shapes the container."""
+        return {
+            name: list(_texts(value))
+            for name, value in self.service.items()
+            if name not in _WIRING and not name.startswith("x-")
+        }
+
+    @property
+    def references(self) -> set[str]:
+        """The variables that compose fills into the service."""
+        templates = [f"${name}" if text is None else text for name, text in self.environment.items()]
+        templates += (text for texts in self.settings.values() for text in texts)
+        return set().union(*map(interpolation.references, templates))
+
+    @property
+    def scope_files(self) -> list[str]:
+        """The files from which compose fills in variables. podman-compose does not record its --env-file."""
+        named = project_files(self.container, "environment_file")
+        return named or [os.path.join(project_folder(self.container), ".env")]
+
+    def env_files(self, dests: Collection[str] = ()) -> dict[str, str]:
+        """Return the ``env_reader`` of each ``env_file``. A path with variables may be one of ``dests``."""
+        scope: dict[str, interpolation.Value] = {}
+        for path in self.scope_files:
+            for name, template in self.assignments(text_in(path), "compose").items():
+                scope[name] = interpolation.expanded(template, scope)
+        found = {}
+        for entry in self.service.get("env_file", ()):
+            path = interpolation.text_of(interpolation.expanded(entry["path"], scope))
+            pattern = os.path.normpath(os.path.join(entry["folder"], _VARIABLE.sub("*", entry["path"])))
+            meant = [dest for dest in dests if "$" in entry["path"] and fnmatch.fnmatch(dest, pattern)]
+            for each in meant or [os.path.normpath(os.path.join(entry["folder"], path))]:
+                found[each] = self._reader(entry)
+        return found
+
+    def env_reader(self, dest: str) -> str:
+        """Return who reads a file for the service's variables, or ""."""
+        real = os.path.realpath(dest)
+        if readers := [
+            each for path, each in self.env_files([dest]).items() if os.path.realpath(path) == real
+        ]:
+            return readers[-1]
+        references = self.references
+        if references and real in map(os.path.realpath, self.scope_files):
+            return "compose"
+        # A shell, or podman-compose's --env-file, leaves no trace but the names.
+        may_be_read = references and ("env" in os.path.basename(dest) or self.container.inside(dest) is None)
+        return "compose" if may_be_read and references & self.assignments(text_in(dest), "").keys() else ""
+
+    def assignments(self, text: str, reader: str) -> dict[str, str]:
+        """Return the templates of an environment file, as this service's compose reads them."""
+        return interpolation.assignments(text, reader, needs_braces=self.container.is_of_podman_compose)
+
+    def has_setting(self, *names: str) -> str:
+        """Return the first of these names that the service sets, at any depth; or ""."""
+        keys = set(_keys({name: value for name, value in self.service.items() if name not in _WIRING}))
+        return next(filter(keys.__contains__, names), "")
+
+    def _reader(self, entry: Mapping[str, str]) -> str:
+        if self.container.is_of_podman_compose:  # Before 1.1, it leaves the file to podman.
+            is_verbatim = self.container.label("io.podman.compose.version").startswith(("0.", "1.0."))
+        else:
+            is_verbatim = entry.get("format") == "raw"
+        return "docker" if is_verbatim else "compose"
+
+
+def text_in(path: str) -> str:
+    """Return the text of an environment file; "" if there is none."""
+    try:
+        return os.fsdecode(Path(path).read_bytes())
+    except OSError:
+        return ""
+
+
+def project_folder(container: Container) -> str:
+    return container.label(f"{COMPOSE}project.working_dir")
+
+
+def project_files(container: Container, label: str) -> list[str]:
+    """Return the paths in a label of the project."""
+    names = [name for name in container.label(f"{COMPOSE}project.{label}").split(",") if name]
+    if label == "config_files" and names and not os.path.isabs(names[0]):
+        # They start from the folder in which compose ran, and the first file is in the project's folder.
+        start = os.path.join(_ANY_FOLDER, os.path.dirname(names[0]))
+        names = [
+            name if os.path.isabs(name) else os.path.relpath(f"{_ANY_FOLDER}/{name}", start) for name in names
+        ]
+    paths = (os.path.normpath(os.path.join(project_folder(container), name)) for name in names)
+    return [path for path in paths if os.path.basename(path) != PINS]
+
+
+def _service_in(path: str, name: str, folder: str) -> Service:
+    """Return what a file and its includes say about a service. The file's paths start at ``folder``."""
+    import yaml  # slow to import
+
+    document = _plain(yaml.compose(Path(path).read_bytes(), yaml.SafeLoader)) or {}
+    inherited: Service = {}
+    for entry in document.get("include") or ():
+        for each in _listed(entry if isinstance(entry, str) else entry["path"]):
+            included = os.path.join(os.path.dirname(path), each)
+            if os.path.isfile(included):
+                inherited = _merged(inherited, _service_in(included, name, os.path.dirname(included)))
+    service = dict((document.get("services") or {}).get(name) or {})
+    for setting in ("secrets", "configs"):
+        for entry in service.get(setting) or ():
+            source = (document.get(setting) or {}).get(
+                entry if isinstance(entry, str) else entry["source"]
+            ) or {}
+            template = f"${{{source['environment']}}}" if "environment" in source else source.get("content")
+            service[f"{setting}' content"] = [*service.get(f"{setting}' content", ()), template]
+    if extends := service.pop("extends", None):
+        extends = {"service": extends} if isinstance(extends, str) else extends
+        other = os.path.join(folder, extends["file"]) if "file" in extends else path
+        inherited = _service_in(
+            other, extends["service"], os.path.dirname(other) if other != path else folder
+        )
+    if isinstance(entries := service.get("environment") or [], list) and "environment" in service:
+        pairs = (entry.partition("=") for entry in entries)
+        service["environment"] = {variable: text if sign else None for variable, sign, text in pairs}
+    if "env_file" in service:
+        files = ({"path": each} if isinstance(each, str) else each for each in _listed(service["env_file"]))
+        service["env_file"] = [{**each, "path": str(each["path"]), "folder": folder} for each in files]
+    if not all(
+        isinstance(text, str | None) for text in _without_marks(service).get("environment", {}).values()
+    ):
+        raise ValueError("a variable is no text")
+    return _merged(inherited, service) if inherited else service
+
+
+def _listed(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value] if value else []
+
+
+def _plain(node: Any) -> Any:
+    """Return a YAML node as texts, lists and mappings. A mapping names its keys with !reset or !override."""
+    if node is None or node.tag.endswith(":null"):
+        return None
+    if node.id != "mapping":
+        return node.value if node.id == "scalar" else list(map(_plain, node.value))
+    found: dict[str, Any] = {}
+    for key, value in node.value:
+        if value.tag in ("!reset", "!override"):
+            found[_REPLACED] = [*found.get(_REPLACED, ()), key.value]
+        if key.value == "<<":
+            for anchored in _listed(_plain(value)):
+                found = anchored | found
+        elif value.tag != "!reset":
+            found[key.value] = _plain(value)
+    return found
+
+
+def _merged(base: Any, override: Any) -> Any:
+    if isinstance(base, list) and isinstance(override, list):
+        return base + [each for each in override if each not in base]
+    if not isinstance(override, dict):
+        return override
+    kept = dict(base) if isinstance(base, dict) else {}
+    for name in (*override.get(_REPLACED, ()), _REPLACED, *({"command", "entrypoint"} & override.keys())):
+        kept.pop(name, None)
+    return kept | {
+        name: _merged(kept.get(name), each) for name, each in override.items() if name != _REPLACED
+    }
+
+
+def _without_marks(service: Service) -> Service:
+    return dict(_merged({}, service))
+
+
+def _texts(value: Any) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    for each in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
+        yield from _texts(each)
+
+
+def _keys(value: Any) -> Iterator[str]:
+    if isinstance(value, dict):
+        yield from value
+        for each in value.values():
+            yield from _keys(each)

@@ -1,0 +1,277 @@
+"""Which variables a compose container gets from the agent's file, and which changes are refused."""
+
+import json
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from etcd_agent.config.agent_file import load
+from etcd_agent.containers import engine, owners, replacement
+from etcd_agent.containers.compose import service as compose
+from etcd_agent.containers.compose.definition import Definition, project_files
+from etcd_agent.containers.compose.deployment import deployments
+from etcd_agent.containers.compose.interpolation import Origin, Part, assignments, expanded, text_of
+from etcd_agent.containers.compose.program import Program
+from etcd_agent.containers.container import COMPOSE, Container
+from etcd_agent.containers.copies import Copy
+from etcd_agent.containers.service import ContainerService, warnings
+from etcd_agent.errors import ReloadError
+from etcd_agent.model.results import Applied
+from etcd_agent.process.commands import Result
+
+
+@pytest.fixture
+def deploy(tmp_path, monkeypatch):
+    """Returns a function that gives the running service of a definition, with the agent's file on disk."""
+
+    def deploy(service, present, text, *, name="app.env", files=(), labels=(), source='contents = ""'):
+        dest = tmp_path / name
+        dest.write_text(text)
+        for other, content in {"compose.yaml": f"services:\n  app: {service}", **dict(files)}.items():
+            (tmp_path / other).write_text(content)
+        (tmp_path / "conf.d").mkdir()
+        (tmp_path / "agent.toml").touch()
+        (tmp_path / "conf.d/a.toml").write_text(
+            f'[reload]\ncontainer = "app"\n[resource]\nkeys = ["/"]\n[[template]]\ndest = "{dest}"\n{source}'
+        )
+        (resource,) = load(str(tmp_path / "agent.toml")).resources
+        own = {"service": "app", "project.working_dir": str(tmp_path), "project.config_files": "compose.yaml"}
+        config = {
+            "Labels": {COMPOSE + label: value for label, value in own.items()} | dict(labels),
+            "Env": [f"{variable}={value}" for variable, value in present.items()],
+            "Image": "shop:1.4",
+        }
+        document = {"Name": "app", "Config": config, "State": {"Status": "running", "Pid": os.getpid()}}
+        container, made = Container("docker", document), []
+        monkeypatch.setattr(owners, "_known", {})
+        monkeypatch.setattr(compose, "_copied", {})
+        for function in ("find", "remembered"):
+            monkeypatch.setattr(engine, function, lambda name: container)
+        monkeypatch.setattr(engine, "replicas", lambda container: [container])
+        monkeypatch.setattr(engine, "all_of", lambda engine: [container])
+        monkeypatch.setattr(Copy, "try_out", lambda self: None)
+        monkeypatch.setattr(replacement.Replacement, "replace", lambda _, copies, __: made.extend(copies))
+        monkeypatch.setattr(Program, "run", lambda self, timeout_s: made.append(self) or Result(0, ""))
+        deployments.keep_in(str(tmp_path / "state"))
+        service, applied = ContainerService.of(resource), Applied(1, (str(dest),), (str(dest),))
+        service.observe(applied)
+
+        def change(new_text):
+            """Return the refusal, the variables that change, or compose if it runs."""
+            if refusal := service.obstacle([str(dest)]) or service.overridden(str(dest), new_text.encode()):
+                return refusal
+            return reload(new_text)
+
+        def reload(new_text):
+            dest.write_text(new_text)
+            made.clear()
+            service.reload(applied, "reload")
+            return (made[0] if isinstance(made[0], Program) else dict(made[0].changes)) if made else {}
+
+        return SimpleNamespace(
+            change=change, reload=reload, container=container, service=service, applied=applied, dest=dest
+        )
+
+    return deploy
+
+
+def restart_the_agent(tmp_path):
+    owners._known.clear()
+    deployments.keep_in(str(tmp_path / "elsewhere"))
+    deployments.keep_in(str(tmp_path / "state"))
+
+
+@pytest.mark.parametrize(
+    ("template", "expected"),
+    [
+        ("$A/${A}/$$A/$", "1/1/$A/$"),
+        ("${EMPTY:-x}${EMPTY-y}${UNSET-z}", "xz"),
+        ("${A:+x}${EMPTY:+y}${EMPTY+z}${UNSET+w}", "xz"),
+        ("${UNSET:-${A:?needed}}!", "1!"),
+    ],
+)
+def test_interpolation(template, expected):
+    scope = {"A": [Part("1", Origin.OWN, "A")], "EMPTY": []}
+    assert text_of(expanded(template, scope)) == expected
+
+
+def test_the_lines_of_an_environment_file():
+    text = "# A=0\nexport A=a b # c\nB='$x # y'\nC=\"1\\n\\$2 $A\"\r\nD=\nE='1\n2'\nF=a#b$c\n"
+    expected = {"A": "a b", "B": "$$x # y", "C": "1\n$$2 $A", "D": "", "E": "1\n2", "F": "a#b$c"}
+    assert assignments(text, "compose") == expected
+    assert assignments(text, "compose", needs_braces=True)["F"] == "a#b$$c"
+    assert assignments(text, "docker")["B"] == "'$$x # y'"
+
+
+def test_only_the_agents_variables_change_and_a_deleted_one_goes(deploy):
+    service = "{image: 'shop:${TAG}', env_file: app.env, environment: {TOKEN: '${TOKEN}', NEW: undeployed}}"
+    shop = deploy(service, {"HOST": "db1", "OLD": "1", "TOKEN": "of the shell"}, "HOST=db1\nOLD=1\n")
+    assert shop.change("HOST=db1\nOLD=1\n") == {}
+    assert shop.change("HOST=db2\nTEXT='a $b'\n") == {"HOST": "db2", "TEXT": "a $b", "OLD": None}
+    assert "another value of HOST" in shop.service.observe(shop.applied)[0].outdated
+
+
+@pytest.mark.parametrize(
+    ("environment", "present", "expected"),
+    [
+        ("{HOST: '${HOST}'}", {"HOST": "db1"}, {"HOST": "db2"}),
+        ("[HOST]", {"HOST": "db1"}, {"HOST": "db2"}),
+        ("['PGHOST=${HOST:-local}']", {"PGHOST": "db1"}, {"PGHOST": "db2"}),
+        ("{<<: [{A: $HOST}, {B: $HOST}], B: own}", {"A": "db1", "B": "own"}, {"A": "db2"}),
+        ("{URL: 'x://${USER}:${WORD}@${HOST}/a'}", {"URL": "x://u:p@:w@db1/a"}, {"URL": "x://u:p@:w@db2/a"}),
+        ("{URL: '${HOST}:${PORT:-1}'}", {"URL": "db1:2"}, {"URL": "db2:2"}),
+        ("{A: $HOST, UNDEPLOYED: $HOST}", {"A": "db1"}, {"A": "db2"}),
+    ],
+)
+@pytest.mark.parametrize("name", [".env", "prod.vars"])
+def test_a_value_arrives_by_interpolation(deploy, environment, present, expected, name):
+    """Nothing names prod.vars, as after podman-compose's --env-file."""
+    shop = deploy(f"{{environment: {environment}}}", present, "HOST=db1\nUNUSED=1\n", name=name)
+    assert shop.change("HOST=db2\nUNUSED=2\n") == expected
+
+
+def test_a_mounted_file_needs_a_new_container_too(deploy, tmp_path):
+    shop = deploy("{environment: {HOST: '${HOST}'}}", {"HOST": "db1"}, "HOST=db1\n", name=".env")
+    mount = {"Type": "bind", "Source": str(tmp_path), "Destination": "/project", "RW": True}
+    shop.container.document["Mounts"] = [mount]
+    assert shop.change("HOST=db2\n") == {"HOST": "db2"}
+
+
+def test_in_a_shared_file_only_the_agents_lines_and_their_uses_count(deploy):
+    lines = "# BEGIN etcd-py-agent:\nHOST={}\n# END etcd-py-agent: HOST\n"
+    others = "URL=x://${HOST}/a\nOTHER=undeployed\n"
+    present, source = {"HOST": "db1", "URL": "x://db1/a", "OTHER": "1"}, 'src = "database:env.j2"'
+    shop = deploy("{env_file: app.env}", present, f"HOST=db1\n{others}", source=source)
+    assert shop.change(lines.format("db2") + others) == {"HOST": "db2", "URL": "x://db2/a"}
+    assert shop.reload(f"HOST=db1\n{others}") == {}
+
+
+@pytest.mark.parametrize(
+    ("service", "files"),
+    [
+        ("{<<: {env_file: [{path: app.env}]}}", {}),
+        ("{env_file: '${STAGE}.env'}", {}),
+        ("{extends: {file: base.yaml, service: b}}", {"base.yaml": "services: {b: {env_file: app.env}}"}),
+        ("{}\ninclude: [more.yaml]", {"more.yaml": "services: {app: {env_file: app.env}}"}),
+    ],
+)
+def test_ways_to_name_the_file(deploy, service, files):
+    assert deploy(service, {}, "", files=files).change("HOST=db2\n") == {"HOST": "db2"}
+
+
+def test_a_later_file_overrides_an_earlier_one(deploy):
+    override = "services: {app: {environment: {HOST: !reset null}, env_file: !override [app.env]}}"
+    shop = deploy(
+        "{env_file: other.env, environment: [HOST=db1]}", {"HOST": "db1"}, "HOST=db1\n",
+        files={"live.yaml": override}, labels={f"{COMPOSE}project.config_files": "compose.yaml,live.yaml"},
+    )  # fmt: skip
+    assert list(Definition.of(shop.container).env_files()) == [str(shop.dest)]
+    assert shop.change("HOST=db2\n") == {"HOST": "db2"}
+
+
+def test_the_files_are_found_if_compose_ran_in_another_folder():
+    labels = {"project.working_dir": "/srv/deploy", "project.config_files": "deploy/a.yaml,b.yaml"}
+    container = Container("podman", {"Config": {"Labels": {COMPOSE + n: v for n, v in labels.items()}}})
+    assert project_files(container, "config_files") == ["/srv/deploy/a.yaml", "/srv/b.yaml"]
+
+
+@pytest.mark.parametrize("edit", ["services: [", "", "services: {app: {environment: {URL: fixed}}}"])
+def test_an_edit_that_is_not_deployed_holds_nothing_back(deploy, tmp_path, edit):
+    shop = deploy("{environment: {URL: 'x://${HOST}'}}", {"URL": "x://db1"}, "HOST=db1\n", name=".env")
+    (tmp_path / "compose.yaml").write_text(edit)
+    restart_the_agent(tmp_path)
+    assert shop.change("HOST=db2\n") == {"URL": "x://db2"}
+
+
+def test_a_deletion_survives_a_restart_of_the_agent_and_no_value_is_stored(deploy, tmp_path):
+    shop = deploy("{env_file: app.env}", {"A": "secret", "B": "2"}, "A=secret\nB=2\n")
+    restart_the_agent(tmp_path)
+    assert shop.reload("B=2\n") == {"A": None}
+    stored = tmp_path / "state/containers/a.json"
+    assert "secret" not in stored.read_text()
+    assert (stored.stat().st_mode & 0o777, "A" in json.loads(stored.read_text())["earlier"]) == (0o600, True)
+
+
+def test_without_its_compose_file_the_container_shows_the_way(deploy):
+    shop = deploy("[", {"HOST": "db1"}, "HOST=db1\n")
+    assert "cannot be read" in warnings(shop.service.resource)[0]
+    assert shop.change("HOST=db2\nPORT=1\n") == {"HOST": "db2", "PORT": "1"}
+
+
+@pytest.mark.parametrize(
+    ("service", "present", "cause"),
+    [
+        ("{env_file: app.env, environment: {HOST: fixed}}", {"HOST": "fixed"}, "also sets HOST"),
+        ("{env_file: app.env, environment: {HOST: '${UNSET}'}}", {"HOST": ""}, "also sets HOST"),
+        ("{env_file: [app.env, later.env]}", {"HOST": "fixed"}, "also sets HOST"),
+        ("{image: shop}", {}, "has no variable HOST"),
+    ],
+)
+def test_a_value_that_cannot_arrive_is_refused(deploy, service, present, cause):
+    assert cause in deploy(service, present, "HOST=db1\n", files={"later.env": "HOST=fixed"}).change(
+        "HOST=db2\n"
+    )
+
+
+def test_an_override_that_is_not_deployed_is_no_obstacle(deploy):
+    shop = deploy("{env_file: app.env, environment: {HOST: fixed}}", {"HOST": "db1"}, "HOST=db1\n")
+    assert shop.change("HOST=db2\n") == {"HOST": "db2"}
+
+
+@pytest.mark.parametrize(
+    ("entry", "version", "reader"),
+    [
+        ("app.env", "", "compose"),
+        ("{path: app.env, format: raw}", "", "docker"),
+        ("app.env", "1.0.6", "docker"),
+        ("{path: app.env, format: raw}", "1.5.0", "compose"),
+    ],
+)
+def test_the_reader_of_a_file(deploy, entry, version, reader):
+    labels = {"io.podman.compose.project": version and "shop", "io.podman.compose.version": version}
+    source = 'src = "files:env.j2"\n[plugins.files]'
+    shop = deploy(f"{{env_file: [{entry}]}}", {}, "", labels=labels, source=source)
+    assert owners.owner_of(shop.container).env_reader(str(shop.dest)) == reader
+    found = shop.change("A='a b'\n")
+    assert 'set env_reader = "docker"' in found if reader == "docker" else found == {"A": "a b"}
+
+
+COMMAND = "image: 'shop:${TAG}', command: [run, '${POOL}'], environment: {HOST: $HOST, TOKEN: $TOKEN}"
+
+
+def test_compose_runs_only_for_a_key_in_another_setting_and_gets_the_shells_variables(deploy):
+    shop = deploy(f"{{{COMMAND}}}", {"HOST": "db1", "TOKEN": "t"}, "HOST=db1\nPOOL=5\n", name=".env")
+    assert warnings(shop.service.resource) == ()
+    assert shop.change("HOST=db2\nPOOL=5\n") == {"HOST": "db2"}
+    assert shop.change("HOST=db1\nPOOL=9\n")._of_shell == {"TAG": "1.4", "TOKEN": "t"}
+    assert isinstance(shop.reload("HOST=db1\nPOOL=5\n"), Program)
+    assert shop.reload("HOST=db1\nPOOL=5\n") == {}
+
+
+@pytest.mark.parametrize(
+    ("more", "cause"),
+    [
+        ("user: $WHO", "user has ${WHO}"),
+        ("volumes: ['./a:/a']", "the mount /a"),
+        ("ports: ['80:8000']", "the port 80"),
+        ("env_file: other.env", "the variable OTHER"),
+    ],
+)
+def test_compose_does_not_run_if_it_would_change_more(deploy, more, cause):
+    present, files = {"HOST": "db1", "TOKEN": "t"}, {"other.env": "OTHER=1"}
+    shop = deploy(f"{{{COMMAND}, {more}}}", present, "HOST=db1\nPOOL=5\n", name=".env", files=files)
+    assert cause in warnings(shop.service.resource)[0]
+    assert cause in shop.change("HOST=db1\nPOOL=9\n")
+    assert shop.change("HOST=db2\nPOOL=5\n") == {"HOST": "db2"}
+
+
+def test_compose_takes_the_place_of_a_copy_that_would_differ(deploy, tmp_path, monkeypatch):
+    def fail(copy):
+        raise ReloadError("it would have another Ulimits")
+
+    shop = deploy("{env_file: app.env}", {"HOST": "db1"}, "HOST=db1\n")
+    monkeypatch.setattr(Copy, "try_out", fail)
+    assert isinstance(shop.change("HOST=db2\n"), Program)
+    (tmp_path / "compose.yaml").write_text("services: {app: {env_file: app.env, privileged: true}}")
+    assert "another Ulimits; but the compose files have changed" in shop.change("HOST=db3\n")
