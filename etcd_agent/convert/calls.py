@@ -200,9 +200,7 @@ CONFD: Mapping[str, Rule] = {
     "list": _list,
     "map": _map,
     "ternary": _ternary,
-    **_refused(
-        "the agent has no PGP keyring: seal the value, and use get or getv", "cget cgets cgetv cgetvs"
-    ),
+    **_refused("the agent does not decrypt values with a PGP keyring: seal them", "cget cgets cgetv cgetvs"),
 }
 """The functions of confd 0.16 and of the fork abtreece/confd, except ``include``, which is no expression."""
 
