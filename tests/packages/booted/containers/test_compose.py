@@ -177,6 +177,8 @@ def test_nothing_changes_but_the_variables(deployment, m1, shop):
     assert {"GREETING=edited", f"TOKEN={TOKEN}", "REGION=north"} <= before[shop.app]["variables"]
 
     ids = {name: each["Id"] for name, each in shop.containers().items()}
+    if shop.engine == "podman":  # The machine's network outlives a reboot, and with it the forwarded ports.
+        m1.shell("podman stop -a")
     m1.reboot()
     if shop.engine == "podman":  # podman-restart.service fails on a chain of requirements.
         for service in ("db", "app", "proxy"):
