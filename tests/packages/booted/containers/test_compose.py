@@ -60,8 +60,8 @@ class Shop:
         self.computer.wait_for(f'{engine} rm -f $({engine} ps -aq); [ -z "$({engine} ps -aq)" ]')
         self.computer.shell(f"podman pod rm -af && {engine} network prune -f")
 
-    def deploy(self, tag):
-        self.compose("up -d" if self.is_of_podman_compose else "up -d --scale app=3", tag)
+    def deploy(self, tag, only=""):
+        self.compose("up -d" if self.is_of_podman_compose else f"up -d --scale app=3 {only}", tag)
 
     def containers(self):
         """The description of each container, by name."""
@@ -167,7 +167,7 @@ def test_nothing_changes_but_the_variables(deployment, m1, shop):
     deployment.settle()
 
     # The next deployment is compose's own affair, and the agent then keeps that one.
-    shop.deploy("1.5")
+    shop.deploy("1.5", "--no-deps app")  # On podman, each `up` of Docker Compose replaces all that it covers.
     if not shop.is_of_podman_compose:
         assert shop.starts("db") == database
         shop.compose("restart proxy", "1.5")  # It has resolved the addresses of the old replicas.
