@@ -6,7 +6,8 @@
             asks. In place of an exposure it has ``attempt/`` while it changes, and ``took`` afterwards.
     0.3.0   and 0.4.0 obey their grants, but know no policy of the group when they coordinate it.
     0.5.0   takes keys with a lease through the stages, and neither gives nor follows ``Guidance``.
-    0.6.0   does not know ``exact_subtrees``, by which statuses also serve the commands of earlier releases.
+    0.6.0   ends a hold with any write to its part, and holds nothing in a resource without parts. It does not
+            know ``exact_subtrees``, by which statuses also serve the commands of earlier releases.
 
 Most functions translate such records to today's, so that the rules need not know of them. To drop a release,
 delete its section and the calls of it.
@@ -14,7 +15,7 @@ delete its section and the calls of it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 
@@ -23,7 +24,15 @@ from etcd_fleet.protocol.codes import ApplyKind, HostState, State
 from etcd_fleet.protocol.entries import Entries
 from etcd_fleet.protocol.policy import Rollout
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Assignment, Exposure, HostFailure, HostStatus, Member, Version
+from etcd_fleet.protocol.records import (
+    Assignment,
+    Exposure,
+    HeldPart,
+    HostFailure,
+    HostStatus,
+    Member,
+    Version,
+)
 from etcd_fleet.protocol.reports import HostReports
 from etcd_fleet.protocol.subtrees import root_of, split_urgent, subtree_of
 
@@ -176,7 +185,7 @@ _KNOWS_GUIDANCE = 5
 
 
 def stages_leased_keys(record: Member | Assignment) -> bool:
-    """Whether an agent before 0.6.0 has written the record. It coordinates only while no newer agent runs."""
+    """Whether an agent before 0.6.0 has written the record."""
     return record.protocol < _KNOWS_GUIDANCE
 
 
@@ -192,6 +201,21 @@ def with_exact_subtrees(status: HostStatus) -> HostStatus:
 # --- 0.6.0 ---
 
 
+def is_superseded(record: Member | Assignment) -> bool:
+    """Whether an agent before 0.7.0 has written the record. It coordinates only while no newer agent runs."""
+    return record.protocol <= _KNOWS_GUIDANCE
+
+
 def misreads_adapted_statuses(member: Member) -> bool:
-    """Whether the member runs 0.6.0. Unlike an older agent, it keeps the coordination beside newer agents."""
+    """Whether the member runs 0.6.0, and could coordinate the group until a newer agent replaces it."""
     return member.protocol == _KNOWS_GUIDANCE
+
+
+def is_released_by(part: HeldPart, member: Member, status: HostStatus) -> bool:
+    """Whether a member has ended the hold. An agent of 0.6.0 does so for stopped writes too."""
+    return part.name in status.released and (is_superseded(member) or not part.is_stopped)
+
+
+def would_hold_last(names: Collection[str], statuses: Iterable[HostStatus]) -> bool:
+    """Whether no agent of 0.6.0 would end the holds of these parts with the next write of a program."""
+    return all(name not in names for status in statuses for name in status.busy_parts)

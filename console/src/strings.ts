@@ -307,6 +307,7 @@ export const CHINESE = {
   Halt: "中止",
   "Halt group {name}?": "中止分组 {name}？",
   Reason: "原因",
+  "The halt ends. What was undone or rolled back stays stopped.": "中止结束。已撤销或已回滚的值仍保持停止。",
   "Resume group {name}?": "继续分组 {name} 的发布？",
   "Hosts finish what they are applying. No other host starts until you resume.":
     "正在应用的主机会完成变更；在您继续之前，其他主机不会开始。",

@@ -19,6 +19,7 @@ const held = (name: string) => ({
   name: `upstream ${name}`,
   changes: [{ revision: 5, keys: [server(name)] }],
   rollout: 2,
+  along: "with the next write",
 });
 const undone = {
   number: 3,
@@ -42,7 +43,19 @@ test("a stopped value goes out again only with a write to its part", () => {
     expect(returningKeys(group, [server(name, 2)])).toEqual([server(name)]);
 });
 
-test("a resource without parts is one part", () => {
+test.each([
+  [{ state: "WAITING_PROBE", along: "" }, [server("wiki")]],
+  [{ along: "after the next failure" }, []],
+  [{ along: "" }, []],
+])("a write takes along what is held as %j: %j", (fields, keys) => {
+  const group = groupOf({
+    "state/nginx": { ...undone, state: "done" },
+    "held/nginx": { parts: [{ ...held("wiki"), ...fields }], patterns },
+  });
+  expect(returningKeys(group, [server("wiki", 2)])).toEqual(keys);
+});
+
+test("a resource that cannot leave a write out sends it out with any write", () => {
   const group = groupOf({ "state/nginx": undone });
   expect(returningKeys(group, [server("shop")])).toEqual([server("blog")]);
   expect(returningKeys(group, ["/nginx2/key"])).toEqual([]);

@@ -41,6 +41,7 @@ from etcd_agent.errors import (
     FILES_STAY,
     AgentError,
     CheckError,
+    ConfigError,
     FilesError,
     HealthError,
     ReloadError,
@@ -53,9 +54,11 @@ from etcd_agent.masking.sensitive import SensitiveKeys
 from etcd_agent.model.access import ServiceAccess
 from etcd_agent.model.gate import ApplyKind, ApplyStep, Gate, HostFiles, PassResult
 from etcd_agent.model.results import (
+    APPLIED,
     HELD,
     RESUMED,
     ROLLED_BACK,
+    UNCHANGED,
     Entry,
     PassOutcome,
     RenderedFile,
@@ -65,6 +68,7 @@ from etcd_agent.model.results import (
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource
 from etcd_agent.model.version import HostVersion
 from etcd_agent.selinux.denials import Denial, denials
+from etcd_fleet.protocol.holds import keys_of, wanted_with_write
 
 logger = logging.getLogger(__name__)
 
@@ -191,15 +195,12 @@ class ResourceApplier:
     ) -> Mapping[str, Entry]:
         """Return the keys that a write would be applied with. ``snapshot`` has the write already."""
         resource = self._versions.with_parts(resource)
-        if not resource.parts:
-            return snapshot.entries
         if resource.rollout.group:
             return in_group(resource, snapshot.entries, written) if in_group else snapshot.entries
-        version = self._versions.newest(resource, snapshot)
-        assert version is not None
-        holds = self._part_holds(version)
-        own = [batch for batch in holds.batches if not set(batch.keys).isdisjoint(written)]
-        return holds.version_with([*holds.free(), *own]).entries
+        version = HostVersion.of(resource, snapshot)
+        holds = self._part_holds(version, resource)
+        good = (holds.base or version).entries
+        return wanted_with_write(snapshot.entries, good, holds.parts, written, version.patterns)
 
     def check(self, resource: Resource, plan: Plan, snapshot: Snapshot, directory: str) -> None:
         """Run the checks of an apply for a preview, staged in ``directory``. Raises CheckError."""
@@ -337,7 +338,7 @@ class ResourceApplier:
     ) -> PassOutcome:
         """Restore generation ``number`` (None: the previous one), with check, reload and health.
 
-        The present keys, ``snapshot`` if they are known, are then held until one of them changes.
+        The writes that this takes out of the files are then stopped. ``snapshot``: the keys, if known.
         A renamed resource first takes over its state, and the result is announced as that of a pass.
         Raises ConfigError for a number that is not saved, and the errors of an apply.
         """
@@ -345,7 +346,9 @@ class ResourceApplier:
         self._context.renames.take_over(resource.name)
         resource = self._versions.with_parts(resource)
         held = self._versions.newest(self._versions.with_sources(resource), snapshot)
-        withdrawn = held or self._version_on_disk(resource)
+        applied = self._version_on_disk(resource)
+        if number is None:
+            self._refuse_second_rollback(resource)
         urgent = self._versions.urgent_keys(resource, held, snapshot)
         one_pass = self._pass(resource, snapshot, Timing.NOW, Override.NONE, urgent)
         with self._concealed(resource, snapshot):
@@ -356,7 +359,10 @@ class ResourceApplier:
             finally:
                 one_pass.end()
                 self._context.end(resource)
-            self._hold_withdrawn_parts(resource, withdrawn)
+            if (hold := self.record(resource).hold) and (version := held or applied):
+                holds = self._part_holds(version, resource)
+                holds.withdraw(hold.error, before.current, applied, self.manifest(resource).current)
+                holds.save(self._find_writes)
             outcome = self._without_declared(resource, snapshot, cleaned(outcome))
             self._announcer.announce(resource, outcome, before, None, time.monotonic() - started_s)
         return outcome
@@ -370,7 +376,9 @@ class ResourceApplier:
         urgent: UrgentKeys | None,
     ) -> Pass:
         """Make one pass over the resource, with an installer of its own."""
-        resource = urgent.resource if urgent else resource
+        if urgent is not None:
+            resource = urgent.resource
+            urgent.held = keys_of(part for part in self._held_file(resource).held.parts if part.is_urgent)
         return Pass(
             resource, snapshot, self._planner, self._context.begin(resource, urgent), timing, override
         )
@@ -391,35 +399,53 @@ class ResourceApplier:
         result, self._other_parts[resource.name] = LonePass(
             wanted=wanted,
             keys=keys,
-            parts=self._part_holds(keys.version),
+            holds=self._part_holds(keys.version, resource),
             make_pass=make_pass,
             apply=partial(self._announced, run=Pass.apply),
             dry_run=partial(self._dry_run, newest=keys.snapshot),
+            is_held=partial(self._is_held, resource),
             announce=announce,
             find_writes=self._find_writes,
+            definition=partial(self._versions.own_definition, resource),
         ).run()
         return result
 
-    def _part_holds(self, newest: HostVersion) -> PartHolds:
-        """Return the holds that a host without a group has against these keys."""
-        resource = newest.resource
+    def _held_file(self, resource: Resource) -> HeldFile:
         if resource.name not in self._held_files:
             folder = f"{self._state_dir}/resources/{resource.name}"
             self._held_files[resource.name] = HeldFile(self._context.files, folder)
-        return PartHolds(self._held_files[resource.name], newest, partial(self._version_on_disk, resource))
+        return self._held_files[resource.name]
+
+    def _part_holds(self, version: HostVersion, resource: Resource) -> PartHolds:
+        """Return the holds that this host has against a version. A saved definition has no parts."""
+        if version.resource.parts != resource.parts:
+            version = replace(version, resource=replace(version.resource, parts=resource.parts))
+        return PartHolds(self._held_file(resource), version, partial(self._version_on_disk, resource))
+
+    def _is_held(self, resource: Resource, snapshot: Snapshot) -> bool:
+        """Whether the service's record keeps the files of these keys from being applied."""
+        with contextlib.suppress(AgentError):  # The pass reports it.
+            return self.hold_of(resource, self.plan(resource, snapshot)) is not None
+        return False
 
     def _version_on_disk(self, resource: Resource) -> HostVersion | None:
-        """Return the version of the files on disk, if the resource has parts and the version is known."""
-        return (
-            self._context.versions(resource).of(self.manifest(resource).on_disk) if resource.parts else None
-        )
+        """Return the version of the applied files, if it is known."""
+        return self._context.versions(resource).of(self.manifest(resource).current)
 
-    def _hold_withdrawn_parts(self, resource: Resource, withdrawn: HostVersion | None) -> None:
-        """Keep what an operator has rolled back from returning with a write to another part."""
-        hold = self.record(resource).hold
-        if withdrawn and hold and resource.parts and not resource.rollout.group:
-            version = self._versions.newest(resource, Snapshot(0, withdrawn.revision, withdrawn.entries))
-            self._part_holds(version or withdrawn).withdraw(hold.error)
+    def _refuse_second_rollback(self, resource: Resource) -> None:
+        """Raise ConfigError if the previous files are those that a person has rolled back."""
+        withdrawn = [part for part in self._held_file(resource).held.parts if part.is_final]
+        writes = {write for part in withdrawn for write in part.revisions.items()}
+        generations = self._context.state(resource).generations
+        for number in generations.numbers()[-1:]:
+            if (
+                self.record(resource).is_held_by_hand
+                or writes & generations.read(number).content.keys.items()
+            ):
+                raise ConfigError(
+                    f"{resource.name} is rolled back already. To go further back, name a generation of "
+                    f"`etcd-py-agent history {resource.name}`"
+                )
 
     def _announced(self, one_pass: Pass, run: Callable[[Pass, Manifest], PassOutcome]) -> PassResult:
         """Run and end the pass. Returns its outcome or error without secrets, and tells plugins and logs."""
@@ -467,13 +493,45 @@ class ResourceApplier:
         # This may run a command, so it is asked here: the gate calls `observe` under its lock.
         is_stopped = wanted.installer.work.inspector.awaits_boot(self.manifest(resource).current)
         observe = partial(self._host_files, resource, snapshot, is_stopped)
-        apply = partial(self._run_step, gate, wanted)
+        apply = partial(self._run_step_with_holds, gate, wanted)
         return gate.reconcile(resource, snapshot, observe, apply, force=wanted.override is Override.ALL)
+
+    def _run_step_with_holds(self, gate: Gate, wanted: Pass, step: ApplyStep) -> PassResult:
+        """Run a step without the writes that this host holds, and hold urgent writes that it rolls back."""
+        if step.resource.parts != wanted.resource.parts:  # A saved definition has no parts.
+            step = replace(step, resource=replace(step.resource, parts=wanted.resource.parts))
+        if step.version is None or step.snapshot is None:
+            return self._run_step(gate, wanted, step)
+        holds = self._part_holds(step.version, step.resource)
+        if step.is_present and (step.is_retry or wanted.override is Override.ALL):
+            holds.parts = tuple(
+                part for part in holds.parts if not (part.is_urgent or wanted.override.is_forced)
+            )
+            holds.save(self._find_writes)
+        result = self._run_step(gate, wanted, self._without_own_holds(step, holds))
+        if isinstance(result, PassOutcome) and result.kind is ROLLED_BACK:
+            holds.stop_urgent_writes(result, self._find_writes)
+        elif isinstance(result, PassOutcome) and step.is_present and result.kind in (APPLIED, UNCHANGED):
+            holds.save(self._find_writes)
+        return result
+
+    def _without_own_holds(self, step: ApplyStep, holds: PartHolds) -> ApplyStep:
+        """Return the step without the held writes. The record holds the keys of a rollback by hand itself."""
+        assert step.snapshot is not None
+        hold = self.record(step.resource).hold
+        if not holds.parts or (
+            hold and hold.is_by_hand and hold.data_revision == step.snapshot.data_revision
+        ):
+            return step
+        holds.free_corrected_keys()
+        version = holds.wanted()
+        checked = version.entries.keys() - keys_of(holds.parts)
+        return replace(
+            step, version=version, snapshot=step.snapshot.with_entries(version.entries, checked=checked)
+        )
 
     def _run_step(self, gate: Gate, wanted: Pass, step: ApplyStep) -> PassResult:
         """Run a pass with the version that the gate has chosen. First files and urgent keys need no slot."""
-        if step.resource.parts != wanted.resource.parts:  # A saved definition has no parts.
-            step = replace(step, resource=replace(step.resource, parts=wanted.resource.parts))
         resource, kind, timing = step.resource, step.kind, wanted.timing
         if step.surveyed:
             return _result_of(resource, partial(self._dry_runs.survey, resource, step.surveyed))
@@ -543,6 +601,7 @@ class ResourceApplier:
             hold_error=hold.error if hold else "",
             version=version if version and version.expects_urgent_keys else None,
             old_files_fail=self._context.memory(resource).old_files_fail,
+            held=self._held_file(resource).held.parts,
         )
 
 
@@ -561,6 +620,8 @@ def _override_of(step: ApplyStep) -> Override:
     """Return the precautions that a step of the rollout group leaves out."""
     if step.force:
         return Override.BAKE if step.only_bakes else Override.ALL
+    if step.is_undo:
+        return Override.UNDO
     return Override.GUARDS if step.skips_guards else Override.NONE
 
 

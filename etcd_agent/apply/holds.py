@@ -48,6 +48,8 @@ class Holds:
             return replace(hold, inputs=inputs)
         if hold.inputs and _ranges(hold.inputs) != _ranges(inputs):
             return self.moved(hold, target, resource, own_templates, state) or hold
+        if hold.hash == target.hash:  # Puts of the same values are no new change.
+            return replace(hold, data_revision=target.data_revision, inputs=inputs)
         if hold.data_revision != target.data_revision:
             return hold
         manifest = state.manifest()

@@ -19,6 +19,8 @@ class Override(enum.Enum):
     NONE = enum.auto()
     GUARDS = enum.auto()
     """The guards about content: the rollout group has accepted this version before."""
+    UNDO = enum.auto()
+    """The same guards, but the old values are probed like a change, because they may have stopped working."""
     ALL = enum.auto()
     """``apply --force``: those guards, a trigger and a hold. It also reloads if no file has changed."""
     BAKE = enum.auto()

@@ -14,7 +14,7 @@ from etcd_agent.apply.planner import Planner
 from etcd_agent.apply.service.urgent_keys import UrgentKeys
 from etcd_agent.errors import RenderError
 from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.model.definitions import automatic_patterns
+from etcd_agent.model.definitions import automatic_patterns, template_name
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.version import HostVersion
@@ -76,6 +76,11 @@ class PassVersions:
         with contextlib.suppress(RenderError):  # rendering reports it
             return replace(resource, sources=tuple(sorted(self._planner.renderer.sources(resource).items())))
         return resource
+
+    def own_definition(self, resource: Resource) -> str:
+        """Return the name of the settings and the administrator's templates. No upgrade changes it."""
+        own = tuple((name, text) for name, text in self.with_sources(resource).sources if ":" not in name)
+        return template_name(replace(resource, sources=own))
 
     def urgent_keys(
         self, resource: Resource, version: HostVersion | None, newest: Snapshot | None

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from etcd_agent.disk.manifest import Content
 from etcd_agent.model.blame import MOST_ATTEMPTS, Baseline
+from etcd_agent.model.results import Snapshot
 from etcd_agent.model.service import Owed
 
 # A host of a rollout group alternates between a few versions.
@@ -143,6 +144,10 @@ class ServiceRecord:
         """Return the failures of files that were rendered from the same keys."""
         return self.attempts.get(_name_of(content))
 
+    def has_last_failed_with(self, keys: Snapshot) -> bool:
+        """Whether the latest failure was with exactly these keys."""
+        return list(self.attempts)[-1:] == [_name(len(keys.entries), keys.data_revision)]
+
     def do_old_files_fail(self, content: Content) -> bool:
         """Whether these files were rolled back before, and the service has not worked with the old ones."""
         attempts = self.attempts_with_keys_of(content)
@@ -233,4 +238,8 @@ class ServiceRecord:
 
 def _name_of(content: Content) -> str:
     """Return a name for the content's keys: a put raises their revision, a deletion lowers their number."""
-    return f"{len(content.keys)} keys at revision {content.data_revision}"
+    return _name(len(content.keys), content.data_revision)
+
+
+def _name(keys: int, revision: int) -> str:
+    return f"{keys} keys at revision {revision}"

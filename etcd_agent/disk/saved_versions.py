@@ -1,8 +1,8 @@
 """``versions/HASH``: the templates and values behind a resource's present files and its generations.
 
-With them, a rollback renders the old settings with the present urgent keys. Outside of a group, a held part
-takes its keys from them. Only a resource with urgent keys or parts has such files. Without its file, a
-rollback restores the saved files, and a failure holds back the whole resource.
+With them, a rollback renders the old settings with the present urgent keys. The keys that a host holds by
+itself take their values from them. Without its file, a rollback restores the saved files, and a failure holds
+back the whole resource.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class SavedVersions:
     def note(self, content: Content, version: HostVersion) -> None:
         """Remember the version of planned files, at least until ``save``."""
         known = self._versions.get(content.hash)
-        if known is not None and _holds_parts(version) and not known.has_same_staged_writes(version):
+        if known is not None and not known.has_same_staged_writes(version):
             self._outdated.add(content.hash)
         self._versions[content.hash] = version
 
@@ -62,11 +62,7 @@ class SavedVersions:
         """Forget what neither the files nor a generation needs, and bring the folder up to date."""
         needed = {manifest.current.hash, manifest.on_disk.hash, *self._of_generations}
         self._versions = {name: version for name, version in self._versions.items() if name in needed}
-        wanted = {
-            name
-            for name, each in self._versions.items()
-            if self._keeps_values and (each.expects_urgent_keys or _holds_parts(each))
-        }
+        wanted = set(self._versions if self._keeps_values else ())
         with contextlib.suppress(FilesError):  # The next pass tries again.
             for name in self._stored - wanted:
                 self._files.remove(f"{self._directory}/{name}")
@@ -78,8 +74,3 @@ class SavedVersions:
                 self._files.make_directory(self._directory)
                 self._files.write_private(f"{self._directory}/{name}", content)
             self._stored, self._outdated = wanted, set()
-
-
-def _holds_parts(version: HostVersion) -> bool:
-    """Whether the host itself holds back the parts of the version's resource."""
-    return bool(version.resource.parts) and not version.resource.rollout.group

@@ -12,6 +12,7 @@ from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
 from etcd_fleet.protocol.codes import ApplyKind as ApplyKind
 from etcd_fleet.protocol.codes import WaitNotice
+from etcd_fleet.protocol.records import HeldPart
 
 PassResult = PassOutcome | AgentError
 
@@ -37,6 +38,10 @@ class ApplyStep:
     """Only render, check and probe. The result is PLANNED, or the error that an apply would have."""
     is_catching_up: bool = False
     """The last good state is newer than the host's files, so those were not undone, and are a way back."""
+    is_undo: bool = False
+    """A person's undo leads to this version, which is probed like a change."""
+    is_retry: bool = False
+    """An operator wants another try of what was rolled back."""
     surveyed: tuple[str, ...] = ()
     """Only connect to these targets of the files on disk. Dead targets are the result's failing checks."""
 
@@ -63,6 +68,8 @@ class HostFiles:
     """The version of the applied files, if the resource has urgent keys and the apply knows the version."""
     old_files_fail: bool = False
     """At the latest failure, the service has failed with the old value too."""
+    held: tuple[HeldPart, ...] = ()
+    """The writes that only this host holds. The files lack them, whatever version a step has applied."""
 
 
 class Gate(Protocol):

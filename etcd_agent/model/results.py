@@ -165,7 +165,8 @@ class Applied:
     the observed services by their state before the change.
 
     ``files`` are all destinations of the resource, and ``changed`` the new, changed and deleted ones.
-    ``rollback``: these are the old files again, and ``keys`` is empty.
+    ``rollback``: these are the old files again, and ``keys`` is empty. ``overrides``: the keys that have a
+    lease now and had a value without one. They are settings, not registrations.
     """
 
     revision: int
@@ -177,6 +178,7 @@ class Applied:
     resources: tuple[str, ...] = ()
     was_running: tuple[str, ...] = ()
     was_stopped: tuple[str, ...] = ()
+    overrides: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

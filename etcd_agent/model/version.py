@@ -20,8 +20,9 @@ from etcd_fleet.protocol.entries import (
     values_of,
     with_keys_from,
 )
+from etcd_fleet.protocol.parts import single_part
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Version
+from etcd_fleet.protocol.records import PartPattern, Version
 from etcd_fleet.protocol.subtrees import LEASED, KeySubtree, by_root, is_urgent, split_urgent, within
 from etcd_fleet.state.urgent import KeysAt, with_urgent_changes
 
@@ -99,6 +100,11 @@ class HostVersion:
         return split_urgent(self.entries, urgent_patterns(self.resource)).staged
 
     @property
+    def patterns(self) -> tuple[PartPattern, ...]:
+        """The patterns of its parts; none if no write can be held, because a trigger releases them all."""
+        return () if self.resource.trigger else self.resource.parts or single_part(self.resource.ranges)
+
+    @property
     def has_urgent_keys(self) -> bool:
         """Whether any of its entries is urgent."""
         return len(self.staged) < len(self.entries)
@@ -107,6 +113,25 @@ class HostVersion:
     def expects_urgent_keys(self) -> bool:
         """Whether it has urgent keys, or a pattern that names some."""
         return bool(self.resource.urgent_keys or self.resource.rollout.urgent) or self.has_urgent_keys
+
+    def overrides(self, earlier: HostVersion) -> set[str]:
+        """Return the keys that have a lease here, and had a value without a lease in an earlier version.
+
+        Such a write is urgent, but may be a person's mistake, unless a plugin knows the key as a program's.
+        """
+        leased = (key for key, entry in self.entries.items() if entry.leased and key in earlier.entries)
+        return {
+            key
+            for key in leased
+            if not earlier.entries[key].leased and not is_urgent(key, self.resource.urgent_keys)
+        }
+
+    def keys_of_programs(self, earlier: HostVersion) -> set[str]:
+        """Return the keys of either version whose changes never go back."""
+        entries = {**earlier.entries, **self.entries}
+        return split_urgent(entries, automatic_patterns(self.resource)).urgent.keys() - self.overrides(
+            earlier
+        )
 
     def with_urgency_of(self, resource: Resource) -> HostVersion:
         """Return the version with the resource's automatic patterns, which are no part of a definition."""

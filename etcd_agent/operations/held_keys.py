@@ -16,16 +16,17 @@ from etcd_agent.store.follower import Store
 from etcd_agent.store.layers import read_keys
 from etcd_client import EtcdError, PermissionDenied
 from etcd_fleet.protocol.entries import tops_of, with_keys_from
-from etcd_fleet.protocol.parts import keys_by_part
+from etcd_fleet.protocol.holds import keys_of, wanted, wanted_with_write
 from etcd_fleet.protocol.paths import Paths
-from etcd_fleet.protocol.subtrees import split_urgent, within
+from etcd_fleet.protocol.records import Change, HeldPart
+from etcd_fleet.protocol.subtrees import split_urgent, with_roots_of, within
 from etcd_fleet.state.last_good import LastGoodStore
 
 
 def without_held_parts(
     state_dir: str, resource: Resource, entries: Mapping[str, Entry], written: Collection[str]
 ) -> Mapping[str, Entry]:
-    """Return the entries with the held keys as this host runs them, except in parts that are ``written``."""
+    """Return the entries as hosts would take them after a write of these keys."""
     try:
         statuses = present_status(state_dir).resources
         running = VersionFile(StateFileOnDisk(state_dir, resource.name), resource, keeps_values=True).current
@@ -33,11 +34,12 @@ def without_held_parts(
         return entries
     if running is None:
         return entries
-    parts = [part for status in statuses if status.name == resource.name for part in status.held]
-    touched = keys_by_part(written, resource.parts).keys()
-    staying = [part for part in parts if touched.isdisjoint(keys_by_part(part.keys, resource.parts))]
-    held = {key for part in staying for key in part.keys}
-    return with_keys_from(entries, running.entries, held)
+    holds = tuple(
+        part.as_part() for status in statuses if status.name == resource.name for part in status.held
+    )
+    return wanted_with_write(
+        entries, running.entries, holds, written, replace(running, resource=resource).patterns
+    )
 
 
 def read_keys_of_group(config: AgentConfig, store: Store, resource: Resource) -> Snapshot:
@@ -73,13 +75,13 @@ def _records_of(config: AgentConfig, store: Store, resource: Resource) -> LastGo
     return LastGoodStore(store.client, paths, resource.name, config.rollout.last_good_prefix)
 
 
-def _without_stopped(records: LastGoodStore, stored: Mapping[str, Entry]) -> dict[str, Entry]:
-    """Return the entries with the last good keys of held parts, and of a rollout that has failed."""
-    rollout, entries = records.read_whole_rollout(), dict(stored)
-    stopped = dict.fromkeys(key for part in records.read_held()[0].parts for key in part.keys)
-    stopped |= dict.fromkeys(rollout.keys if rollout.is_open and rollout.cause else ())
-    roots = {top for key in stopped for top in tops_of(key)}
+def _without_stopped(records: LastGoodStore, stored: Mapping[str, Entry]) -> Mapping[str, Entry]:
+    """Return the entries without the held writes, and without those of a rollout that has failed."""
+    rollout, good = records.read_whole_rollout(), dict(stored)
+    failed = Change(keys=rollout.keys if rollout.is_open and rollout.cause else ())
+    holds = (*records.read_held()[0].parts, HeldPart(changes=(failed,)))
+    roots = {top for key in keys_of(holds) for top in tops_of(key)}
     for root, versions in records.read_records(roots).last_good.items():
-        if (good := records.read_entries(versions[0], stored)) is not None:
-            entries = with_keys_from(entries, good, within(stopped, [root]))
-    return dict(sorted(entries.items()))
+        if (values := records.read_entries(versions[0], stored)) is not None:
+            good = with_roots_of(good, values, [root])
+    return wanted(stored, good, holds)

@@ -30,7 +30,7 @@ from etcd_agent.store.follower import with_remedy
 from etcd_client import Client, Closed, EtcdError, EventKind, Follow, KeyValue, Listing, NotNow, WatchBatch
 from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.codes import HostState, WaitNotice, WaitReason
-from etcd_fleet.protocol.entries import Entries, Entry
+from etcd_fleet.protocol.entries import Entries
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Assignment, Grant
 
@@ -133,13 +133,11 @@ class FleetGate:
         if names:  # A slow answer comes after the end of the pass.
             self._tick_needed.set()
 
-    def without_held_parts(
-        self, resource: Resource, entries: Entries, written: Collection[str]
-    ) -> dict[str, Entry]:
+    def without_held_parts(self, resource: Resource, entries: Entries, written: Collection[str]) -> Entries:
         """Return the keys for the plan of a write: the parts that stay held have their last good keys."""
         with self._lock:
             tracked = self._member.tracked.get(resource.name)
-            return tracked.reconciler.parts.without_held(entries, written) if tracked else dict(entries)
+            return tracked.reconciler.parts.without_held(entries, written) if tracked else entries
 
     def note_repaired(self, resource: Resource, names: Collection[str]) -> None:
         """Tell the group what the running step has made work, before the end of its bake time."""

@@ -17,8 +17,6 @@ from etcd_agent.upgrade.stopped_values import StoppedValue, find_stopped_values
 
 RELEASES = ("0.4.0", "0.5.0", "0.6.0")
 """The releases to which ``downgrade`` leads, the oldest first."""
-_KNOWS_HOLDS = "0.6.0"
-"""From this release on, an agent keeps out of its files all that today's agent does."""
 _COPY = ".before-downgrade"
 _DISABLED = ".disabled-by-downgrade"
 
@@ -82,8 +80,6 @@ def plan_downgrade(config: AgentConfig, release: str) -> Edits:
 
 def values_at_risk(config: AgentConfig, release: str, edits: Edits) -> list[StoppedValue]:
     """Return the held, rolled back and undone values that ``release`` might load after these edits."""
-    if RELEASES.index(release) >= RELEASES.index(_KNOWS_HOLDS):
-        return []
     enabled = [resource for resource in config.resources if not _harm(resource, release)]
     return find_stopped_values(config, enabled, edited=edits.reasons)
 

@@ -1,7 +1,7 @@
 """Finds the values in the store that this host keeps out of its files, and an earlier release might load.
 
 Releases before 0.6.0 know only the hold of a whole resource, which ends with any other key or template. They
-also take the keys of programs for such a change.
+also take the keys of programs for such a change. 0.6.0 ends a hold with any write to its part.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def find_stopped_values(
         if not resource.rollout.group:
             own = list(_held_on_host(name, folder))
         elif group is not None:
-            own = list(_stopped_in_group(group, name))
+            own = [*_stopped_in_group(group, name), *_held_on_host(name, folder)]
         else:
             cure = f"start the store, and do what `etcd-pyctl rollout status {resource.rollout.group}` says"
             own = [StoppedValue(name, str(part), cure, True) for part in status.held]
@@ -113,10 +113,11 @@ def _stopped_in_group(group: Group, name: str) -> Iterator[StoppedValue]:
 
 
 def _held_on_host(name: str, folder: str) -> Iterator[StoppedValue]:
-    """Yield the parts that a host without a group holds."""
-    for hold in HeldFile(FileSystem(), folder).held.holds:
-        revisions = sorted({change.revision for change in hold.report.changes})
-        yield StoppedValue(name, str(hold.report), revert(revisions) or _CORRECT, True)
+    """Yield the writes that the host holds by itself."""
+    held = HeldFile(FileSystem(), folder).held
+    for part in (*held.parts, *(hold.report for hold in held.holds)):
+        revisions = sorted({change.revision for change in part.changes})
+        yield StoppedValue(name, str(part), revert(revisions) or _CORRECT, True)
 
 
 def _rolled_back_on_host(name: str, folder: str) -> Iterator[StoppedValue]:

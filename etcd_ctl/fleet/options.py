@@ -74,7 +74,10 @@ class Delivery(DeliveryOptions):
             from etcd_ctl.fleet.wait import Waiter
 
             waiter = Waiter(self, client, values)
-            waiter.end(waiter.for_proposal(revision) if is_proposal else waiter.for_hosts(revision))
+            outcome = waiter.for_proposal(revision) if is_proposal else waiter.for_hosts(revision)
+            if outcome.result == "applied":  # The hosts may have left a stopped write behind.
+                self.warn_of_undone(client, values)
+            waiter.end(outcome)
 
     def check_sealed(self, client: Client, values: Mapping[str, bytes | None]) -> None:
         """Refuse sealed values that a known host could not open. Plain values cost no request."""
@@ -84,7 +87,7 @@ class Delivery(DeliveryOptions):
             check_sealed(client, self.agents_prefix, sealed, is_forced=self.is_forced)
 
     def warn_of_undone(self, client: Client, keys: Iterable[str], revision: int = 0) -> None:
-        """Name the undone values that go out with a write of these keys. revision: the one before it."""
+        """Name the stopped writes in the parts of these keys. revision: the one before it."""
         from etcd_fleet.operator.undone import lone_host_warnings, write_warnings
 
         user, written = self._user, set(keys)
@@ -92,7 +95,9 @@ class Delivery(DeliveryOptions):
             *write_warnings(client, f"{self.agents_prefix}/rollout", user, written, revision),
             *lone_host_warnings(client, f"{self.agents_prefix}/status", user, written, revision),
         ):
-            echo(warning, err=True)
+            if warning not in self.warned:
+                self.warned.add(warning)
+                echo(warning, err=True)
 
     def _warn_of_failed(self, client: Client, values: Mapping[str, bytes | None]) -> None:
         """Name those of the values that have failed in any group."""

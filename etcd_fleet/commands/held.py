@@ -2,39 +2,37 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from etcd_client import Client
-from etcd_common.display.questions import is_interactive
 from etcd_common.display.streams import echo
 from etcd_fleet.commands.caller import Caller
 from etcd_fleet.commands.reviewing import review
-from etcd_fleet.commands.undoing import put_back
 from etcd_fleet.operator.errors import NotApplicable
-from etcd_fleet.operator.held import command_for, held_by, plan_held_restore, release
+from etcd_fleet.operator.held import command_for, held_by, latest_stops, release
 from etcd_fleet.operator.status import all_held
 from etcd_fleet.protocol.records import Change
 from etcd_fleet.state.group import Group
 
 
-def undo_held(
-    client: Client, caller: Caller, group: Group, resource: str, number: int, *, keys: bool | None, yes: bool
-) -> None:
-    """Put back the keys of a rollout's held parts. No host has them, so no host changes."""
-    review(caller, _changes(group, resource, number), "Undo", is_sure=yes)
-    if keys or (keys is None and is_interactive()):
-        changes = plan_held_restore(client, group, resource, number)
-        if put_back(client, group, {resource: number - 1}, changes, is_sure=bool(keys)):
-            return
-    command = f"{caller.program} {command_for('undo', group.paths.group, resource, number)} --keys"
-    echo(f"the hosts hold this change back, but its keys are still the new ones: {command} puts them back")
+def retry_held(client: Client, caller: Caller, group: Group, resource: str, number: int) -> None:
+    """Send out a resource's held writes of one rollout; with 0, all its held writes."""
+    release(client, group, resource, number, by=caller.signature())
+    for part in group.resources[resource].held.parts:
+        if number in (0, part.rollout):
+            echo(f"{part.name} of {resource} goes out again; it was held because of: {part.cause}")
 
 
-def retry_held(client: Client, caller: Caller, group: Group, number: int) -> None:
-    """Send out the held parts of one rollout; with 0, all held parts."""
-    chosen = [(resource, part) for resource, part in all_held(group) if number in (0, part.rollout)]
-    for resource in dict(chosen):
-        release(client, group, resource, number, by=caller.signature())
-    for resource, part in chosen:
-        echo(f"{part.name} of {resource} goes out again; it was held because of: {part.cause}")
+def resume_held(client: Client, caller: Caller, group: Group, *, retry: bool, ends_undo: bool) -> bool:
+    """Release all held writes for a retry, and else those of a person's latest undo. Returns whether any."""
+    chosen = dict.fromkeys(dict(all_held(group)) if retry else (), 0)
+    for resource, rollout in latest_stops(group).items() if ends_undo and not retry else ():
+        if rollout.is_undone and not rollout.has_failed:
+            chosen[resource] = rollout.number
+    for resource, number in chosen.items():
+        retry_held(client, caller, group, resource, number)
+    name_held(caller, group, "resume", "--retry", besides=chosen)
+    return bool(chosen)
 
 
 def force_held(
@@ -52,17 +50,19 @@ def force_held(
         )
         raise NotApplicable(f"several changes wait for a probe; choose one. {'; '.join(commands)}")
     for resource, chosen in waiting:
-        review(caller, _changes(group, resource, chosen), "Force", is_sure=yes)
+        review(caller, held_changes(group, resource, chosen), "Force", is_sure=yes)
         release(client, group, resource, chosen, by=caller.signature(), is_forced=True)
     return {resource: part.cause for (resource, _), part in waiting.items()}
 
 
-def name_held(caller: Caller, group: Group, verb: str, option: str) -> None:
-    """Say which parts a command leaves held, and how it is applied to them."""
+def name_held(caller: Caller, group: Group, verb: str, option: str, besides: Mapping[str, int]) -> None:
+    """Say which writes a command leaves held, and how it is applied to them. It covers ``besides``."""
     for resource, part in all_held(group):
-        command = command_for(verb, group.paths.group, resource, part.rollout)
-        echo(f"{part.name} stays held; for that part: {caller.program} {command} {option}", err=True)
+        if besides.get(resource) not in (0, part.rollout):
+            command = f"{caller.program} {command_for(verb, group.paths.group, resource, part.rollout)}"
+            echo(f"{part.name} stays held ({part.writes_text}); for that part: {command} {option}", err=True)
 
 
-def _changes(group: Group, resource: str, number: int) -> list[Change]:
+def held_changes(group: Group, resource: str, number: int) -> list[Change]:
+    """Return the writes that are held since the rollout of this number."""
     return list(dict.fromkeys(change for part in held_by(group, resource, number) for change in part.changes))

@@ -11,10 +11,12 @@ from etcd_common.display import printable
 from etcd_common.display.questions import is_confirmed, is_interactive
 from etcd_common.display.streams import echo
 from etcd_fleet.commands.caller import Caller
+from etcd_fleet.operator.actions import check_is_latest
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.review import changes_of, other_authors
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Change
+from etcd_fleet.state.group import Group
 from etcd_fleet.views.rollouts import change_line
 
 yes_option = click.option("--yes", is_flag=True, help="do not ask if it includes other people's changes")
@@ -43,3 +45,12 @@ def review(caller: Caller, changes: Sequence[Change], verb: str, *, is_sure: boo
     if not is_confirmed(f"{verb} the changes of {printable(', '.join(others))}?"):
         raise NotApplicable("nothing was done")
     return True
+
+
+def check_number(group: Group, resource: str | None, number: int | None) -> None:
+    """Refuse a ``--rollout`` that is not the latest rollout of its resource."""
+    if number is None:
+        return
+    if resource is None:
+        raise click.UsageError("--rollout needs --resource, because each counts its own rollouts")
+    check_is_latest(group, resource, number)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import math
-import shlex
 import sys
 import time
 from contextlib import suppress
@@ -16,25 +15,19 @@ import click
 from etcd_client import Client, PermissionDenied
 from etcd_common import durations
 from etcd_common.display.progress import waiting
-from etcd_common.display.questions import is_interactive
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 from etcd_fleet.commands.caller import NOT_WELL, Caller, json_option, paths_of, redraws, watch_option
-from etcd_fleet.commands.held import force_held, name_held, retry_held, undo_held
-from etcd_fleet.commands.reviewing import changes_to_review, review, yes_option
-from etcd_fleet.commands.undoing import put_back, refuse_bad_return
+from etcd_fleet.commands.held import force_held, resume_held, retry_held
+from etcd_fleet.commands.reviewing import changes_to_review, check_number, review, yes_option
+from etcd_fleet.commands.undoing import Undo
 from etcd_fleet.operator import actions
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.groups import readable_groups
 from etcd_fleet.operator.held import held_by
 from etcd_fleet.operator.queries import check_group_exists, read_group, read_history, with_authors
 from etcd_fleet.operator.reach import hosts_by_warning
-from etcd_fleet.operator.restore_keys import plan_restore
-from etcd_fleet.operator.review import (
-    undone_rollouts,
-)
 from etcd_fleet.operator.status import GroupView
-from etcd_fleet.operator.undo import plan_undo, request_undo, successor_of
 from etcd_fleet.operator.undone import failed_hosts, resume_warnings
 from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.paths import Paths
@@ -102,7 +95,7 @@ def rollout_status(
     """Show the state of each rollout, and what to do next.
 
     --watch adds a table of the group's hosts; with --json each change is one line. Exit status 0: done, in
-    progress or paused; 6: blocked or halted. With --wait, 0 only if a host lives,
+    progress or paused; 6: blocked or halted, or a host is rolled back. With --wait, 0 only if a host lives,
     and each living host has applied what the store held when the command began, and nobody has undone it.
 
     \b
@@ -110,7 +103,7 @@ def rollout_status(
       PROGRAM rollout status web --watch
       PROGRAM rollout status web --wait --timeout 30m
     """
-    if not (group or caller.own_group or caller.lacks_group or resource or watch or wait or timeout):
+    if not any((group, caller.own_group, caller.lacks_group, resource, watch, wait, timeout)):
         sys.exit(_show_all_groups(caller, as_json=as_json))
     paths = paths_of(caller, group)
     if (wait and watch) or (timeout and not wait):
@@ -127,7 +120,7 @@ def rollout_status(
         else:
             view = _look(client, caller, new_observer())
             _print_view(view, as_json=as_json, is_watched=False)
-            sys.exit(NOT_WELL if view.trouble else 0)
+            sys.exit(0 if view.is_well else NOT_WELL)
 
 
 def _show_all_groups(caller: Caller, *, as_json: bool) -> int:
@@ -144,7 +137,7 @@ def _show_all_groups(caller: Caller, *, as_json: bool) -> int:
     else:
         for view in views:
             echo(*group_lines(view), "")
-    return NOT_WELL if any(view.trouble for view in views) else 0
+    return 0 if all(view.is_well for view in views) else NOT_WELL
 
 
 def _parse_timeout(timeout: str | None) -> float:
@@ -187,7 +180,7 @@ def _wait_and_show(
         echo(f"warning of {counted(len(hosts), 'host')}: {warning}", err=True)
     for doubt in doubts[:_SHOWN_DOUBTS]:
         echo(f"not applied everywhere: {doubt.reason}", err=True)
-    return NOT_WELL if view.trouble or doubts else 0
+    return 0 if view.is_well and not doubts else NOT_WELL
 
 
 def _print_view(view: GroupView, *, as_json: bool, is_watched: bool) -> None:
@@ -253,8 +246,9 @@ def rollout_resume(
 ) -> None:
     """End a halt or an undo.
 
-    Hosts that rolled back still wait for a new value. Add --retry if the cause lay outside of the change.
-    That also sends out all held parts, unless --resource and --rollout name one change.
+    If a person has halted the group, it ends only that halt. Hosts that rolled back still wait for a new
+    value. Add --retry if the cause lay outside of the change. That also sends out all held writes, unless
+    --resource and --rollout name one change.
 
     \b
     Example:
@@ -267,32 +261,44 @@ def rollout_resume(
         _check_group(client, caller, paths)
         if resource and number:
             _retry_one(client, caller, paths, resource, number)
-            return
-        for warning in resume_warnings(client, paths):
-            echo(warning, err=True)
-        with suppress(PermissionDenied):  # It asks no question, because scripts end a halt with it.
-            records = read_group(client, paths)
-            going_on = [state.progress for state in records.resources.values() if state.progress.is_open]
-            review(caller, changes_to_review(client, going_on), "Release", is_sure=True)
-            if retry:
-                retry_held(client, caller, records, 0)
-            else:
-                name_held(caller, records, "resume", "--retry")
-        if retry:
-            actions.resume_and_retry(client, paths, by=caller.signature())
-            echo(f"group {paths.group} goes on, and its hosts try again what they have refused")
-            return
-        if hosts := failed_hosts(client, paths):
-            echo(f"these hosts keep their old files unless you add --retry: {', '.join(hosts)}", err=True)
-        halted = actions.resume_group(client, paths)
-    echo(f"group {paths.group} goes on" if halted else f"group {paths.group} was not halted")
+        elif not retry and actions.end_halt_of_person(client, paths):
+            _review_resume(client, caller, paths, retry=False, ends_undo=False)
+            echo(f"group {paths.group} goes on")
+        else:
+            _resume_all(client, caller, paths, retry=retry)
+
+
+def _resume_all(client: Client, caller: Caller, paths: Paths, *, retry: bool) -> None:
+    """End each undo, and a halt after failures."""
+    for warning in resume_warnings(client, paths):
+        echo(warning, err=True)
+    has_released = _review_resume(client, caller, paths, retry=retry, ends_undo=True)
+    if retry:
+        actions.resume_and_retry(client, paths, by=caller.signature())
+        echo(f"group {paths.group} goes on, and its hosts try again what they have refused")
+        return
+    if hosts := failed_hosts(client, paths):
+        echo(f"these hosts keep their old files unless you add --retry: {', '.join(hosts)}", err=True)
+    was_stopped = actions.resume_group(client, paths) or has_released
+    echo(f"group {paths.group} goes on" if was_stopped else f"group {paths.group} was not halted")
+
+
+def _review_resume(client: Client, caller: Caller, paths: Paths, *, retry: bool, ends_undo: bool) -> bool:
+    """List what goes on, and release the held writes that go with it. Returns whether there were any."""
+    with suppress(PermissionDenied):  # It asks no question, because scripts end a halt with it.
+        records = read_group(client, paths)
+        rollouts = [state.progress for state in records.resources.values() if state.progress.is_open]
+        going_on = [each for each in rollouts if ends_undo or not each.is_undone]
+        review(caller, changes_to_review(client, going_on), "Release", is_sure=True)
+        return resume_held(client, caller, records, retry=retry, ends_undo=ends_undo)
+    return False
 
 
 def _retry_one(client: Client, caller: Caller, paths: Paths, resource: str, number: int) -> None:
     """Try one stopped change again, be it held or still in its rollout."""
     records = read_group(client, paths, resource)
     if held_by(records, resource, number):
-        retry_held(client, caller, records, number)
+        retry_held(client, caller, records, resource, number)
         return
     actions.check_is_latest(records, resource, number)
     actions.retry_rollout(client, read_group(client, paths), resource, by=caller.signature())
@@ -333,7 +339,7 @@ def rollout_promote(
             if now
             else read_group(client, paths, resource)
         )
-        _check_number(records, resource, number)
+        check_number(records, resource, number)
         chosen = actions.promotable(records, to_all=to_all)
         if review(caller, changes_to_review(client, chosen), "Release", is_sure=yes):
             for each in chosen:  # The coordinator would ignore the request for a replaced rollout.
@@ -392,7 +398,7 @@ def rollout_force(
         if is_held:
             forced = force_held(client, caller, records, number, yes=yes)
         else:
-            _check_number(records, resource, number)
+            check_number(records, resource, number)
             # The request names the changes in these records, so it releases none that come meanwhile.
             review(caller, changes_to_review(client, actions.forcible(records)), "Force", is_sure=yes)
             forced = actions.force(client, records, by=caller.signature())
@@ -400,15 +406,6 @@ def rollout_force(
         raise NotApplicable(f"no change of group {paths.group} waits for a probe")
     for name, reason in forced.items():
         echo(f"{name} is forced on group {paths.group}; it said: {reason}")
-
-
-def _check_number(group: Group, resource: str | None, number: int | None) -> None:
-    """Refuse a ``--rollout`` that is not the latest one of its resource."""
-    if number is None:
-        return
-    if resource is None:
-        raise click.UsageError("--rollout needs --resource, because each counts its own rollouts")
-    actions.check_is_latest(group, resource, number)
 
 
 @rollout.command("undo")
@@ -419,6 +416,7 @@ def _check_number(group: Group, resource: str | None, number: int | None) -> Non
     "--to", type=click.IntRange(1), metavar="N", help="go back to the state after rollout N of the history"
 )
 @click.option("--keys/--no-keys", default=None, help="put the last good keys back; by default it asks")
+@click.option("--force", is_flag=True, help="go back although the old values fail their probes")
 @yes_option
 def rollout_undo(
     caller: Caller,
@@ -428,11 +426,12 @@ def rollout_undo(
     to: int | None,
     keys: bool | None,
     yes: bool,
+    force: bool = False,
 ) -> None:
     """Return all hosts to the last good state at once.
 
-    Undoes the open rollouts, or else the latest completed one, in each resource that the change touched. The
-    hosts stay there until the undone keys or templates change, or until `rollout resume`.
+    Undoes the open rollouts, or else the latest completed one, in each resource that the change touched. An
+    undone key stays stopped until it gets another value, or until `rollout resume`; other writes go on.
     --resource without --rollout or --to leaves the other resources as they are.
 
     \b
@@ -443,49 +442,4 @@ def rollout_undo(
     paths = paths_of(caller, group)
     with caller.connect() as client:
         _check_group(client, caller, paths, is_refused=True)
-        is_whole = not resource or bool(to or number)
-        records = read_group(client, paths, None if is_whole else resource)
-        if resource and number and not to and held_by(records, resource, number):
-            undo_held(client, caller, records, resource, number, keys=keys, yes=yes)
-            return
-        if not number:
-            name_held(caller, records, "undo", "--keys")
-        _check_number(
-            records, resource, successor_of(records, resource, number) if resource and number else number
-        )
-        targets = plan_undo(records, to, resource)
-        changes = changes_to_review(client, undone_rollouts(records, targets))
-        if not (number or to):
-            refuse_bad_return(client, caller, records, targets, keys=keys)
-        if review(caller, changes, "Undo", is_sure=yes):
-            for name in targets:  # The request would also take back what has come during the question.
-                actions.check_is_latest(
-                    read_group(client, paths), name, records.resources[name].progress.number
-                )
-        request_undo(client, records, targets, by=caller.signature(), is_whole=is_whole)
-        for name, kept in targets.items():
-            later = "" if kept + 1 >= records.resources[name].progress.number else " and what followed it"
-            echo(f"rollout {name} #{kept + 1}{later} is being undone")
-        if len(changes) > 1:
-            echo(
-                "the undo covers all changes; `etcd-pyctl revert PREFIX --change REVISION` reverts one",
-                err=True,
-            )
-        is_wanted = keys or (keys is None and is_interactive())
-        try:
-            if is_wanted and put_back(
-                client, records, targets, plan_restore(client, records, targets), is_sure=bool(keys)
-            ):
-                return
-        except PermissionDenied as error:
-            raise NotApplicable(
-                f"the hosts go back, but no key was put back: {error}. Repeat it with another --user"
-            ) from None
-    if resource is None and len(targets) == 1:  # By then, another resource may have the latest rollout.
-        (resource,) = targets
-        number = records.resources[resource].progress.number
-    same = shlex.quote(paths.group)
-    for option, value in (("--resource", resource), ("--rollout", number), ("--to", to)):
-        if value:
-            same += f" {option} {shlex.quote(str(value))}"
-    echo(f"the keys are still the new ones: {caller.program} rollout undo {same} --keys puts them back")
+        Undo(client, caller, paths, resource, number, to, keys=keys, yes=yes, is_forced=force).run()

@@ -1,27 +1,37 @@
-"""The steps of ``rollout undo`` that refuse a bad return, and that put keys back."""
+"""``rollout undo``: it chooses what goes back, asks the hosts, and puts the keys back."""
 
 from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 
-from etcd_client import Client
+from etcd_client import Client, PermissionDenied
 from etcd_client.changeset import KeyChange
-from etcd_common.display.questions import is_confirmed
+from etcd_common.display.questions import is_confirmed, is_interactive
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 from etcd_fleet.commands.caller import Caller
+from etcd_fleet.commands.held import held_changes, name_held
+from etcd_fleet.commands.reviewing import changes_to_review, check_number, review
+from etcd_fleet.operator.actions import check_is_latest
 from etcd_fleet.operator.errors import NotApplicable
-from etcd_fleet.operator.restore_keys import restore_keys
+from etcd_fleet.operator.held import held_by, latest_stops, plan_held_restore, plan_override_restore
+from etcd_fleet.operator.queries import read_group
+from etcd_fleet.operator.restore_keys import plan_restore, restore_keys
 from etcd_fleet.operator.review import (
     changes_of,
     may_revert,
     objection_to_undo,
     undone_rollouts,
 )
+from etcd_fleet.operator.undo import await_first_host, plan_undo, request_undo, successor_of
+from etcd_fleet.protocol.entries import key_text
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.state.group import Group
-from etcd_fleet.state.undo_scope import UndoTargets
+from etcd_fleet.state.undo_scope import UndoTargets, undoable_rollouts
 from etcd_fleet.views.rollouts import (
     change_line,
 )
@@ -29,7 +39,137 @@ from etcd_fleet.views.rollouts import (
 _SHOWN_KEYS = 20
 
 
-def refuse_bad_return(
+@dataclass(frozen=True, slots=True)
+class Undo:
+    """One run of the command, with its options. Raises NotApplicable, KeysNotRestored and EtcdError."""
+
+    client: Client
+    caller: Caller
+    paths: Paths
+    resource: str | None
+    number: int | None
+    to: int | None
+    _: KW_ONLY
+    keys: bool | None
+    yes: bool
+    is_forced: bool
+
+    def run(self) -> None:
+        """Take back the named change, or else the latest: a rollout, a held write or a leased write."""
+        group = read_group(self.client, self.paths, None if self._is_whole else self.resource)
+        resource, number = self.resource, self.number
+        if resource and number and not self.to and held_by(group, resource, number):
+            self._undo_held(group, resource, number)
+        elif number or self.to or not self._undo_without_rollout(group):
+            check_number(
+                group, resource, successor_of(group, resource, number) if resource and number else number
+            )
+            self._undo_rollouts(group)
+
+    @property
+    def _is_whole(self) -> bool:
+        return not self.resource or bool(self.to or self.number)
+
+    @property
+    def _wants_keys(self) -> bool:
+        return is_interactive() if self.keys is None else self.keys
+
+    def _command(self, resource: str | None, number: int | None, *options: str) -> str:
+        """Return this command for one rollout, with further options."""
+        words = [self.caller.program, "rollout", "undo", self.paths.group]
+        for option, value in (("--resource", resource), ("--rollout", number), ("--to", self.to)):
+            words += [option, str(value)] if value else []
+        return shlex.join([*words, *options])
+
+    def _undo_without_rollout(self, group: Group) -> bool:
+        """Take back the latest change if that is a leased or a stopped write. Returns whether it is."""
+        rollouts, stops = undoable_rollouts(group), latest_stops(group)
+        latest = max((*rollouts, *stops.values()), key=lambda each: each.revision, default=Progress())
+        if changes := plan_override_restore(self.client, group, latest.revision):
+            if not (self._wants_keys and put_back(self.client, group, {}, changes, is_sure=bool(self.keys))):
+                raise NotApplicable(
+                    f"the latest change is a leased write of {key_text(changes[0].key)}, which goes back "
+                    f"only with its key: {self._command(self.resource, None, '--keys')}"
+                )
+            return True
+        is_held = latest in stops.values() and not any(each.is_open for each in rollouts)
+        if is_held:
+            self._undo_held(group, latest.resource, latest.number)
+        return is_held
+
+    def _undo_held(self, group: Group, resource: str, number: int) -> None:
+        """Put back the keys of a rollout's held writes. No host has them, so no host changes."""
+        review(self.caller, held_changes(group, resource, number), "Undo", is_sure=self.yes)
+        if self._wants_keys:
+            changes = plan_held_restore(self.client, group, resource, number)
+            if put_back(self.client, group, {resource: number - 1}, changes, is_sure=bool(self.keys)):
+                return
+        command = self._command(resource, number, "--keys")
+        echo(
+            f"the hosts hold this change back, but its keys are still the new ones: {command} puts them back"
+        )
+
+    def _undo_rollouts(self, group: Group) -> None:
+        """Send the hosts back, and then put the keys back."""
+        targets = self._reviewed_targets(group)
+        by = self.caller.signature()
+        requested = request_undo(
+            self.client, group, targets, by=by, is_whole=self._is_whole, is_forced=self.is_forced
+        )
+        for name, kept in targets.items():
+            later = "" if kept + 1 >= group.resources[name].progress.number else " and what followed it"
+            echo(f"rollout {name} #{kept + 1}{later} is being undone")
+        for refused in await_first_host(self.client, self.paths, targets, requested):
+            command = self._command(
+                refused.resource, refused.number, *["--keys"] * bool(self.keys), "--force"
+            )
+            raise NotApplicable(
+                f"{refused.resource}: {refused.reason}. The hosts keep what they run, and no key was put "
+                f"back. To go back anyway: {command}"
+            )
+        if not (self._wants_keys and self._put_keys_back(group, targets)):
+            resource, number = self.resource, self.number
+            if (
+                resource is None and len(targets) == 1
+            ):  # By then, another resource may have the latest rollout.
+                (resource,) = targets
+                number = group.resources[resource].progress.number
+            echo(
+                f"the keys are still the new ones: {self._command(resource, number, '--keys')} puts them back"
+            )
+
+    def _reviewed_targets(self, group: Group) -> UndoTargets:
+        """Work out how far each resource goes back, and show whose changes that takes back."""
+        if not self.number:
+            name_held(self.caller, group, "undo", "--keys", besides={})
+        targets = plan_undo(group, self.to, self.resource)
+        changes = changes_to_review(self.client, undone_rollouts(group, targets))
+        if not (self.number or self.to):
+            _refuse_bad_return(self.client, self.caller, group, targets, keys=self.keys)
+        if review(self.caller, changes, "Undo", is_sure=self.yes):
+            for name in targets:  # The request would also take back what has come during the question.
+                check_is_latest(
+                    read_group(self.client, self.paths), name, group.resources[name].progress.number
+                )
+        if len(changes) > 1:
+            echo(
+                "the undo covers all changes; `etcd-pyctl revert PREFIX --change REVISION` reverts one",
+                err=True,
+            )
+        return targets
+
+    def _put_keys_back(self, group: Group, targets: UndoTargets) -> bool:
+        """Restore the keys of the undone rollouts. Returns False if the operator declines."""
+        try:
+            changes = plan_restore(self.client, group, targets)
+            return put_back(self.client, group, targets, changes, is_sure=bool(self.keys))
+        except PermissionDenied as error:
+            raise NotApplicable(
+                f"the hosts go back, but no key was put back: {error}. Repeat it with another --user"
+            ) from None
+
+
+def _refuse_bad_return(
     client: Client, caller: Caller, group: Group, targets: UndoTargets, *, keys: bool | None
 ) -> None:
     """Raise NotApplicable if an undo of whatever is the latest rollout would bring bad values back."""

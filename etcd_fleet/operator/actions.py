@@ -12,7 +12,7 @@ from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.paths import Paths, host_key
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Force, Halt, RolloutRequest
+from etcd_fleet.protocol.records import Force, Halt, RolloutRequest, load_halt
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.undo_scope import undo_targets
 
@@ -21,6 +21,14 @@ def halt_group(client: Client, paths: Paths, *, by: str, reason: str, now: float
     """Prevent all hosts of the group from starting a change, until ``resume_group``."""
     with needing(f"write {paths.halt}", "--group", paths.group):
         client.put(paths.halt, dump(Halt(host=by, error=reason, at=round(now, 3))))
+
+
+def end_halt_of_person(client: Client, paths: Paths) -> bool:
+    """End the halt if a person has set it, and nothing else. Returns whether there was such a halt."""
+    with needing(f"read and write {paths.halt}", "--group", paths.group):
+        halt = client.get(paths.halt)
+        is_by_person = halt is not None and load_halt(halt.value).is_by_operator
+        return is_by_person and client.txn(success=[ops.delete(paths.halt)]).succeeded
 
 
 def resume_group(client: Client, paths: Paths) -> bool:

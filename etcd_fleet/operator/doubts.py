@@ -109,10 +109,14 @@ def _own_parts(status: HostStatus, own: OwnKeys | None) -> set[str]:
 
 
 def _doubts_about_health(group: Group, resource: str, own: OwnKeys | None) -> Iterator[Doubt]:
-    """Yield the parts that have the keys, but fail their health checks."""
+    """Yield the parts that have the keys, but fail their health checks, and keys that a host lacks."""
     for member, status in group.living(resource).items():
         if status.unhealthy_parts and (names := _own_parts(status, own).intersection(status.unhealthy_parts)):
             yield Doubt(f"{group.members[member].host}: {resource}: {', '.join(sorted(names))} is unhealthy")
+        if status.left_out and (own is None or any_overlap(status.left_out, own)):
+            keys = ", ".join(status.left_out)
+            retry = f"`etcd-py-agent apply --force {resource}` there tries again"
+            yield Doubt(f"{group.members[member].host}: {resource}: rolled back, without {keys}; {retry}")
 
 
 def doubt_about_report(
@@ -157,19 +161,26 @@ def _patience_s(rollout: Progress) -> float:
     return 0.0
 
 
+def _has_open_request(group: Group, resource: str) -> bool:
+    """Whether the coordinator or a member has yet to act on a request, or on a change of the holds."""
+    state = group.resources[resource]
+    progress = state.progress
+    is_undo_open = bool(state.undo) != progress.is_undo_in_force and not (state.undo and progress.is_undone)
+    is_resumed = progress.reason_code == Reason.GROUP_HALTED and group.halt is None
+    are_holds_changing = any(
+        status.released
+        or status.corrected
+        or (status.patterns and status.held_revision < state.held_revision)
+        for status in group.living(resource).values()
+    )
+    return any((is_undo_open, is_resumed, are_holds_changing, state.release, state.promotion))
+
+
 def _doubts_from_records(
     group: Group, resource: str, stored: StoredKeys, *, is_stopped: bool
 ) -> Iterator[Doubt]:
     """Yield the doubts about a resource's open requests, and about each living member that has it."""
-    state = group.resources[resource]
-    is_resumed = (state.progress.is_undo_in_force and state.undo is None) or (
-        state.progress.reason_code == Reason.GROUP_HALTED and group.halt is None
-    )
-    is_released = state.release or any(
-        status.released or (status.patterns and status.held_revision < state.held_revision)
-        for status in group.living(resource).values()
-    )
-    if is_resumed or is_released or state.promotion or (state.undo and not state.progress.is_undone):
+    if _has_open_request(group, resource):
         yield Doubt(f"a request for {resource} has not been carried out yet", _MOMENT_S)
     for member, status in group.living(resource).items():
         if doubt := _doubt_about_member(status, stored, is_stopped=is_stopped):

@@ -6,8 +6,10 @@ Functions with a client raise EtcdError.
 from __future__ import annotations
 
 import shlex
+from contextlib import suppress
+from functools import cache, partial
 
-from etcd_client import Client, ops
+from etcd_client import Client, PermissionDenied, ops
 from etcd_client.changeset import KeyChange
 from etcd_fleet.operator.errors import needing
 from etcd_fleet.operator.queries import read_revision
@@ -15,15 +17,32 @@ from etcd_fleet.operator.restore_keys import read_good_entries, write_back
 from etcd_fleet.protocol.advice import revert, write_anew
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.entries import is_leased, keys_with_other_values
+from etcd_fleet.protocol.holds import HeldValues, keys_of
+from etcd_fleet.protocol.parts import writes_of
+from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Force, HeldPart, RolloutRequest
-from etcd_fleet.protocol.subtrees import within
+from etcd_fleet.protocol.subtrees import LEASED, is_urgent, subtree_of, within
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.last_good import LastGoodStore
+
+_MOST_LEASED_WRITES = 50
+"""An undo looks at so many of the newest leased writes. Each costs a request."""
 
 
 def held_by(group: Group, resource: str, number: int) -> list[HeldPart]:
     """Return the parts that are held since the rollout of this number."""
     return [part for part in group.resources[resource].held.parts if part.rollout == number]
+
+
+def latest_stops(group: Group) -> dict[str, Progress]:
+    """Return by resource the rollout of the newest stopped writes, unless a later change has followed it."""
+    found = {}
+    for resource, state in group.resources.items():
+        numbers = {part.rollout for part in state.held.parts if part.is_stopped}
+        rollouts = [each for each in state.rollouts() if each.is_open_or_completed or each.number in numbers]
+        if rollouts and rollouts[-1].number in numbers and not rollouts[-1].is_open:
+            found[resource] = rollouts[-1]
+    return found
 
 
 def command_for(verb: str, group: str, resource: str, number: int) -> str:
@@ -48,20 +67,37 @@ def plan_held_restore(client: Client, group: Group, resource: str, number: int) 
 
     A key that has got another value since belongs to that later change.
     """
-    state = group.resources[resource]
-    stopped = {key: at for part in held_by(group, resource, number) for key, at in part.revisions.items()}
-    versions = {root: each[0] for root, each in state.last_good.items() if within(stopped, [root])}
+    state, held = group.resources[resource], held_by(group, resource, number)
+    keys = dict.fromkeys(keys_of(held))
+    versions = {root: each[0] for root, each in state.last_good.items() if within(keys, [root])}
     store = LastGoodStore(client, group.paths, resource, state.progress.copies)
     with needing(f"read and write {', '.join(f'{root}/' for root in versions)}"):
-        present = store.history(versions.keys(), read_revision(client, group.paths)) or {}
+        read = cache(partial(store.history, versions.keys()))
+        present = read(read_revision(client, group.paths)) or {}
         good = read_good_entries(store, versions, present)
-    return [
-        write_back(key, good, present)
-        for key in keys_with_other_values(good, present)
-        if key in stopped
-        and not is_leased(key, good, present)
-        and store.has_value_of(key, present.get(key), stopped[key])
-    ]
+        corrected = {key for part in held for key in HeldValues({}).corrected_keys(part, present, read)}
+    restored = (keys.keys() - corrected).intersection(keys_with_other_values(good, present))
+    return [write_back(key, good, present) for key in sorted(restored) if not is_leased(key, good, present)]
+
+
+def plan_override_restore(client: Client, group: Group, after: int) -> list[KeyChange]:
+    """Return what takes back the newest leased write over a value without a lease, if it is that recent.
+
+    Such a write is urgent, so it has no rollout. ``after``: the revision of the latest rollout.
+    """
+    statuses = (status for resource in group.resources for status in group.living(resource).values())
+    subtrees = [subtree_of(name) for name in {name for status in statuses for name in status.subtrees}]
+    roots = {subtree.root for subtree in subtrees if LEASED in subtree.urgent}
+    of_programs = tuple({pattern for subtree in subtrees for pattern in subtree.urgent} - {LEASED})
+    store = LastGoodStore(client, group.paths, "", "")
+    with suppress(PermissionDenied):  # Such a user could not put the keys back either.
+        present = store.history(roots, read_revision(client, group.paths)) or {}
+        leased = (key for key, entry in present.items() if entry.leased and not is_urgent(key, of_programs))
+        for write in reversed(writes_of(present, leased)[-_MOST_LEASED_WRITES:]):
+            former = store.history(write.keys, write.revision - 1) if write.revision > after else None
+            if keys := [key for key in write.keys if former and key in former and not former[key].leased]:
+                return [write_back(key, former or {}, present) for key in keys]
+    return []
 
 
 def release(

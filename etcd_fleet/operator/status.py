@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from etcd_fleet import legacy
 from etcd_fleet.operator.stored_keys import StoredKeys
-from etcd_fleet.protocol.codes import Reason, RolloutPhase
+from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, State
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES, HeldPart, HostFailure
 from etcd_fleet.protocol.reports import HostReports, ResourceReport
@@ -83,6 +83,26 @@ class GroupView:
             return Trouble(RolloutPhase.BLOCKED, f"{host} waits, and no host is changing")
         return None
 
+    @property
+    def rolled_back(self) -> dict[str, list[str]]:
+        """The living hosts that have rolled a change back and lack it, by resource."""
+        found = {}
+        for resource in sorted(self.group.resources):
+            hosts = set(hosts_rolled_back(self.group, resource))
+            reports = {host: resources.get(resource, {}) for host, resources in self.reports.items()}
+            if (
+                not self.group.resources[resource].progress.is_open
+                and not self.group.resources[resource].held.parts
+            ):
+                hosts.update(host for host, each in reports.items() if each.get("state") == State.ROLLED_BACK)
+            found[resource] = sorted(hosts)
+        return {resource: hosts for resource, hosts in found.items() if hosts}
+
+    @property
+    def is_well(self) -> bool:
+        """Whether nothing is stopped, and no host is rolled back."""
+        return self.trouble is None and not self.rolled_back
+
     def _resources_in(self, phase: RolloutPhase) -> list[str]:
         """Return the resources whose latest rollout is in this phase."""
         return [rollout.resource for rollout in self.rollouts if rollout.state == phase]
@@ -105,6 +125,16 @@ class GroupView:
     def warnings(self) -> list[str]:
         """The lines about hosts that the guarantees do not hold for."""
         return list(warnings_of(self.group, self.reports, self.stopped))
+
+
+def hosts_rolled_back(group: Group, resource: str) -> Iterator[str]:
+    """Yield the members' hosts that have a failure of the resource, or hold writes by themselves."""
+    for member, status in group.living(resource).items():
+        host = group.members[member].host
+        if status.left_out or (
+            status.state == HostState.REFUSED and host in group.resources[resource].failures
+        ):
+            yield host
 
 
 def all_held(group: Group) -> Iterator[tuple[str, HeldPart]]:
@@ -181,6 +211,8 @@ def _describe_version(state: ResourceState, member: str) -> str:
         return "changing"
     if not status.applied:
         return "no files yet"
+    if status.left_out:
+        return f"rolled back, without {', '.join(status.left_out)}"
     if state.is_off_last_good(member) or not state.has_last_good_for(member):
         keys = f"revision {status.applied_revision}"
         return f"{keys}, templates {text_hash(template)}" if template else keys

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 
@@ -117,6 +118,15 @@ class StoredKeys:
         except Compacted:
             return read_values(self._client, keys)
 
+    def is_put_back(self, key: str) -> bool:
+        """Whether a key has the value again that it had before its last put, as of the start."""
+        written = max((each[key].mod_revision for each in self._entries.values() if key in each), default=0)
+        with suppress(Compacted):
+            return bool(written) and read_values(self._client, [key], written - 1) == read_values(
+                self._client, [key]
+            )
+        return False
+
     def ask_quiet_hosts(self, group: Group) -> bool:
         """Ask for new statuses if a quiet host seems to be behind. Returns False if the user may not ask.
 
@@ -157,16 +167,15 @@ class StoredKeys:
                 continue
             if (version.in_store or version.name) != stored.name:
                 return True
-            if version.in_store:
-                has_held_urgent_keys = any(
-                    is_urgent(key, subtree_of(subtree_id).urgent) for key in version.earlier_keys or ()
-                )
-                if has_held_urgent_keys:  # Their hash then never is that of the store.
-                    continue
-                stored = replace(stored, name=version.name)
-            is_same = (
-                version.has_same_keys(stored) if counts_leases else version.has_same_lasting_keys(stored)
-            )
-            if counts_urgent and version.urgent and not is_same:
+            if counts_urgent and self._lacks_urgent_keys(subtree_id, version, counts_leases=counts_leases):
                 return True
         return False
+
+    def _lacks_urgent_keys(self, subtree_id: str, version: Version, *, counts_leases: bool) -> bool:
+        """Whether the hash of a version's urgent keys is outdated. With held keys it never is the store's."""
+        patterns, entries = subtree_of(subtree_id).urgent, self._entries[subtree_id]
+        if any(is_urgent(key, patterns) or is_leased(key, entries) for key in version.earlier_keys or ()):
+            return False
+        stored = replace(self._versions[subtree_id], name=version.name)
+        is_same = version.has_same_keys(stored) if counts_leases else version.has_same_lasting_keys(stored)
+        return bool(version.urgent) and not is_same

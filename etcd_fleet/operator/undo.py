@@ -5,12 +5,16 @@ That moves only the hosts; ``restore_keys.py`` puts the keys back. Functions wit
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import time
+from collections.abc import Collection, Sequence
+from dataclasses import replace
 
 from etcd_client import Client, ops
 from etcd_fleet.operator.errors import NotApplicable, needing
+from etcd_fleet.operator.queries import read_group
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.codes import RolloutResult
+from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.state.batches import batches
 from etcd_fleet.state.group import Group
@@ -21,6 +25,9 @@ from etcd_fleet.state.undo_scope import (
     undo_request,
     undo_targets,
 )
+
+_FIRST_HOST_S = 20.0
+"""So long the keys of an undo wait for the evidence that the old values still work."""
 
 
 def plan_undo(group: Group, to: int | None = None, resource: str | None = None) -> UndoTargets:
@@ -55,21 +62,22 @@ def plan_undo(group: Group, to: int | None = None, resource: str | None = None) 
 
 
 def successor_of(group: Group, resource: str, number: int) -> int:
-    """Return the number that a rollout has now, if only a steady writer has replaced it since.
-
-    Its successor then has the same keys, and still carries one of its writes.
-    """
+    """Return the number that a rollout has now, if only a steady writer has replaced it since."""
     state = group.resources[resource]
     latest = state.progress
     replaced = [rollout for rollout in state.rollouts() if number <= rollout.number < latest.number]
-    if not (latest.is_open and replaced and replaced[0].number == number):
-        return number
-    if any(rollout.result != RolloutResult.REPLACED or rollout.keys != latest.keys for rollout in replaced):
+    have_same_keys = {(each.result, each.keys) for each in replaced} == {
+        (RolloutResult.REPLACED, latest.keys)
+    }
+    if not (latest.is_open and have_same_keys and replaced[0].number == number):
         return number
     seen = {change.revision for change in replaced[0].changes}
     rewritten = {key for change in latest.changes if change.revision not in seen for key in change.keys}
-    is_steady = rewritten and rewritten < set(latest.keys) and rewritten <= latest.rewritten_keys
-    return latest.number if is_steady else number
+    return (
+        latest.number
+        if set() < rewritten <= latest.rewritten_keys and rewritten < set(latest.keys)
+        else number
+    )
 
 
 def _undoable(group: Group, history: Sequence[Progress]) -> list[Progress]:
@@ -100,17 +108,12 @@ def _without_steady_writes(group: Group, history: Sequence[Progress]) -> list[Pr
 
 def _repeats_keys(rollout: Progress, history: Sequence[Progress]) -> bool:
     """Whether a rollout among pinned rollouts goes well, and has only keys of the two rollouts before it."""
-    earlier = [
-        each
-        for each in history
-        if each.resource == rollout.resource and each.number < rollout.number and each.is_open_or_completed
-    ][-2:]
     goes_well = (rollout.is_running or not rollout.is_open) and not rollout.is_undone
+    own = (each for each in history if each.resource == rollout.resource and each.is_open_or_completed)
     # A person's burst of writes pins a rollout too, but not three in a row.
-    is_busy = len(earlier) == 2 and all(each.is_pinned for each in (*earlier, rollout))
-    if not (is_busy and goes_well and rollout.keys) or rollout.templates:
-        return False
-    return all(set(rollout.keys) <= set(each.keys) for each in earlier)
+    last = [*(each for each in own if each.number < rollout.number), rollout][-3:]
+    repeats = [each.is_pinned and set() < set(rollout.keys) <= set(each.keys) for each in last]
+    return goes_well and not rollout.templates and repeats == [True] * 3
 
 
 def _choose_latest(group: Group, history: Sequence[Progress]) -> list[Progress]:
@@ -146,16 +149,40 @@ def _choose_after(group: Group, history: Sequence[Progress], to: int) -> list[Pr
 
 
 def request_undo(
-    client: Client, group: Group, targets: UndoTargets, *, by: str, is_whole: bool = True
-) -> None:
-    """Write the requests for an undo. ``is_whole``: it extends to rollouts that begin with its changes later.
+    client: Client,
+    group: Group,
+    targets: UndoTargets,
+    *,
+    by: str,
+    is_whole: bool = True,
+    is_forced: bool = False,
+) -> int:
+    """Write the requests for an undo, and return their first revision.
 
-    Each resource gets a request, because coordinators before 0.4.0 extend none.
+    ``is_whole``: it extends to rollouts that begin with its changes later. Each resource gets a request,
+    because coordinators before 0.4.0 extend none.
     """
+    requests = {name: undo_request(group, name, to, by=by, is_whole=is_whole) for name, to in targets.items()}
     puts = [
-        ops.put(group.paths.undo(resource), dump(undo_request(group, resource, to, by=by, is_whole=is_whole)))
-        for resource, to in targets.items()
+        ops.put(group.paths.undo(name), dump(replace(each, is_forced=is_forced)))
+        for name, each in requests.items()
     ]
-    for batch in batches(puts):
-        with needing(f"write {group.paths.folder('undo')}", "--group", group.paths.group):
-            client.txn(success=batch)
+    with needing(f"write {group.paths.folder('undo')}", "--group", group.paths.group):
+        return min(client.txn(success=batch).revision for batch in batches(puts))
+
+
+def await_first_host(
+    client: Client, paths: Paths, resources: Collection[str], requested: int
+) -> list[Progress]:
+    """Wait a while until a host has gone back in each resource. Returns the refused undos."""
+    ends_at = time.monotonic() + _FIRST_HOST_S
+    while True:
+        group = read_group(client, paths)
+        latest = [group.resources[resource].progress for resource in resources]
+        is_open = any(
+            each.dropped or (each.undo_revision < requested and group.resources[each.resource].undo)
+            for each in latest
+        )
+        if not is_open or not group.has_coordinator or time.monotonic() > ends_at:
+            return [each for each in latest if each.is_undo_refused and each.undo_revision >= requested]
+        time.sleep(0.2)

@@ -5,8 +5,10 @@ The warnings are advice: without the permission or an answer there are none, and
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from itertools import chain
 from shlex import quote
 from typing import TYPE_CHECKING
@@ -23,6 +25,7 @@ from etcd_fleet.protocol.paths import Paths
 
 if TYPE_CHECKING:
     from etcd_fleet.protocol.progress import Progress
+    from etcd_fleet.protocol.records import HeldPart
 
 _SHOWN_HOSTS = 10
 _MOST_REPORTS = 1000
@@ -120,14 +123,11 @@ def _last_part(key: str) -> str:
 def write_warnings(
     client: Client, prefix: str, user: str | None, keys: Collection[str], revision: int = 0
 ) -> Iterator[str]:
-    """Yield a line for each stopped rollout that this write begins again. ``revision``: the one before it."""
+    """Yield a line for each stopped write that this write leaves. ``revision``: the one before it."""
     with suppress(EtcdError):
         for paths in groups_in(client, prefix, _permitted(client, user, Span(*prefix_of(f"{prefix}/")))):
             for rollout in _stopped_rollouts(client, paths, revision):
-                at_fault = {
-                    key for each in rollout.changes if each.revision in rollout.suspects for key in each.keys
-                }
-                remaining = [key for key in sorted(at_fault) or rollout.keys if key not in keys]
+                remaining = [key for key in rollout.keys if key not in keys]
                 if (
                     (remaining or not rollout.has_all_keys)
                     and rollout.is_touched_by(keys)
@@ -138,32 +138,26 @@ def write_warnings(
 
 
 def _held_warnings(client: Client, paths: Paths, keys: Collection[str], revision: int) -> Iterator[str]:
-    """Yield a line for each held part that these keys belong to, unless they replace all its stopped keys."""
-    found = [
-        kv
-        for kind in ("held", "state")
-        for kv in client.get_prefix(paths.folder(kind), revision=revision).kvs
-    ]
+    """Yield a line for each hold of a part that these keys belong to, unless they replace all its keys."""
+    folders = map(paths.folder, ("held", "state"))
+    found = [kv for folder in folders for kv in client.get_prefix(folder, revision=revision).kvs]
     if not any(b'"pattern"' in kv.value for kv in found):
         return
-    from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part, with_linked_parts
     from etcd_fleet.state.group import Group  # Slow to import, and seldom needed.
 
     for resource, state in Group(paths, found).resources.items():
-        parts = (*state.held.parts, *state.progress.blamed)
-        written = keys_by_part(keys, (*state.held.patterns, *state.progress.patterns))
-        if not state.progress.is_touched_by(written.get(OTHER_KEYS, ())):
-            written.pop(OTHER_KEYS, None)
-        released = with_linked_parts(written, parts)
-        for part in (part for part in parts if part.name in released):
-            if remaining := [key for key in part.keys if key not in keys]:
-                yield _held_warning(f"in group {paths.group}, {resource}: {part}", remaining)
+        followed = [key for key in keys if state.progress.is_touched_by([key])]
+        for part in (*state.held.parts, *state.progress.blamed):
+            options = ["--resource", resource, "--rollout", str(part.rollout), "--retry"]
+            retry = shlex.join(["rollout", "resume", paths.group, *options])
+            part = replace(part, patterns=(*state.held.patterns, *state.progress.patterns))
+            yield from _held_warning(f"in group {paths.group}, {resource}", part, keys, followed, retry)
 
 
 def lone_host_warnings(
     client: Client, prefix: str, user: str | None, keys: Collection[str], revision: int = 0
 ) -> Iterator[str]:
-    """As ``write_warnings``, for the held parts of hosts without a group. ``prefix`` is that of reports."""
+    """As ``write_warnings``, for the writes that hosts hold by themselves. ``prefix`` is that of reports."""
     found: list[KeyValue] = []
     with suppress(EtcdError):
         for span in _permitted(client, user, Span(*prefix_of(f"{prefix}/"))):
@@ -172,23 +166,31 @@ def lone_host_warnings(
             ).kvs
     if not any(b'"pattern"' in kv.value for kv in found):
         return
-    from etcd_fleet.protocol.parts import keys_by_part  # Slow to import, and seldom needed.
-    from etcd_fleet.protocol.reports import held_in, hosts_of, keys_read
+    from etcd_fleet.protocol.reports import held_in, hosts_of, keys_read  # Slow to import, and seldom needed.
 
     hosts = {host.name: host for host in hosts_of(prefix, found)}
     for _, resource, part, names in held_in(hosts.values()):
-        written = keys_by_part(keys_read(hosts[names[0]].resources[resource], keys), part.patterns)
-        remaining = [key for key in part.keys if key not in keys]
-        if part.patterns and remaining and not written.keys().isdisjoint(part.name.split(", ")):
-            yield _held_warning(f"on {', '.join(names[:_SHOWN_HOSTS])}, {resource}: {part}", remaining)
+        followed = keys_read(hosts[names[0]].resources[resource], keys if part.patterns else ())
+        where = f"on {', '.join(names[:_SHOWN_HOSTS])}, {resource}"
+        retry = shlex.join(["etcd-py-agent", "apply", "--force", resource])
+        yield from _held_warning(where, part.as_part(), followed, followed, retry)
 
 
-def _held_warning(held: str, remaining: Collection[str]) -> str:
-    """Return the line about a held part whose ``remaining`` stopped keys a write leaves as they are."""
-    return (
-        f"Warning: {held}. This write belongs to that part, "
-        f"and sends its stopped values out again: {', '.join(remaining)}. Correct those too"
-    )
+def _held_warning(
+    where: str, part: HeldPart, keys: Collection[str], followed: Collection[str], retry: str
+) -> Iterator[str]:
+    """Yield a line if a write to a hold's part leaves held keys. The resource reads the ``followed`` keys."""
+    from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part
+
+    written = keys_by_part(followed if part.name == OTHER_KEYS else keys, part.patterns)
+    remaining = ", ".join(key for key in part.keys if key not in keys)
+    if remaining and part.name in written and part.may_go_along:
+        yield (
+            f"Warning: {where}: {part}. This write belongs to that part, "
+            f"and sends its stopped values out again: {remaining}. Correct those too"
+        )
+    elif remaining and part.name in written:
+        yield f"Warning: {where}: {part}. This write goes on without {remaining}; `{retry}` tries that again"
 
 
 def _permitted(client: Client, user: str | None, wanted: Span) -> list[Span]:

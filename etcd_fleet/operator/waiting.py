@@ -114,9 +114,16 @@ class GroupObserver:
             doubts = list(find_doubts(view.group, self._stored, view.reports))
             if patience.is_settled(doubts) or (doubts and time.monotonic() >= ends_at):
                 steady |= reported & _steady_keys(view.group)  # A new writer had no rollouts to show yet.
-                lost = sorted(set(overwritten_keys(self._client, awaited)) - steady)
+                lost = self._lost_keys(view.group, awaited, steady)
                 return view, [*(Doubt(f"{key} was undone or replaced meanwhile") for key in lost), *doubts]
             patience.sleep()
+
+    def _lost_keys(self, group: Group, awaited: Values, steady: set[str]) -> list[str]:
+        """Return the keys that lack their awaited values. A program's later value is no loss, an undo is."""
+        rollouts = (rollout for state in group.resources.values() for rollout in state.rollouts())
+        undone = {key for each in rollouts if self._stored.is_before(each.undo_revision) for key in each.keys}
+        overwritten = overwritten_keys(self._client, awaited)
+        return [key for key in overwritten if key not in steady - undone or self._stored.is_put_back(key)]
 
 
 def _steady_keys(group: Group) -> set[str]:

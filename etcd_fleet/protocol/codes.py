@@ -25,6 +25,16 @@ class State(StrEnum):
     NOT_RUNNING = "NOT_RUNNING"
 
 
+class Along(StrEnum):
+    """When a held write goes along with later writes to its part."""
+
+    NEVER = ""
+    WITH_NEXT_WRITE = "with the next write"
+    NOW = "now"
+    AFTER_NEXT_FAILURE = "after the next failure"
+    """It has failed together with later writes, which are now tried alone."""
+
+
 class ApplyKind(StrEnum):
     """Why a host of a group applies a version. That decides what it has to wait for."""
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from functools import lru_cache
+from glob import escape
 
+from etcd_fleet.protocol.codes import Along
+from etcd_fleet.protocol.entries import Entries
 from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
 OTHER_KEYS = "other keys"
@@ -17,10 +20,29 @@ _MOST_HELD_KEYS = 1000
 
 @dataclass(frozen=True, slots=True)
 class HeldParts:
-    """The held parts of a resource that other changes have overtaken. Only the coordinator writes it."""
+    """The holds of a resource that other changes have overtaken. Only the coordinator writes the record."""
 
     parts: tuple[HeldPart, ...] = ()
     patterns: tuple[PartPattern, ...] = ()
+    going_along: tuple[HeldPart, ...] = ()
+    """The holds whose writes hosts try once more. They stand apart, because 0.6.0 would leave them out."""
+
+    @classmethod
+    def of(cls, holds: Sequence[HeldPart], patterns: Iterable[PartPattern]) -> HeldParts:
+        """Return the record of these holds."""
+        along = tuple(part for part in holds if part.along == Along.NOW)
+        left_out = tuple(part for part in holds if part.along != Along.NOW)
+        return cls(left_out, tuple(dict.fromkeys(patterns)) if holds else (), along)
+
+    @property
+    def holds(self) -> tuple[HeldPart, ...]:
+        """All holds, whether their writes are left out or go along."""
+        return (*self.parts, *self.going_along)
+
+
+def single_part(roots: Iterable[str]) -> tuple[PartPattern, ...]:
+    """Return the patterns of a resource whose plugin names no parts."""
+    return tuple(PartPattern(escape(root), "the change") for root in roots)
 
 
 @lru_cache(maxsize=1 << 14)
@@ -48,10 +70,19 @@ def keys_by_part(keys: Iterable[str], patterns: tuple[PartPattern, ...]) -> dict
     return parts
 
 
-def stopped_parts(
-    names: Collection[str], changes: Sequence[Change], patterns: tuple[PartPattern, ...], common: HeldPart
+def writes_of(entries: Entries, keys: Iterable[str]) -> tuple[Change, ...]:
+    """Return the puts that gave these keys their values, oldest first. A deleted key is in none."""
+    by_revision: dict[int, list[str]] = {}
+    for key in keys:
+        if key in entries:
+            by_revision.setdefault(entries[key].mod_revision, []).append(key)
+    return tuple(Change(revision, tuple(keys)) for revision, keys in sorted(by_revision.items()))
+
+
+def holds_of(
+    changes: Sequence[Change], patterns: tuple[PartPattern, ...], common: HeldPart
 ) -> tuple[HeldPart, ...]:
-    """Return a record for each named part that the changes touch; if there is none, for each changed part.
+    """Return a record for each part that the changes touch; none if the changes are too large.
 
     Each record has the whole transactions of its part, and the other fields of ``common``.
     """
@@ -59,19 +90,7 @@ def stopped_parts(
     for change in changes:
         for name in keys_by_part(change.keys, patterns):
             by_part.setdefault(name, []).append(change)
-    chosen = sorted(by_part.keys() & names or by_part)
-    if sum(len(change.keys) for name in chosen for change in by_part[name]) > _MOST_HELD_KEYS:
+    if sum(len(change.keys) for own in by_part.values() for change in own) > _MOST_HELD_KEYS:
         return ()
-    parts = [replace(common, name=name, changes=tuple(by_part[name])) for name in chosen]
+    parts = [replace(common, name=name, changes=tuple(own)) for name, own in sorted(by_part.items())]
     return tuple(replace(part, deleted=tuple(sorted({*part.keys} & {*common.deleted}))) for part in parts)
-
-
-def with_linked_parts(names: Collection[str], parts: Sequence[HeldPart]) -> set[str]:
-    """Return these names, and those of the parts that share a transaction with them."""
-    linked = set(names)
-    while True:
-        writes = {write for part in parts if part.name in linked for write in part.revisions.items()}
-        further = {part.name for part in parts if not writes.isdisjoint(part.revisions.items())} - linked
-        if not further:
-            return linked
-        linked |= further

@@ -104,13 +104,15 @@ class Progress:
     """The revision of the group's keys when it last ended."""
     undo_revision: int = 0
     """The revision of the latest request for an undo that was carried out."""
+    dropped: tuple[Version, ...] = field(default=(), kw_only=True)
+    """The last good versions that a person's undo has dropped, newest first, until a host has gone back."""
 
     # --- what has stopped it ---
 
     cause: str = field(default="", kw_only=True)
     """The first error, or else the undo."""
     blamed: tuple[HeldPart, ...] = field(default=(), kw_only=True)
-    """The parts at fault. They are held as soon as another part changes."""
+    """The writes at fault. They are held as soon as another write would have to wait for them."""
     patterns: tuple[PartPattern, ...] = field(default=(), kw_only=True)
     """With ``blamed``: the patterns of the resource's parts."""
     overtaken: tuple[str, ...] = field(default=(), kw_only=True)
@@ -119,8 +121,6 @@ class Progress:
     """The revisions of the changes at fault, if an undo would take back other changes too."""
     stopped_changes: tuple[int, ...] = field(default=(), kw_only=True)
     """The revisions of the changes that have stopped an earlier rollout already."""
-    passed_changes: tuple[int, ...] = field(default=(), kw_only=True)
-    """The revisions of the changes that a host has baked in a rollout that this rollout has replaced."""
     old_value_fails: bool = field(default=False, kw_only=True)
     """What it changes fails in the last good state too."""
 
@@ -178,6 +178,11 @@ class Progress:
         return self.is_open and self.is_undone
 
     @property
+    def is_undo_refused(self) -> bool:
+        """Whether hosts could not go back, so that they all keep the rollout's change."""
+        return self.reason_code == Reason.CANNOT_GO_BACK and not self.is_undone
+
+    @property
     def is_open_or_completed(self) -> bool:
         """Whether the rollout has begun, and has not ended in a way that dropped its change."""
         return self.is_open or self.result == RolloutResult.COMPLETED
@@ -229,7 +234,6 @@ class Progress:
             has_all_keys=True,
             changes=tuple(change for change in replaced.changes if change.revision not in held),
             stopped_changes=tuple(sorted({*self.stopped_changes, *stopped})[-MOST_CHANGES:]),
-            passed_changes=carried if replaced.is_running and replaced.done else replaced.passed_changes,
             writes=replaced.writes,
             started=now,
             revisions=(*(each for each in replaced.revisions if each not in held), revision)[-MOST_NAMES:],
@@ -320,6 +324,7 @@ class Progress:
             cause="" if result is RolloutResult.COMPLETED else self.cause,
             blamed=(),
             patterns=(),
+            dropped=(),
             ended=now,
             ended_revision=revision,
         )
@@ -336,13 +341,16 @@ class Progress:
             is_undone=True,
             undo_revision=request_revision,
             inherited=0,
+            overtaken=(),
             targets=targets,
             templates=tuple(sorted(templates)),
         )
 
     def resumed(self) -> Progress:
         """Lift the undo, so that the change begins again at the first stage."""
-        return replace(self, is_undone=False, stage=0, extra_canary="", blamed=(), cause="", rushed_by="")
+        return replace(
+            self, is_undone=False, stage=0, extra_canary="", blamed=(), dropped=(), cause="", rushed_by=""
+        )
 
     def for_history(self) -> Progress:
         """Drop what matters only while it is the latest rollout."""

@@ -10,12 +10,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from etcd_fleet.protocol.codec import SparseRecord, load, stored_as
-from etcd_fleet.protocol.codes import GrantVerdict, HaltedBy, HostState, State, WaitNotice
+from etcd_fleet.protocol.codes import Along, GrantVerdict, HaltedBy, HostState, State, WaitNotice
 from etcd_fleet.protocol.policy import Rollout
 
 PROTOCOL = 6
 """Agents from 3 on keep the guarantees of docs/how-to/rollouts.md. From 4 on they know a group's policy,
-from 5 on urgent keys without a setting, and ``Guidance``, and from 6 on ``exact_subtrees``."""
+from 5 on urgent keys without a setting, and ``Guidance``, and from 6 on ``exact_subtrees`` and
+``holds.py``."""
 MAX_ERROR = 500
 """The most characters of an error in a record."""
 MOST_NAMES = 10
@@ -24,6 +25,8 @@ MOST_CHANGES = 50
 """So many of its newest changes a rollout lists even if later ones have overwritten their keys."""
 REVERT_NOTE = "revert "
 """The beginning of the note with which ``revert`` and the console mark their writes, unless one is given."""
+ON_FAILURE = "on_failure"
+"""The sender of an undo that a rollback has caused."""
 UNDO_DEPTH = 5
 """How many versions of a subtree are recorded before its last good one."""
 
@@ -100,11 +103,12 @@ class PartPattern:
 
 @dataclass(frozen=True, slots=True)
 class HeldPart:
-    """A part of a resource that keeps its last good keys, because a change of it was stopped."""
+    """Writes to one part of a resource that wait or are stopped. Hosts keep their keys' last good values."""
 
     name: str = ""
     state: str = State.ROLLED_BACK
-    """WAITING_PROBE or FAILED: hosts refuse the change, and test it again. ROLLED_BACK covers an undo."""
+    """WAITING_PROBE or FAILED: hosts refuse the writes, and test them again. WAITING_SLOT: the writes wait
+    for the end of a halt. ROLLED_BACK: the writes are stopped, also by an undo."""
     cause: str = ""
     """Why the change was first stopped, as all readers of reports may see it."""
     changes: tuple[Change, ...] = ()
@@ -112,7 +116,7 @@ class HeldPart:
     deleted: tuple[str, ...] = ()
     """The keys that these writes have deleted."""
     revision: int = 0
-    """The store had the stopped values at this revision. A later change of the part ends the hold."""
+    """The store had the stopped values at this revision. A write after this revision is a later write."""
     rollout: int = 0
     """The number of the rollout that was stopped; 0 outside of a group."""
     host: str = ""
@@ -127,6 +131,37 @@ class HeldPart:
     """The server or database of its last good keys accepts no connection at present."""
     patterns: tuple[PartPattern, ...] = ()
     """Outside of a group: the patterns of the resource's parts, by which ``put`` knows the part's keys."""
+    along: str = Along.NEVER
+    is_urgent: bool = False
+    """The writes have changed only urgent keys."""
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the writes were rolled back or undone. Otherwise they wait."""
+        return self.state == State.ROLLED_BACK
+
+    @property
+    def is_final(self) -> bool:
+        """Whether only other values, or a person's retry, end the hold."""
+        return self.is_stopped and self.along == Along.NEVER
+
+    @property
+    def lacks_verdict(self) -> bool:
+        """Whether a service was unwell with and without the writes, which may be a repair that is starting.
+
+        No dry run can tell. So such writes only let other changes pass, and are then tried again.
+        """
+        return self.is_stopped and self.old_value_fails and bool(self.host or self.along)
+
+    @property
+    def has_verdict(self) -> bool:
+        """Whether the writes are stopped, and known to be at fault."""
+        return self.is_stopped and not self.lacks_verdict
+
+    @property
+    def may_go_along(self) -> bool:
+        """Whether the next write to the part takes these writes along."""
+        return not self.is_stopped or self.along == Along.WITH_NEXT_WRITE
 
     @property
     def keys(self) -> list[str]:
@@ -144,11 +179,16 @@ class HeldPart:
         """The users who have written these keys, as far as that is known."""
         return sorted({change.author for change in self.changes} - {""})
 
-    def __str__(self) -> str:
+    @property
+    def writes_text(self) -> str:
+        """The first keys and their authors, for people."""
         keys = self.keys
         more = f" and {len(keys) - MOST_NAMES} more" if len(keys) > MOST_NAMES else ""
         by = f" by {', '.join(self.authors)}" if self.authors else ""
-        return f"{self.name} is held ({', '.join(keys[:MOST_NAMES])}{more}{by}): {self.cause}"
+        return f"{', '.join(keys[:MOST_NAMES])}{more}{by}"
+
+    def __str__(self) -> str:
+        return f"{self.name} is held ({self.writes_text}): {self.cause}"
 
 
 # --- written by hosts ---
@@ -177,6 +217,9 @@ class HostStatus(SparseRecord):
     request: str = ""
     """The ``ApplyKind`` that it waits to do, or has refused."""
 
+    is_forced: bool = field(default=False, kw_only=True)
+    """A person has asked for it with ``apply --force``."""
+
     # Its present version: the newest keys that it has read, and the templates that are deployed there
     change: str = ""
     """The hash of the staged keys of all its subtrees."""
@@ -204,8 +247,6 @@ class HostStatus(SparseRecord):
     """The present version has writes that had to wait for the end of an earlier rollout."""
     steady_keys: tuple[str, ...] = field(default=(), kw_only=True)
     """The first keys of an unfinished rollout that a program is still writing."""
-    last_deletion: int = field(default=0, kw_only=True)
-    """With ``steady_keys``: no other key was deleted after this revision."""
     is_down: bool = False
     """Its service did not run when it last looked."""
     keys: tuple[str, ...] = ()
@@ -243,13 +284,15 @@ class HostStatus(SparseRecord):
 
     # Its parts
     patterns: tuple[PartPattern, ...] = field(default=(), kw_only=True)
-    """Empty if the resource is one part, or if the host cannot keep copies of the last good keys."""
+    """Empty if the host cannot leave held writes out, as without copies of the last good keys."""
     blamed: tuple[HeldPart, ...] = field(default=(), kw_only=True)
     """The parts that have caused ``error``."""
-    busy_parts: tuple[str, ...] = field(default=(), kw_only=True)
-    """The parts in which a steady writer has changed one key, and somebody else another key."""
+    corrected: tuple[Change, ...] = field(default=(), kw_only=True)
+    """The first writes that have given held keys other values. An urgent write has the revision 0."""
+    left_out: tuple[str, ...] = field(default=(), kw_only=True)
+    """The first keys that only this host holds, after a rollback by hand or of an urgent write."""
     released: tuple[str, ...] = field(default=(), kw_only=True)
-    """The held parts that have been written since, or that pass their tests now."""
+    """The parts whose waiting writes pass their tests now."""
     dead_parts: tuple[str, ...] = field(default=(), kw_only=True)
     """Those of the parts in ``Guidance.tests`` whose last good targets accept no connection."""
 
@@ -263,6 +306,8 @@ class HostStatus(SparseRecord):
     """The rollout in which it changed its files."""
     returned: int = 0
     """The rollout for which it has tried to go back."""
+    busy_parts: tuple[str, ...] = field(default=(), kw_only=True)
+    """The parts whose holds an agent of 0.6.0 would end with the next write of a program."""
     exact_subtrees: Mapping[str, Version] | None = field(default=None, kw_only=True)
     """Only in the store: the versions that ``subtrees`` has in the form of older commands."""
 
@@ -425,6 +470,13 @@ class RolloutRequest:
     """For an undo: the revisions at fault, if the later changes only go back with them."""
     cause: str = field(default="", kw_only=True)
     """With ``suspects``: their error."""
+    is_forced: bool = field(default=False, kw_only=True)
+    """For an undo: hosts go back although the old values fail their probes."""
+
+    @property
+    def is_by_person(self) -> bool:
+        """Whether an operator has asked, and not the coordinator after a failure."""
+        return self.by != ON_FAILURE
 
 
 @dataclass(frozen=True, slots=True)
@@ -477,6 +529,8 @@ class Grant:
     """The host is to try the version that it refuses once more."""
     on_failure: str = field(default="", kw_only=True)
     """With a GO: that setting, as it is in force."""
+    undo: RolloutRequest | None = field(default=None, kw_only=True)
+    """With ``is_undo``: a person's request, without its keys."""
 
     @property
     def has_slot(self) -> bool:
@@ -491,6 +545,7 @@ class Grant:
             reason_code=notice.reason if notice else "",
             last_good=self.last_good,
             is_undo=self.is_undo,
+            undo=self.undo,
         )
 
 

@@ -45,17 +45,21 @@ class HeldReport:
     authors: tuple[str, ...] = ()
     cause: str = ""
     patterns: tuple[PartPattern, ...] = ()
+    along: str = ""
 
     @classmethod
     def of(cls, part: HeldPart) -> HeldReport:
         """Return the report of a held part."""
-        return cls(
-            part.name, str(part.state), tuple(part.keys), tuple(part.authors), part.cause, part.patterns
-        )
+        keys, authors = tuple(part.keys), tuple(part.authors)
+        return cls(part.name, str(part.state), keys, authors, part.cause, part.patterns, str(part.along))
+
+    def as_part(self) -> HeldPart:
+        """Return the held part, without the revisions of its writes."""
+        changes = tuple(Change(keys=self.keys, author=author) for author in self.authors or ("",))
+        return HeldPart(self.name, self.state, self.cause, changes, patterns=self.patterns, along=self.along)
 
     def __str__(self) -> str:
-        changes = tuple(Change(keys=self.keys, author=author) for author in self.authors or ("",))
-        return str(HeldPart(self.name, cause=self.cause, changes=changes))
+        return str(self.as_part())
 
 
 @dataclass(frozen=True, slots=True)

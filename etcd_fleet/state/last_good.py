@@ -91,15 +91,6 @@ class LastGoodStore:
             return entries_of(answers)
         return None
 
-    def has_value_of(self, key: str, entry: Entry | None, revision: int) -> bool:
-        """Whether a key has the value of that put, as after a pipeline's next run. 0 is a deletion."""
-        if entry is None or not revision:
-            return entry is None and not revision
-        if entry.mod_revision <= revision:
-            return True
-        earlier = (self.history([key], revision) or {}).get(key)
-        return earlier is not None and earlier.value == entry.value
-
     def read_entries(
         self, version: Version, present: Entries, running: Entries | None = None
     ) -> Entries | None:
@@ -152,7 +143,7 @@ class LastGoodStore:
         if (found := self.history([key], revision)) is not None:
             return found.get(key)
         if later is None:
-            held = (change for part in self.read_held()[0].parts for change in part.changes)
+            held = (change for part in self.read_held()[0].holds for change in part.changes)
             later = next((Entry(b"", change.revision) for change in held if key in change.keys), None)
         while later is not None and later.mod_revision > revision:
             later = (self.history([key], later.mod_revision - 1) or {}).get(key)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict
+from itertools import chain
 from typing import Any
 
 from etcd_common.display.streams import Styled, joined, styled
@@ -58,6 +60,8 @@ def group_lines(view: GroupView) -> Iterator[str | Styled]:
 def _state_line(view: GroupView) -> str | Styled:
     """Return the line that says whether the group runs; for a halt, with its age and the host's error."""
     trouble, halt = view.trouble, view.group.halt
+    if trouble is None and (hosts := sorted(set(chain(*view.rolled_back.values())))):
+        return "state    " + styled("ROLLED BACK", fg="red") + f" on {_first_of(hosts)}"
     if trouble is None:
         return "state    " + styled("running", fg="green")
     text = trouble.text
@@ -74,14 +78,25 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
     reason = f": {rollout.reason}" if rollout.reason else ""
     yield joined("", [f"rollout  {rollout.resource} #{rollout.number}: ", state, reason])
     if rollout.started:
-        yield _hosts_line(rollout, view.now)
+        yield _hosts_line(rollout, view.now, len(view.rolled_back.get(rollout.resource, ())))
     if len(rollout.changes) > 1:
         yield from map(change_line, rollout.changes)
-    lists: dict[str, Sequence[str]] = {
-        "cause": [rollout.cause]
-        if rollout.is_open and rollout.cause.partition(": ")[2] not in rollout.reason
-        else (),
-        "held": [part.name for part in rollout.blamed],
+    yield from (f"{title:<8} {', '.join(names)}" for title, names in _lists_of(rollout).items() if any(names))
+    for version, hosts in hosts_by_version(view.group, rollout.resource).items():
+        yield f"version  {version}: {_first_of(hosts)}"
+    if rollout.next:
+        yield f"next     {rollout.next}"
+    elif hosts := view.rolled_back.get(rollout.resource, []):
+        retry = shlex.join(["etcd-py-agent", "apply", "--force", rollout.resource])
+        yield f"next     when the cause is mended, on {_first_of(hosts)}: {retry}"
+
+
+def _lists_of(rollout: Progress) -> dict[str, Sequence[str]]:
+    """Return the items of each line about a rollout, by the line's title."""
+    is_cause_new = rollout.is_open and rollout.cause.partition(": ")[2] not in rollout.reason
+    return {
+        "cause": [rollout.cause] if is_cause_new else (),
+        "held": [f"{part.name} ({part.writes_text})" for part in rollout.blamed],
         "at once": [f"by {rollout.rushed_by}"] if rollout.rushed_by else (),
         "author": _authors(rollout),
         "note": _notes(rollout) if len(rollout.changes) <= 1 else (),
@@ -90,13 +105,6 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
         "waits for": rollout.waiting,
         "failed": rollout.failed,
     }
-    for title, names in lists.items():
-        if any(names):
-            yield f"{title:<8} {', '.join(names)}"
-    for version, hosts in hosts_by_version(view.group, rollout.resource).items():
-        yield f"version  {version}: {_first_of(hosts)}"
-    if rollout.next:
-        yield f"next     {rollout.next}"
 
 
 def _first_of(names: Sequence[str], most: int = MOST_NAMES, separator: str = ", ") -> str:
@@ -127,7 +135,7 @@ def advice_for(program: str, advice: str) -> str:
     return " && ".join(command.replace("etcd-py-agent", program, 1) for command in advice.split(" && "))
 
 
-def _hosts_line(rollout: Progress, now: float) -> str:
+def _hosts_line(rollout: Progress, now: float, rolled_back: int) -> str:
     """Return the line that says how many hosts have the change, and when the rollout began or ended."""
     if rollout.is_undone:
         what = "still have the undone version"
@@ -136,7 +144,8 @@ def _hosts_line(rollout: Progress, now: float) -> str:
     else:
         what = "have changed"
     when = f"started {age(now - rollout.started)}" if rollout.is_open else f"ended {age(now - rollout.ended)}"
-    return f"hosts    {rollout.done} of {rollout.hosts} {what}; {when} ago"
+    done = rollout.done if rollout.is_undone else max(0, min(rollout.done, rollout.hosts - rolled_back))
+    return f"hosts    {done} of {rollout.hosts} {what}; {when} ago"
 
 
 def _exposed_hosts(rollout: Progress) -> list[str]:
@@ -230,7 +239,7 @@ def group_document(view: GroupView) -> dict[str, Any]:
             rollout_document(rollout) | {"versions": hosts_by_version(group, rollout.resource)}
             for rollout in view.rollouts
         ],
-        **({"held": held} if held else {}),
+        **{name: found for name, found in (("held", held), ("rolled_back", view.rolled_back)) if found},
         "warnings": view.warnings,
         "hosts": fleet_document(view.hosts)["hosts"],
     }

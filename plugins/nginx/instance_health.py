@@ -14,7 +14,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
-from etcd_agent import Adapted, CheckError, Resource, Snapshot, UpstreamCheck, View, surroundings
+from etcd_agent import Adapted, Applied, CheckError, Resource, Snapshot, UpstreamCheck, View, surroundings
 from etcd_client._discovery import drain
 
 from ..common import registered, resolver
@@ -198,9 +198,7 @@ class _ServerList:
 # Whose fault a failing check is.
 
 
-def needs_no_check(
-    resource: Resource, check: UpstreamCheck, text: str, changed_keys: Collection[str]
-) -> bool:
+def needs_no_check(resource: Resource, check: UpstreamCheck, text: str, applied: Applied) -> bool:
     """Whether only registrations could fail the check of the upstream, whose file has this text.
 
     That is so if people have not changed the upstream, and each server that they have put works.
@@ -208,8 +206,9 @@ def needs_no_check(
     upstream = _with_urgent_instances(resource, check)
     if upstream is None:
         return False
-    own_keys = (key for key in changed_keys if f"{fields.FOLDERS['http']}/{check.upstream}/" in key)
-    if any(key not in upstream.key_seen_s and not drain.is_mark(key) for key in own_keys):
+    own_keys = (key for key in applied.keys if f"{fields.FOLDERS['http']}/{check.upstream}/" in key)
+    registrations = upstream.key_seen_s.keys() - applied.overrides
+    if any(key not in registrations and not drain.is_mark(key) for key in own_keys):
         return False
     active = {line["address"] for line in _active(text)}
     fixed, answers = active - upstream.instances.keys(), upstream.answers

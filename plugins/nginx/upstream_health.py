@@ -40,7 +40,7 @@ def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
     servers = {
         check: _SERVER.findall(text)
         for check, text in texts.items()
-        if not instance_health.needs_no_check(resource, check, text, applied.keys)
+        if not instance_health.needs_no_check(resource, check, text, applied)
     }
     others = [check for check in resource.health.upstreams if check not in due]
     own = inclusion.own_servers(conf, files) if others else {}

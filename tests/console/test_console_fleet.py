@@ -150,7 +150,8 @@ def test_a_rollout_is_halted_and_resumed(site: Site, shown: tuple[Site, AgentFle
     site.put("/_proposals/app/1", encode([KeyChange(b"/app/other", b"x")], "").decode())
     number = str(json.loads(site.ctl("get", "/_proposals/app/1", "-w", "json"))["kvs"][0]["mod_revision"])
     review = site.open("overview", proposal=number)
-    expect(review.get_by_role("dialog")).to_contain_text("undone values go out again too: /app/value")
+    expect(review.get_by_role("dialog")).to_contain_text("/app/other")
+    expect(review.get_by_role("dialog")).not_to_contain_text("go out again")
     review.keyboard.press("Escape")
 
     page = site.open("fleet", group="web")

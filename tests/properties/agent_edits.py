@@ -88,9 +88,10 @@ class EditedWorld(World):
         self.may_stay: set[str] = set()
         self.is_withdrawn = False
         self.withdrawn: object = None
-        self.has_rolled_back = self.is_by_hand = False
+        self.has_rolled_back = self.is_by_hand = self.has_gone_on = False
         self.removed: dict[str, Template] = {}
         self.story: list[str] = []
+        self.stopped_values: set[tuple[str, str | None]] = set()
         super().__init__(seed, Renderer("/none", host_id=self.release))
         for key in (*VALUE_KEYS, *self.random.sample(ITEM_KEYS, self.random.randrange(5))):
             self.write(key, self.value())
@@ -149,9 +150,7 @@ class EditedWorld(World):
         after_edits = self.outputs()
         self.run(STEP_S)
         if is_still_withdrawn:
-            assert (self.outputs(), self.units.harms) == (after_edits, harms), (
-                "withdrawn keys were applied again"
-            )
+            self.check_still_withdrawn(after_edits, harms)
         self.check_files(before)
         self.is_withdrawn = self.status is State.ROLLED_BACK
         # After the deletion of a key that no file shows, it is still the operator's hold, and must stay one.
@@ -179,6 +178,7 @@ class EditedWorld(World):
             value = None
         self.story.append(f"{key}={value}")
         self.write(key, value)
+        self.has_gone_on = self.is_withdrawn
         self.is_withdrawn = self.is_by_hand = False
 
     def roll_back(self) -> None:
@@ -187,10 +187,15 @@ class EditedWorld(World):
         if numbers:
             number = self.random.choice(numbers)
             self.story.append(f"rollback --to {number}")
+            self.has_gone_on = False
             self.agent.orders[name] = Order("rollback", name, number=number)
             self.agent.scheduler.wake(name, goes_back=True)
             self.run(0.0)
-            restored = self.outputs()
+            restored, keys = self.outputs(), texts(self.store.keys)
+            shown = {word.decode() for state in restored.values() for word in state.content.split()}
+            self.stopped_values |= {
+                (key, keys.get(key)) for key in (*VALUE_KEYS, *ITEM_KEYS) if keys.get(key) not in shown
+            }
             self.run(STEP_S)
             assert self.outputs() == restored, "a rollback by hand has not lasted"
 
@@ -280,6 +285,16 @@ class EditedWorld(World):
     def check_applied(self) -> None:
         """As ``check``."""
 
+    def check_still_withdrawn(self, before: dict[str, FileState], harms: int) -> None:
+        """No file changes. Once other writes have gone on, edits do too, but no file gets another value."""
+        files = self.outputs()
+        has_other_values = any(
+            files[dest].content.split()[-1] != before[dest].content.split()[-1]
+            for dest in files.keys() & before.keys() - self.first
+        )
+        is_same = not has_other_values if self.has_gone_on else files == before
+        assert is_same and self.units.harms == harms, "withdrawn keys were applied again"
+
     def check_plan(self) -> None:
         before = dict(self.files.files)
         shown = diff(self.agent.applier.plan(self.resource, self.store.snapshot()))
@@ -297,7 +312,9 @@ class EditedWorld(World):
             assert not (is_rendered and files[dest].mode & ~allowed), f"{dest} has got a wider mode"
         on_disk = any(b"SICK" in state.content for state in files.values())
         assert on_disk or not self.units.is_sick(self.resource), "the service still runs with the bad file"
-        if self.has_rolled_back or self.is_by_hand or self.withdrawn == self.request():
+        keys = texts(self.store.keys)
+        is_stopped = any(keys.get(key) == value for key, value in self.stopped_values)
+        if self.has_rolled_back or self.is_by_hand or is_stopped or self.withdrawn == self.request():
             return
         if not on_disk and not any(b"SICK" in text for _, text in wanted.values()):
             assert self.status is State.APPLIED, f"valid keys are not applied: {self.status}"

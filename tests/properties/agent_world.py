@@ -13,8 +13,8 @@ import heapq
 import itertools
 import math
 import re
-from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any, cast
@@ -259,6 +259,7 @@ class Host:
 
     def __init__(self, world: World) -> None:
         self.world = world
+        self.rollbacks = 0
         self.running: dict[str, str] = {}
         self.reloaded_at: dict[str, list[float]] = {}
         self.activity = Activity.RUNNING
@@ -341,6 +342,7 @@ class Host:
         self.step()
         text = self.world.text(resource)
         self.attempts[resource.name, text] += not applied.rollback
+        self.rollbacks += applied.rollback
         if resource.name in self.crashed or (not self.is_up and resource.name == "base"):
             raise ReloadError("it does not run")
         if not self.is_up:
@@ -447,6 +449,7 @@ class Agent:
             world.held.setdefault(resource.name, set()).update((world.wanted(resource), stored))
             world.applied_revision.pop(resource.name, None)
         ended: list[passes.Finished] = []
+        rollbacks = world.host.rollbacks
         passes.run(
             world.config,
             self.applier,
@@ -458,6 +461,8 @@ class Agent:
         )
         (done,) = ended
         assert "unexpected" not in str(done.result) and "a bug" not in str(done.result), done.result
+        if done.went_back or world.host.rollbacks != rollbacks:
+            world.note_stopped(resource, snapshot)
         world.check(resource, done)
         number, edits = world.agent_number, world.edits
 
@@ -503,6 +508,7 @@ class World:
         self.accepted = {7}
         self.applied_revision: dict[str, int] = {}
         self.held: dict[str, set[str | None]] = {}
+        self.stopped: defaultdict[str, set[tuple[str, str | None]]] = defaultdict(set)
         self.watchers: list[Watcher] = []
         self.agent_number = 0
         self.agent = Agent(self)
@@ -702,7 +708,7 @@ class World:
                 )
 
     def check(self, resource: Resource, done: passes.Finished) -> None:
-        """After a pass, the file is rendered from one revision, without forbidden content."""
+        """After a pass, the file is rendered from one revision but for stopped writes, and is allowed."""
         text = self.text(resource)
         assert "foreign" not in text, f"{resource.name}: {text}"
         assert text == "" or text in self.renderings(resource), (
@@ -718,17 +724,22 @@ class World:
             assert result.revision >= before, f"{resource.name}: {before} -> {result.revision}"
             self.applied_revision[resource.name] = result.revision
 
-    def renderings(self, resource: Resource) -> set[str]:
-        """The possible texts of the resource's file: one for each revision of the real store."""
-        found: set[str] = set()
-        keys: dict[str, str] = {}
+    def renderings(self, resource: Resource) -> Iterator[str]:
+        """The possible texts of the resource's file: those of a revision, perhaps without stopped writes."""
+        values: dict[str, list[str | None]] = {key: [None] for key in KEYS if key.startswith(resource.ranges)}
+        stopped = self.stopped[resource.name]
         for _, key, entry in self.true_store.log:
-            if entry is None:
-                keys.pop(key, None)
-            else:
-                keys[key] = entry.value.decode()
-            found.add(expected(resource.name, keys))
-        return found
+            values.get(key, []).append(entry and entry.value.decode())
+            choices = (each if (key, each[-1]) in stopped else each[-1:] for key, each in values.items())
+            for chosen in itertools.product(*choices):
+                keys = {key: value for key, value in zip(values, chosen, strict=True) if value is not None}
+                yield expected(resource.name, keys)
+
+    def note_stopped(self, resource: Resource, snapshot: Snapshot | None) -> None:
+        """After a rollback: the values that the file lacks are stopped."""
+        for keys in (texts(each.entries) for each in (snapshot, self.true_store.snapshot()) if each):
+            shown, own = self.text(resource).split(), [key for key in KEYS if key.startswith(resource.ranges)]
+            self.stopped[resource.name] |= {(key, keys.get(key)) for key in own if keys.get(key) not in shown}
 
 
 def texts(entries: Mapping[str, Entry]) -> dict[str, str]:

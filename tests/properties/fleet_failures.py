@@ -20,7 +20,7 @@ class Failing(World):
         self.failed_at = {}  # for a value: its latest rollback, unless a person has sent it out again since
         self.written_at = 0.0
         super().__init__(seed, resources=("app",), requires=())
-        self.oracles = {}
+        self.oracles, self.stops["app"].started = {}, self.mended
         self.roll_out()
 
     def having(self, value):

@@ -28,13 +28,14 @@ from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.coordinator.driver import Coordinator
 from etcd_agent.rollout.host.membership import Membership
 from etcd_client import EtcdError, WatchBatch, ops
-from etcd_fleet.operator import actions
+from etcd_fleet.operator import actions, held
 from etcd_fleet.operator.actions import halt_group, resume_group
 from etcd_fleet.operator.doubts import find_doubts
 from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.restore_keys import keys_to_put_back
-from etcd_fleet.operator.status import rollouts_of, warnings_of
+from etcd_fleet.operator.review import undone_rollouts
+from etcd_fleet.operator.status import all_held, rollouts_of, warnings_of
 from etcd_fleet.operator.stored_keys import StoredKeys
 from etcd_fleet.operator.undo import plan_undo, request_undo
 from etcd_fleet.protocol.entries import revisions_of
@@ -163,6 +164,8 @@ class Host:
 
     def deploy(self, template):
         self.template = template
+        for oracle in self.world.stops.values():
+            oracle.deployed()
         self.due_at = dict.fromkeys(self.disks, 0.0)
 
     def cloned(self):
@@ -175,6 +178,11 @@ class Host:
         self.coordinator, self.events = None, 0
         self.member.distrust_store()
         self.accepts_at = self.away_until = self.world.now + accepted_after_s
+
+    @property
+    def is_going_back(self):
+        attempts = (each.records.attempt for each in self.member.tracked.values())
+        return any(attempt and attempt.kind is ApplyKind.RESTORE for attempt in attempts)
 
     @property
     def holds_slot(self):
@@ -348,7 +356,7 @@ class Host:
         if is_gated and (refusal := (yield from self._acquire(name, snapshot.revision))):
             return refusal
         disk.target, disk.files = content, files
-        self.world.ran(self, name, files)
+        self.world.loaded(self, name, files)
         yield
         if (repaired := failing - self.world.failing(files)) and not has(files, "bad"):
             records.note_repaired(repaired)
@@ -363,9 +371,9 @@ class Host:
             disk.current = disk.current and self._with_urgent_keys(step.resource, disk.current)
             disk.held = () if disk.old_files_fail else (files, content.keys)
             disk.files = disk.current and disk.current.files
-            self.world.rolled_back(self, name)
+            self.world.went_back(self, name, disk.files)
             if disk.files:
-                self.world.ran(self, name, disk.files)
+                self.world.loaded(self, name, disk.files)
             verdict = Verdict.SUSPECT if disk.old_files_fail else None
             return PassOutcome(
                 ROLLED_BACK, snapshot.revision, error="unhealthy", verdict=verdict
@@ -406,8 +414,8 @@ class Host:
         disk.files = disk.current.files
         if disk.before_crash:  # The newest change was not the cause.
             disk.crashes_at = self.world.now + 20
-        self.world.rolled_back(self, name)
-        self.world.ran(self, name, disk.files)
+        self.world.went_back(self, name, disk.files)
+        self.world.loaded(self, name, disk.files)
         return PassOutcome(ROLLED_BACK, revision, error="crashed", is_late=True)
 
     def _acquire(self, name, revision, claims=True):
@@ -433,7 +441,7 @@ class Operator:
     """The commands of `etcd-py-agent rollout`."""
 
     def __init__(self, world):
-        self._client = world.client
+        self._world, self._client = world, world.client
 
     def __str__(self):
         group, stored = self.look()
@@ -460,27 +468,62 @@ class Operator:
         halt_group(self._client, PATHS, by="ann", reason="", now=0)
 
     def resume(self):
+        if actions.end_halt_of_person(self._client, PATHS):
+            return
+        self._tell("resumed")
         resume_group(self._client, PATHS)
 
+    def _tell(self, event):
+        self._world.tell_writes()
+        for oracle in self._world.stops.values():
+            getattr(oracle, event)()
+
+    def retry_held(self, number=0, *, is_forced=False):
+        group = read_group(self._client, PATHS)
+        for resource in dict(all_held(group)):
+            self._tell("retried")
+            held.release(self._client, group, resource, number, by="ann", is_forced=is_forced)
+
     def retry(self):
+        self.retry_held()
+        self._tell("retried")
         actions.resume_and_retry(self._client, PATHS, by="ann")
 
-    def promote(self, *, to_all=False):
+    def promote(self, *, to_all=False, is_now=False):
         group = read_group(self._client, PATHS)
-        return [each.resource for each in actions.promote(self._client, group, by="ann", to_all=to_all)]
+        promoted = actions.promote(self._client, group, by="ann", to_all=to_all, is_now=is_now)
+        if promoted:
+            self._world.skip_canary()
+        return [each.resource for each in promoted]
 
     def undo_in_console(self, resource):
         number = read_group(self._client, PATHS).resources[resource].progress.number
+        self._world.has_undone = True
         self._client.put(PATHS.undo(resource), json.dumps({"rollout": number, "by": "ann"}))
 
-    def undo(self, *, keys, to=None, resource=None):
+    def _tell_undo(self, rollouts):
+        """The command lists these changes."""
+        world = self._world
+        world.tell_writes()
+        world.has_undone = True
+        for rollout in rollouts:
+            numbers = {
+                key: max((number for at, number in world.numbers.items() if at <= change.revision), default=0)
+                for change in rollout.changes
+                for key in change.keys
+                if key in rollout.keys
+            }
+            world.stops[rollout.resource].undone(numbers, world.now)
+
+    def undo(self, *, keys, to=None, resource=None, is_forced=False):
         """Returns whether there was something to undo."""
         client, group = self._client, read_group(self._client, PATHS)
         try:
             targets = plan_undo(group, to, resource)
         except NotApplicable:
             return False
-        request_undo(client, group, targets, by="ann")
+        self._tell_undo(undone_rollouts(group, targets))
+        request_undo(client, group, targets, by="ann", is_forced=is_forced)
         changes = {}
         for pair in targets.items() if keys else ():
             with suppress(KeysNotRestored):  # the oracle sees what follows from it

@@ -6,10 +6,10 @@ commands print. It follows their advice.
 
 import shlex
 
-from etcd_agent.errors import ProbeError
+from etcd_agent.errors import CheckError, ProbeError
 from etcd_agent.model.settings import Rollout
 from etcd_client import ops
-from etcd_fleet.operator import actions, held
+from etcd_fleet.operator import held
 from etcd_fleet.operator.doubts import find_doubts
 from etcd_fleet.operator.status import view_of
 from etcd_fleet.protocol.records import PartPattern
@@ -32,7 +32,7 @@ ACCIDENTS = {
 
 
 class Parts(Programs):
-    def __init__(self, seed, has_parts=True, has_any_policy=False):
+    def __init__(self, seed, has_parts=True, has_any_policy=False, resources=("app",)):
         self.has_parts, self.names_checks = has_parts, seed % 2
         self.dead, self.started, self.cut_off = set(), set(), set()
         self.loads, self.latest, self.together = {}, {}, []
@@ -44,7 +44,8 @@ class Parts(Programs):
             max_failures=min(1, seed % 5),
             lease_ttl_s=TTL_S,
         )
-        super().__init__(seed, None if has_any_policy else policy)
+        super().__init__(seed, None if has_any_policy else policy, resources)
+        self.oracles, self.stops["app"].started = {}, self.started
         self.write(b="good", c="good")
         self.roll_out()
 
@@ -53,6 +54,8 @@ class Parts(Programs):
         return tuple(PartPattern(f"{layer}/app/{name}", name) for layer in layers for name in names)
 
     def probe(self, host, files):
+        if "b" not in files:  # The second resource has no probe, and takes any value for an address.
+            return CheckError("invalid") if str(files["a"]).startswith("typo") else None
         new = [name for name in PARTS if files[name] != (host.disks["app"].files or {}).get(name)]
         refused = [
             name
@@ -64,16 +67,23 @@ class Parts(Programs):
         return ProbeError(f"{refused} is refused", tuple(refused), 15.0, failures) if refused else None
 
     def failing(self, files):
-        return {name for name in PARTS if files and files[name] in self.dead}
+        return {name for name in PARTS if files and files.get(name) in self.dead}
 
     def failing_checks(self, files):
-        return tuple(name for name in PARTS if self.names_checks and str(files[name]).startswith("bad"))
+        return tuple(name for name in PARTS if self.names_checks and str(files.get(name)).startswith("bad"))
+
+    def loaded(self, host, resource, files):
+        if self.dead:  # A repair has no canary.
+            self.skip_canary()
+        super().loaded(host, resource, files)
 
     def began(self, host):
         if not self.dead:
             super().began(host)
 
     def ran(self, host, resource, files):
+        if resource != "app":
+            return
         values = {files[name] for name in PARTS}
         for value in values - self.latest.get(host, set()):
             self.loads.setdefault(value, []).append(host.name)
@@ -244,7 +254,8 @@ def a_person_releases_one_held_part(seed):
     number = world.operator.rollout().number
     world.make_mistake("b", "typo")
     world.mended.add(value)
-    held.release(world.client, world.operator.look()[0], "app", number, by="ann", is_forced=kind == "typo")
+    world.stops["app"].started = {value}
+    world.operator.retry_held(number, is_forced=kind == "typo")
     world.expect({"a": value, "b": old}, "a released part does not arrive")
 
 
@@ -268,7 +279,6 @@ def the_advice_spares_other_changes(seed):
 def a_late_crash_is_laid_to_its_own_change(seed):
     """Somebody may make a good change before the first crash."""
     world = Parts(4 * seed, has_parts=seed % 2)
-    world.oracles = {"app": Indulgent()}
     world.crash_after_s = BAKE_S * (len(world.hosts) + world.random.choice((4, 6)))
     wanted = {"a": world.keys["/app/a"]}
     world.run(100)
@@ -290,7 +300,7 @@ def a_late_crash_is_laid_to_its_own_change(seed):
 
 def a_late_crash_spares_an_earlier_change_of_its_rollout(seed):
     world = Parts(4 * seed, has_parts=False)
-    world.oracles, world.crash_after_s = {"app": Indulgent()}, BAKE_S * (len(world.hosts) + 4)
+    world.crash_after_s = BAKE_S * (len(world.hosts) + 4)
     wanted = {"a": world.keys["/app/a"]} | world.write(b="good")
     world.time_until(lambda: wanted["b"] in world.values("b"), 30)
     world.write(a="late")
@@ -358,7 +368,7 @@ def an_operator_sends_a_change_to_all(seed):
     world.dead.add("what no check sees")
     values = world.write(a="good")
     world.time_until(lambda: values["a"] in world.loads, 30)
-    actions.promote(world.client, world.operator.look()[0], by="ann", to_all=True, is_now=True)
+    world.operator.promote(to_all=True, is_now=True)
     assert world.time_until(lambda: world.has_everywhere(values), AT_ONCE_S) <= AT_ONCE_S, "a repair queues"
     world.settle(8)
     assert "at once  by ann" in world.status()
@@ -367,7 +377,6 @@ def an_operator_sends_a_change_to_all(seed):
 def anything_happens(seed):
     """Whatever is held, the status is true, and corrected keys arrive."""
     world = Parts(seed, has_any_policy=True)
-    world.oracles = {"app": Indulgent()}
     mistakes = {
         lambda world: world.write(c=world.random.choice(("typo", "bad", "good", None))): 6,
         World.other_author: 6,
@@ -381,18 +390,6 @@ def anything_happens(seed):
     world.write(a="good", b="good", c="good")
     world.switch_site()
     world.roll_out()
-
-
-class Indulgent:
-    """Stands in for the oracle of stages, which knows only versions that the store has had as a whole."""
-
-    files = ()
-
-    def ran(self, host, files, *_):
-        assert files["servers"], f"a transaction is torn on {host}"
-
-    def __getattr__(self, name):
-        return lambda *_, **__: None
 
 
 STORIES = (

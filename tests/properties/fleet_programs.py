@@ -5,6 +5,7 @@ No setting names their keys. The oracle knows the hosts' files, the store's revi
 
 from __future__ import annotations
 
+import itertools
 import math
 
 from etcd_agent.model.settings import Rollout
@@ -21,19 +22,22 @@ def number(value):
 
 
 class Programs(World):
-    def __init__(self, seed, policy=None):
+    def __init__(self, seed, policy=None, resources=("app",)):
         self.leaders = {}  # the newest leader that each host has run
         self.dead_leaders = set()
         self.reached = {}  # for a value of /app/a: each time that a host has got it
         self.running = {}
         self.writer, self.period_s, self.writes_at = None, 0, math.inf
-        super().__init__(seed, policy, resources=("app",), requires=())
+        super().__init__(seed, policy, resources=resources, requires=())
         if policy is not None:
             self.oracles = {}
         self.lease = self.client.lease(10**6).lease_id
         self.roll_out()
 
     def ran(self, host, resource, files):
+        if resource != "app":
+            return
+        assert files["servers"], f"a transaction is torn on {host.name}"
         if files["leader"]:
             is_newest = number(files["leader"]) >= self.leaders.get(host, 0)
             assert is_newest, f"{host.name} has gone back to {files['leader']}"
@@ -45,7 +49,7 @@ class Programs(World):
             super().ran(host, resource, files)
 
     def is_outage(self, files):
-        return files["leader"] in self.dead_leaders
+        return files.get("leader") in self.dead_leaders
 
     def values(self, name):
         return [files[name] for files in self.files("app").values()]
@@ -63,8 +67,10 @@ class Programs(World):
             self.run(STEP_S)
         return self.now - began
 
-    def keep_writing(self, key, period_s, lease=0):
-        self.writer = lambda: self.client.put(key, self.unique("write"), lease)
+    def keep_writing(self, keys, period_s, lease=0):
+        """`keys`: one key, or several that it takes in turn."""
+        keys = itertools.cycle([keys] if isinstance(keys, str) else keys)
+        self.writer = lambda: self.client.put(next(keys), self.unique("write"), lease)
         self.period_s, self.writes_at = period_s, self.now
 
     def fail_over(self):
@@ -197,7 +203,8 @@ def each_undo_holds_beside_a_new_writer(seed):
         world.run(25)
         assert set(world.values("a")) == {old}, f"an undone value returns: {world.reached}"
     world.put("/app/a", "good")
-    assert world.time_until(lambda: world.keys["/app/a"] in world.reached, 10) <= 10, "a correction waits"
+    took_s = world.time_until(lambda: world.keys["/app/a"] in world.reached, rollout_s)
+    assert took_s <= rollout_s, "a correction waits"
 
 
 def an_undone_deletion_holds_beside_a_new_writer(seed):
@@ -210,7 +217,8 @@ def an_undone_deletion_holds_beside_a_new_writer(seed):
     world.run(25)
     assert set(world.values("a")) == {old}, f"an undone deletion returns: {world.reached}"
     world.put("/app/a", "good")
-    assert world.time_until(lambda: world.keys["/app/a"] in world.reached, 10) <= 10, "a correction waits"
+    took_s = world.time_until(lambda: world.keys["/app/a"] in world.reached, rollout_s)
+    assert took_s <= rollout_s, "a correction waits"
 
 
 def heartbeats_cause_no_writes(seed):

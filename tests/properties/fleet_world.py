@@ -1,4 +1,4 @@
-"""A rollout group in virtual time, with people and accidents at any moment. `fleet_oracle` judges it.
+"""A rollout group in virtual time, with people and accidents. `stops_oracle` and `fleet_oracle` judge it.
 
 `python -m tests.properties.fleet_world FIRST LAST` runs seeds.
 """
@@ -11,16 +11,21 @@ import math
 import random
 import sys
 from dataclasses import replace
+from functools import partial
+from itertools import groupby
 
 from etcd_agent.model.settings import Rollout, Wave
 from etcd_client import compare, ops
 from etcd_fleet.protocol.group_policy import SETTINGS, GroupPolicy
 from etcd_fleet.state.policies import write_policy
 from tests.properties.fleet_host import PATHS, STEP_S, TTL_S, Host, Operator
-from tests.properties.fleet_oracle import Oracle, has, render, staged
+from tests.properties.fleet_oracle import DELAY_S, Oracle, has, render, staged
 from tests.properties.memory_client import MemoryClient, MemoryStore
+from tests.properties.stops_oracle import StopsOracle
 
 URGENT = ("/services", "/app/servers")
+PART_KEYS = ("/app/a", "/app/b", "/app/c", "/app/weight")
+SHARED_KEYS = (*PART_KEYS, "/app/site")
 QUIET_S = 2 * TTL_S + 4
 """Longer than an election, and than a turn that nobody uses."""
 PLACES = ("agent.toml", "store", "first hosts")
@@ -52,6 +57,7 @@ class World:
         self.resources = resources or (("app", "second") if choose.random() < 0.25 else ("app",))
         self.requires = self.resources[1:] if requires is None and seed % 2 else requires or ()
         self.oracles = {name: Oracle(name, self.policy) for name in self.resources}
+        self.forget_stops()
         self.operator = Operator(self)
         self.count = 0
         self.template = "template 0"
@@ -122,7 +128,54 @@ class World:
     def files(self, resource, hosts=None):
         return {host.label: host.disks[resource].files for host in (self.living if hosts is None else hosts)}
 
-    # --- the oracle's senses ------------------------------------------------------------------------------
+    # --- the oracles' senses ------------------------------------------------------------------------------
+
+    def forget_stops(self):
+        has_one_canary = self.policy.canaries == 1 and self.place != "first hosts"
+        bake_s = self.policy.bake_s if has_one_canary else None
+        self.stops = {
+            name: StopsOracle(partial(self.part_of, name), DELAY_S, bake_s) for name in self.resources
+        }
+        self.writes_told, self.numbers, self.has_undone = 0, {}, False
+
+    def part_of(self, resource, key):
+        name = key[key.find("/app/") :]  # in any layer
+        return name if resource == "app" and self.parts_in(("",)) and name in PART_KEYS else ""
+
+    def tell_writes(self):
+        new, self.writes_told = self.store.history[self.writes_told :], len(self.store.history)
+        for revision, events in groupby(new, key=lambda event: event.kv.mod_revision):
+            values = {each.kv.key.decode(): each.kv.value.decode() or None for each in events}
+            is_urgent = all(key.startswith((*URGENT, "/app/leader")) for key in values)
+            for oracle in self.stops.values():
+                oracle.has_new_templates = any(
+                    disk.files and disk.files["template"] != host.template
+                    for host in self.hosts
+                    for disk in host.disks.values()
+                )
+                oracle.wrote(values, is_urgent=is_urgent)
+                self.numbers[revision] = oracle.count
+
+    def values_in(self, resource, files):
+        """The values of the shared keys, without those that a layer overrides."""
+        known = self.stops[resource].known
+        values = {key: files[name] for key in SHARED_KEYS if (name := key.removeprefix("/app/")) in files}
+        return {key: value for key, value in values.items() if value is None or value in known[key]}
+
+    def loaded(self, host, resource, files):
+        self.tell_writes()
+        self.stops[resource].ran(host.label, self.values_in(resource, files), self.now)
+        self.ran(host, resource, files)
+
+    def went_back(self, host, resource, files):
+        self.tell_writes()
+        self.stops[resource].rolled_back(host.label, self.values_in(resource, files or {}))
+        self.has_undone |= self.policy.on_failure == "undo"
+        self.rolled_back(host, resource)
+
+    def skip_canary(self):
+        for oracle in self.stops.values():
+            oracle.bake_s = None
 
     def changed(self):
         """The keys or the templates have changed."""
@@ -152,7 +205,12 @@ class World:
         """A host that has lost its slot finishes its change, as the manual says."""
         changing = [each for each in self.living if each.holds_slot]
         old = self.old_slot is not None and self.old_slot.lease_id in self.store.leases
-        assert len(changing) + old <= self.policy.max_concurrent, "too many hosts at once"
+        # An undo waits for no change of another resource, so each has the limit for itself.
+        going_back = (
+            sum(each.is_going_back for each in changing) if self.has_undone and self.resources[1:] else 0
+        )
+        at_once = max(going_back, len(changing) - going_back) + old
+        assert at_once <= self.policy.max_concurrent, "too many hosts at once"
         zone = [each for each in self.living if each.zone == host.zone]
         is_calm = self.now - max(self.died_at, *(each.away_until for each in self.hosts)) > 3 * TTL_S
         if self.policy.spread and is_calm and len(zone) > 1:
@@ -181,6 +239,9 @@ class World:
             self.random.shuffle(due)
             for host in due:
                 host.step()
+            self.tell_writes()
+            for oracle in self.stops.values():
+                oracle.look([host.label for host in self.hosts], self.now, self.policy.bake_s + DELAY_S)
             if revision != self.store.revision or any(host.passes for host in due):
                 self.active_at = self.now
 
@@ -206,6 +267,7 @@ class World:
                 break
             self.promote()
             self.operator.resume()
+            self.operator.retry_held()
         assert not self.lacking(self.keys, self.living), f"a good change does not arrive: {self.operator}"
         assert self.operator.is_applied(), f"the status does not admit success: {self.operator}"
         for oracle in self.oracles.values():
@@ -222,7 +284,7 @@ class World:
     def change_layer(self):
         host = self.random.choice(self.hosts[1:])
         self.put(key := f"/hosts/{host.name}/app/a", "own")
-        if host.name not in self.oracles["app"].files:  # it is still new
+        if self.oracles and host.name not in self.oracles["app"].files:  # it is still new
             self.oracles["app"].joined(host.name, host.template, self.keys[key])
 
     def same_value(self):
@@ -258,7 +320,7 @@ class World:
         """A template or a resource file, host by host."""
         self.template = self.unique(kind or self.random.choice(("template", "template", "bad template")))
         for host in hosts or self.hosts:
-            if self.template.startswith("bad") and host.name not in self.oracles["app"].files:
+            if self.template.startswith("bad") and host.label not in self.stops["app"].running:
                 continue  # as in `join`: a host that has only a bad template can have no files
             host.deploy(self.template)
             for oracle in self.oracles.values():
@@ -363,6 +425,8 @@ class World:
     def restore(self, backup, *accepted_after_s):
         """The hosts keep the lost keys until an operator accepts the store on each of them."""
         self.store.restore(backup, TTL_S)
+        self.forget_stops()
+        self.skip_canary()
         for oracle in self.oracles.values():
             oracle.promoted(self.now, to_all=True)  # what it knows of is lost
         for host, after_s in zip(self.hosts, accepted_after_s, strict=True):

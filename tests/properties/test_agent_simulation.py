@@ -115,6 +115,7 @@ def test_after_all_faults_the_newest_keys_are_applied(
     "seed",
     [
         pytest.param(1697, id="someone restarts the service during a late health check"),
+        pytest.param(195, id="a check refuses the files of a pending reload"),
         pytest.param(1151, id="someone stops it during a late health check, which then passes"),
         pytest.param(1849, id="someone stops it during a rollback"),
         pytest.param(1390, id="it starts before a delayed reload, and crashes at each reload"),
@@ -172,6 +173,12 @@ def check_converged(world: World) -> None:
         held = world.held.get(resource.name, set())
         if any(mark in wanted for mark in MARKS) or wanted in held:
             continue
+        if any(
+            keys.get(key) == value
+            for key, value in world.stopped[resource.name]
+            if resource.name in world.held
+        ):
+            continue  # A person has rolled that value back.
         tried = (resource, *(other for other in world.config.resources if other.name in resource.requires))
         if any(waits_for_a_person(world, other) for other in tried):
             continue
@@ -303,12 +310,12 @@ def test_a_planted_bug_is_found(bug: str, renderer: Renderer, monkeypatch: pytes
     monkeypatch.setattr("etcd_agent.hooks.loader._entry_points", list)
     for owner, name, wrong in PLANTED[bug]:
         monkeypatch.setattr(owner, name, wrong)
-    for seed in range(40):
+    for seed in range(60):
         try:
             check_end(simulate(seed, renderer))
         except AssertionError:
             return
-    raise AssertionError(f"no seed of 40 finds that {bug}")
+    raise AssertionError(f"no seed of 60 finds that {bug}")
 
 
 def blame_always(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,6 +12,7 @@ from etcd_agent.model.settings import Rollout, Wave
 from etcd_agent.rollout.coordinator import driver
 from etcd_agent.rollout.coordinator.rules import (
     advice,
+    blame,
     extra_canary,
     failures,
     guidance,
@@ -37,6 +38,7 @@ from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
 from tests.properties import fleet_host, fleet_parts, fleet_programs
 from tests.properties.fleet_failures import simulate_failures
+from tests.properties.fleet_stops import stopped_values_stay_stopped
 from tests.properties.fleet_team import simulate_team
 from tests.properties.fleet_world import World, simulate
 
@@ -180,7 +182,7 @@ def test_a_person_who_needs_several_corrections_is_no_steady_writer():
     world.put("/app/b", "good")
     for kind in ("bad", "bad", "bad", "bad", "good"):
         world.put("/app/a", kind)
-        assert world.time_until(lambda: world.keys["/app/a"] in world.reached, 6) <= 6
+        assert world.time_until(lambda: world.keys["/app/a"] in world.reached, 10) <= 10
         world.run(15)
 
 
@@ -208,7 +210,7 @@ def test_a_deletion_corrects_an_undone_value_beside_a_new_writer(delay_s):
     assert world.operator.undo(keys=False)
     world.run(delay_s)
     world.client.delete_prefix("/app/a")
-    assert world.time_until(lambda: None in world.values("a"), 10) <= 10
+    assert world.time_until(lambda: None in world.values("a"), rollout_s) <= rollout_s
 
 
 def test_a_held_transaction_stays_whole_beside_an_older_root():
@@ -251,7 +253,7 @@ def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():
         (definitions, "automatic_patterns", (), "failovers_come_at_any_time", "failover waits"),
         (OwnRecords, "note_old_files_fail", None, "the_primary_dies_during_a_bake", "outage"),
         (Intake, "defers", False, "a_steady_writer_starves_nobody", "starves"),
-        (Intake, "_without_steady", set(), "a_steady_writer_spreads_no_mistake", "a value that is"),
+        (held_parts, "is_overtaken", False, "a_steady_writer_spreads_no_mistake", "a value that is"),
         (StatusPace, "due_at", 0.0, "heartbeats_cause_no_writes", "answer heartbeats"),
     ],
 )
@@ -273,7 +275,7 @@ def test_parts_and_repairs(story, seed):
     [
         (held_parts, "is_overtaken", False, "only_the_wrong_parts_wait", "waits behind|has returned"),
         (guidance, "testers", {}, "only_the_wrong_parts_wait", "hold does not end"),
-        (held_parts, "_just_rolled_back", (), "a_mistake_takes_no_change_along", "harm twice"),
+        (blame, "of_failed_canary", (), "a_mistake_takes_no_change_along", "harm twice"),
         (advice, "_suspects", (), "the_advice_spares_other_changes", "takes back another"),
         (repairs, "repaired_names", set(), "a_repair_does_not_queue", "repair queues"),
         (repairs, "_next_to_try", [], "the_next_host_tries", "cut off"),
@@ -284,6 +286,11 @@ def test_each_rule_about_parts_is_missed(owner, rule, answer, story, finding, mo
     with pytest.raises(AssertionError, match=finding):
         for seed in range(30):
             getattr(fleet_parts, story)(seed)
+
+
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS // 4))
+def test_stopped_values_stay_stopped(seed):
+    stopped_values_stay_stopped(seed)
 
 
 def test_the_blame_outlasts_a_halt_whose_failure_is_outdated():

@@ -31,8 +31,9 @@ export const undoRequest = (group: Group, { part, number, stage }: Progress, by:
 export const undoSinceRequest = (group: Group, { part, number }: Progress, first: number, by: string) =>
   record(group, `undo/${part}`, { rollout: number, to: first - 1, is_whole: true, by });
 
-/** The ranges whose deletion ends a halt and each undo, and forgets the failures. */
-export function resumeDeletions({ top, hasUndoRequest }: Group): { key: Bytes; range_end?: Bytes }[] {
+/** The ranges whose deletion ends a person's halt; or else a halt and each undo, and forgets the failures. */
+export function resumeDeletions({ top, halt, hasUndoRequest }: Group): { key: Bytes; range_end?: Bytes }[] {
+  if (halt?.isByPerson) return [{ key: `${top}halt` as Bytes }];
   // The roles of 0.1.0 do not include undo/, so it is left alone while it is empty.
   const folders = hasUndoRequest ? ["failed", "undo"] : ["failed"];
   return [

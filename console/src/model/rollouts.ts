@@ -45,6 +45,8 @@ export interface HeldPart {
   host: string;
   oldValueFails: boolean;
   suspects: number[];
+  /** The next write to the part takes these keys along. */
+  mayGoAlong: boolean;
 }
 
 /** A subtree that a rollout changes, and the revision at which hosts have read it. */
@@ -111,7 +113,7 @@ export interface Group {
   records: Map<string, Pair>;
   hasCoordinator: boolean;
   hasUndoRequest: boolean;
-  halt?: Incident;
+  halt?: Incident & { isByPerson: boolean };
   policy?: Document;
 }
 
@@ -156,6 +158,7 @@ const heldPartsOf = (part: string, list: unknown): HeldPart[] =>
       host: textOf(document.host),
       oldValueFails: document.old_value_fails === true || document.is_old_target_dead === true,
       suspects: listOf(document.suspects).map(numberOf).filter(Number.isInteger),
+      mayGoAlong: (document.state ?? "ROLLED_BACK") !== "ROLLED_BACK" || document.along === "with the next write",
     }));
 
 export const keysOf = ({ changes }: HeldPart) => changes.flatMap(({ keys }) => keys);
@@ -226,7 +229,7 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
     const { key, value } = pair;
     const [part = "", kind, , root = ""] = key.slice(prefix.length).split("/");
     group(part).records.set(key.slice(group(part).top.length), pair);
-    if (kind === "halt") group(part).halt = incidentOf(value);
+    if (kind === "halt") group(part).halt = { ...incidentOf(value), isByPerson: documentOf(value).by !== "agent" };
     // Only a coordinator keeps the copy up to date, but some roles may read nothing else.
     if (kind === undefined) group(part).policy = documentOf(value);
     if (kind === "policy") group(part).policy ??= documentOf(value);
@@ -309,7 +312,7 @@ export function hasSharedName(group: Group): boolean {
 
 export const isUndoInForce = ({ isUndone, state }: Progress) => isUndone && state !== "done";
 
-/** The held or undone keys that go out again if these keys are written: those of the same part. */
+/** The held keys that go along if these keys are written. `protocol/holds.py` has the rule. */
 export function returningKeys(group: Group, written: string[]): string[] {
   const returning = group.rollouts.flatMap((rollout) => {
     const { part, resource, targets, blamed } = rollout;
@@ -321,7 +324,7 @@ export function returningKeys(group: Group, written: string[]): string[] {
       const touched = new Set(
         within([...changedRoots, ...goodRoots]).map((key) => partNameOf(key, patterns)),
       );
-      return parts.filter(({ name }) => touched.has(name)).flatMap(keysOf);
+      return parts.filter(({ name, mayGoAlong }) => mayGoAlong && touched.has(name)).flatMap(keysOf);
     };
     const isWhole = isUndoInForce(rollout) && !blamed.length && within(changedRoots).length > 0;
     return [

@@ -1,54 +1,40 @@
-"""``held.json``: the parts of a resource that a host without a group holds. It has no values."""
+"""``held.json``: the writes to a resource that this host holds by itself. It has no values."""
 
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from etcd_agent.apply.alone.batches import Batch, Ties
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.errors import FilesError
 from etcd_fleet.protocol.codec import dump, load
-from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.records import HeldPart
 
 
 @dataclass(frozen=True, slots=True)
-class PartHold:
-    """Keeps a batch out of the files until one of the ``blamed`` parts is written again."""
+class EarlierHold:
+    """A hold in format 1, which 0.6.0 has written. Its report does not say which keys are deleted."""
 
     report: HeldPart = field(default_factory=HeldPart)
-    blamed: tuple[str, ...] = ()
     is_urgent: bool = False
-    mark: str = ""
-    """Of the blamed parts, when they failed."""
-    error: str = ""
-    """The cause, as it is shown on this host."""
     is_certain: bool = True
-    """False after a first rollback that may have had another cause."""
-    tried: str = ""
-    """The digest of all keys of the rolled back files, while the service's record knows those files."""
-
-    @property
-    def is_refusal(self) -> bool:
-        """Whether the batch has never reached the service, so that a dry run can clear it."""
-        return self.report.state != State.ROLLED_BACK
-
-    def covers(self, batch: Batch) -> bool:
-        """Whether the batch has a blamed part."""
-        return batch.is_urgent == self.is_urgent and not batch.parts.isdisjoint(self.blamed)
 
 
 @dataclass(frozen=True, slots=True)
 class Held:
     """The content of the file."""
 
-    holds: tuple[PartHold, ...] = ()
-    ties: Ties = field(default_factory=Ties)
+    parts: tuple[HeldPart, ...] = ()
+    values: Mapping[str, str] = field(default_factory=dict)
+    """The digests of ``HeldValues``."""
+    definition: str = ""
+    """The name of the administrator's templates and settings at the latest pass."""
+    holds: tuple[EarlierHold, ...] = ()
 
 
 class HeldFile:
-    """The file of one resource, which exists only while a part is held. A damaged file holds nothing."""
+    """The file of one resource, which exists only while a write is held. A damaged file holds nothing."""
 
     def __init__(self, files: FileSystem, folder: str) -> None:
         self._files, self._path = files, f"{folder}/held.json"
@@ -60,11 +46,11 @@ class HeldFile:
 
     def save(self, held: Held) -> None:
         """Replace the content. On a full disk it stays in memory, and the next call writes it."""
-        self.held = held if held.holds else Held()
+        self.held = held if held.parts else Held()
         if self.held == self._stored:
             return
         with contextlib.suppress(FilesError):
-            if held.holds:
+            if held.parts:
                 self._files.write_private(self._path, dump(held).encode())
             else:
                 self._files.remove(self._path)

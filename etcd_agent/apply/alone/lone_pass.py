@@ -1,8 +1,8 @@
 """Chooses the versions that a host without a group applies in one pass.
 
-It applies the keys of all parts that are not held. After a failure it holds the parts at fault, and applies
-the rest. If no part can be blamed, the rest is only the keys of programs. Refused parts are tested again at
-the end, so that no good change waits for that.
+It applies all writes that are not held. After a failure it holds the writes at fault, and applies the rest.
+If no write can be blamed, the rest is only the keys of programs. Waiting writes are tested again at the end,
+so that no good change waits for that.
 """
 
 from __future__ import annotations
@@ -11,20 +11,29 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import combinations
 
-from etcd_agent.apply.alone.batches import Batch
-from etcd_agent.apply.alone.held_file import PartHold
 from etcd_agent.apply.alone.part_holds import FindWrites, PartHolds
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.one_pass import Pass
 from etcd_agent.apply.service.urgent_keys import UrgentKeys
-from etcd_agent.disk.manifest import Manifest
-from etcd_agent.errors import AgentError, CheckError, ProbeError, RenderError, SchemaError
+from etcd_agent.disk.manifest import Manifest, Phase
+from etcd_agent.disk.record import ServiceRecord
+from etcd_agent.errors import AgentError, CheckError, GuardError, ProbeError, RenderError, SchemaError
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, UNCHANGED, WRITTEN, PassOutcome, Snapshot, State
 from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
+from etcd_fleet.protocol.codes import Along
 from etcd_fleet.protocol.entries import keys_with_other_values
+from etcd_fleet.protocol.holds import (
+    Holds,
+    after_failure_alone,
+    after_success,
+    failed_along,
+    keys_of,
+    without_keys,
+)
+from etcd_fleet.protocol.records import HeldPart
 
 # Not the guards: they judge all keys together, and a loss of keys would pass them part by part.
 _OF_PARTS = (RenderError, SchemaError, CheckError, ProbeError)
@@ -37,52 +46,82 @@ class LonePass:
 
     wanted: Pass
     keys: UrgentKeys
-    parts: PartHolds
+    holds: PartHolds
     make_pass: Callable[[HostVersion, Resource, Snapshot, Timing], Pass]
     apply: Callable[[Pass], PassResult]
     dry_run: Callable[[Resource, Snapshot], PassResult]
+    is_held: Callable[[Snapshot], bool]
+    """Whether the service's record keeps the files of these keys from being applied."""
     announce: Callable[[AgentError], None]
     find_writes: FindWrites
+    definition: Callable[[], str]
+    """Names the administrator's templates and settings."""
     _results: list[PassResult] = field(default_factory=list, init=False)
-    _refusals: dict[str, AgentError] = field(default_factory=dict, init=False)  # by the mark of each hold
+    _refusals: dict[str, AgentError] = field(default_factory=dict, init=False)  # by each waiting key
+    _is_edited: bool = field(default=False, init=False)
 
     def run(self) -> tuple[PassResult, PassOutcome | None]:
-        """Return the result of the pass, and if parts are held, the outcome of the other parts."""
-        parts = self.parts
+        """Return the result of the pass, and if writes are held, the outcome of the other writes."""
+        holds = self.holds
         if self.wanted.override is Override.ALL:
-            parts.release(parts.holds)
-        failure = self._apply_free_parts(parts.left_to_record())
+            holds.parts = ()
+        self._is_edited = holds.take_writes(
+            self.definition, is_retried=self._record.has_last_failed_with(self.keys.snapshot)
+        )
+        failure = self._apply_free_writes()
         if failure is None and self._release_cured_parts():
-            failure = self._apply_free_parts(())
-        parts.describe(self.find_writes)
-        parts.save()
-        if failure is not None or not parts.holds:
+            failure = self._apply_free_writes()
+        if holds.parts:
+            holds.definition = holds.definition or self.definition()
+        holds.save(self.find_writes)
+        if failure is not None or not holds.left_out:
             return self._with_effects(failure or self._results[-1]), None
         others = self._outcome_of_others()
         return self._failure_of_held_parts(others), others
 
-    def _apply_free_parts(self, retried: Collection[PartHold]) -> PassResult | None:
+    def _apply_free_writes(self) -> PassResult | None:
         """Apply all that is not held, until nothing fails. Returns a failure of the whole resource."""
-        parts = self.parts
-        if parts.base is None and (holds := [hold for hold in parts.holds if hold not in retried]):
+        holds = self.holds
+        if holds.left_out and not self._results and self._is_held_by_record():
+            self._apply(self.wanted)  # The record also holds templates, and follows edits of the resource.
+            self._apply_keys_of_programs(self.wanted)
+            return None
+        if holds.left_out and holds.base is None:
             # The last good values were not saved, so no files can be made without the stopped value.
             self._apply(replace(self.wanted, snapshot=None))
-            return self._held_outcome(holds)
-        while True:  # Each round holds a further batch.
-            parts.overtake(despite=retried)
-            version = parts.version_with(parts.free(retried))
+            return self._held_outcome()
+        while True:  # Each round holds a further write.
+            version, pending = holds.wanted(), holds.pending() if holds.parts else {}
             one_pass = self._pass_of(version)
-            result = self._apply(one_pass)
-            if parts.holds or _is_stopped(result):
-                parts.compare()
-            if not _is_stopped(result):
+            if not _is_stopped(result := self._apply(one_pass)):
+                self._note_success(pending)
                 return None
-            if not self._blame(result, version, retried):
+            if not self._blame(result, version) or holds.base is None:
                 self._apply_keys_of_programs(one_pass)
                 return result
-            if not (parts.free() or parts.has_new_settings):
+            if not self._is_more_to_apply(holds.base):
                 return None
-            retried = ()
+
+    def _is_held_by_record(self) -> bool:
+        """Whether the service's record holds the files of the store's keys, whatever the urgent keys."""
+        keys = self.keys
+        if self._record.hold is None or any(part.along == Along.NOW for part in self.holds.parts):
+            return False
+        is_remembered = keys.memory.failed and keys.memory.failed[0].has_same_staged_writes(keys.version)
+        return bool(is_remembered and self._record.is_held_by_hand) or self.is_held(keys.snapshot)
+
+    def _is_more_to_apply(self, base: HostVersion) -> bool:
+        """Whether the files lack anything but the held writes."""
+        is_edited, self._is_edited = self._is_edited, False
+        differing = keys_with_other_values(base.entries, self.holds.wanted().entries)
+        return bool(differing) or is_edited or self.holds.has_new_settings
+
+    def _note_success(self, pending: dict[str, int]) -> None:
+        """Record that the ``pending`` keys have passed, as far as they were not held."""
+        holds = self.holds
+        if holds.parts and self._manifest.phase is Phase.IDLE:
+            applied = {key: pending[key] for key in pending.keys() - keys_of(holds.left_out)}
+            holds.parts = after_success(holds.parts, applied, self.keys.version.patterns)
 
     def _apply_keys_of_programs(self, stopped: Pass) -> None:
         """Hold the whole resource: apply the urgent keys with the settings and keys of the files on disk."""
@@ -93,62 +132,95 @@ class LonePass:
 
     # Blame.
 
-    def _blame(self, result: PassResult, version: HostVersion, retried: Collection[PartHold]) -> bool:
-        """Hold the batches that are at fault for a stopped version. Returns whether any is known."""
-        parts = self.parts
+    def _blame(self, result: PassResult, version: HostVersion) -> bool:
+        """Hold the writes that are at fault for a stopped version. Returns whether any is known."""
+        holds, base = self.holds, self.holds.base
+        is_comparable = base is not None and base.resource.ranges == version.resource.ranges
+        writes = holds.writes_in(version, base.entries) if base and is_comparable else ()
         if isinstance(result, AgentError):
-            return isinstance(result, _OF_PARTS) and self._blame_refusal(result)
-        if retried:
-            parts.confirm(retried, result, version)
-            return parts.base is not None
-        staged = [batch for batch in parts.free() if not batch.is_urgent]
-        blamed = _named(staged, result.findings.failing_checks) or ([] if parts.has_new_settings else staged)
-        parts.roll_back(blamed, result, version)
-        return bool(blamed)
+            blamed = self._refused(writes, result) if isinstance(result, _OF_PARTS) else ()
+        else:
+            blamed = self._rolled_back(writes, result)
+        has_gone_along = _is_verdict(result) and bool(failed_along(holds.parts, blamed))
+        if has_gone_along and holds.has_new_settings:
+            blamed = ()
+        if has_gone_along or blamed:
+            holds.add(blamed)
+            holds.save(self.find_writes)
+        return has_gone_along or bool(blamed)
 
-    def _blame_refusal(self, error: AgentError) -> bool:
-        """Hold the batches whose targets have failed, or else those that fail a dry run."""
-        free, names = self.parts.free(), _targets_of(error)
-        named = _named([batch for batch in free if not batch.is_urgent], names) or _named(free, names)
-        if not named and (not free or (self.parts.has_new_settings and self._refusal_of([]))):
-            return False
-        refused = [(batch, error) for batch in named] or list(self._search([], free, error))
-        for batch, cause in refused:
-            self.parts.refuse(batch, cause, _targets_of(cause))
-            self._refusals[self.parts.holds[-1].mark] = cause
-        return bool(refused)
+    def _rolled_back(self, writes: Holds, outcome: PassOutcome) -> Holds:
+        """Return the writes of the parts whose health checks have failed; without such evidence, all."""
+        holds, version = self.holds, self.keys.version
+        of_programs = version.keys_of_programs(holds.base or version)
+        suspects = [part for part in writes if not part.is_urgent] or without_keys(writes, of_programs)
+        named = _named(suspects, outcome.findings.failing_checks)
+        blamed = named or ([] if holds.has_new_settings else suspects)
+        return tuple(holds.stopped(part, outcome, is_final=self._record.is_held_by_hand) for part in blamed)
+
+    def _refused(self, writes: Holds, error: AgentError) -> Holds:
+        """Return the writes whose targets have failed, or else those that fail a dry run."""
+        names = [name for name, _, _ in error.failures] if isinstance(error, ProbeError) else []
+        named = _named([part for part in writes if not part.is_urgent], names) or _named(writes, names)
+        if not named and (not writes or (self.holds.has_new_settings and self._refusal_without(writes))):
+            return ()
+        refused = [(part, error) for part in named] or list(self._search(list(writes), writes, error))
+        self._refusals |= {key: cause for part, cause in refused for key in part.keys}
+        waiting = tuple(self._waiting(part, cause) for part, cause in refused)
+        if self.wanted.resource.parts or failed_along(self.holds.parts, waiting):
+            return waiting
+        self.holds.parts = after_failure_alone(self.holds.parts, waiting)
+        return ()  # Each later write waits too, so no hold is needed.
+
+    def _waiting(self, part: HeldPart, error: AgentError) -> HeldPart:
+        """Return the hold of writes that cannot be rendered, or fail a check or a probe."""
+        if not isinstance(error, ProbeError):
+            return replace(part, state=State.FAILED, cause=self.holds.public(str(error)))
+        own = [": ".join(filter(None, rest)) for name, *rest in error.failures if name == part.name]
+        return replace(part, state=State.WAITING_PROBE, cause="; ".join(own) or str(error))
 
     def _search(
-        self, passing: list[Batch], suspects: Sequence[Batch], error: AgentError
-    ) -> Iterator[tuple[Batch, AgentError]]:
-        """Halve the suspects, which fail with ``error``. Yields the refused; the rest join ``passing``."""
-        if len(suspects) == 1:
-            yield suspects[0], error
+        self, untested: list[HeldPart], suspects: Sequence[HeldPart], error: AgentError
+    ) -> Iterator[tuple[HeldPart, AgentError]]:
+        """Halve the suspects, which fail with ``error``. Yields the refused; the rest leave ``untested``."""
+        if len({tuple(part.keys) for part in suspects}) == 1:
+            yield from ((part, error) for part in suspects)
             return
         middle = len(suspects) // 2
         for half in (suspects[:middle], suspects[middle:]):
-            if refusal := self._refusal_of([*passing, *half]):
-                yield from self._search(passing, half, refusal)
+            if refusal := self._refusal_without(without_keys(untested, keys_of(half))):
+                yield from self._search(untested, half, refusal)
             else:
-                passing += half
+                untested[:] = without_keys(untested, keys_of(half))
 
     def _release_cured_parts(self) -> bool:
-        """Test the parts that earlier passes have refused, and end the holds of those that pass now."""
-        parts, count = self.parts, len(self.parts.holds)
-        earlier = [hold for hold in parts.holds if hold.is_refusal and hold.mark not in self._refusals]
-        for hold in earlier:
-            if refusal := self._refusal_of([*parts.free(), *filter(hold.covers, parts.batches)]):
-                self._refusals[hold.mark] = refusal
-            else:
-                parts.release([hold])
-        # Parts may need each other, such as a certificate and a private key that has a name of its own.
-        failed = tuple(hold for hold in parts.holds if hold.report.state == State.FAILED)
+        """Test the writes that earlier passes have refused, and end the holds of those that pass now."""
+        holds, before = self.holds, self.holds.parts
+        earlier = [
+            part for part in holds.left_out if not part.is_stopped and part.keys[0] not in self._refusals
+        ]
+        for part in earlier:
+            if part.keys[0] not in self._refusals and (refusal := self._release_if_cured([part])):
+                self._refusals |= dict.fromkeys(part.keys, refusal)
+        if earlier:
+            self._release_together([part for part in holds.left_out if part.state == State.FAILED])
+        return holds.parts != before
+
+    def _release_together(self, failed: Sequence[HeldPart]) -> None:
+        """Try parts that may need each other, such as a certificate and a private key with its own name."""
         pairs = combinations(failed, 2) if 2 < len(failed) <= _MOST_PAIRED else ()
-        for holds in (failed, *pairs) if earlier and len(failed) > 1 else ():
-            if not self._refusal_of(parts.free(holds)):
-                parts.release(holds)
-                break
-        return len(parts.holds) < count
+        for parts in (failed, *pairs) if len(failed) > 1 else ():
+            if not self._release_if_cured(parts):
+                return
+
+    def _release_if_cured(self, parts: Sequence[HeldPart]) -> AgentError | None:
+        """End these holds if their writes pass a dry run. Returns its refusal otherwise."""
+        others = without_keys(self.holds.parts, keys_of(parts))
+        result = self.dry_run(self.wanted.resource, self._snapshot_of(self.holds.wanted(others)))
+        if isinstance(result, AgentError):
+            return result
+        self.holds.parts = others
+        return None
 
     # Applies and dry runs.
 
@@ -156,10 +228,12 @@ class LonePass:
     def _manifest(self) -> Manifest:
         return self.wanted.installer.work.state.manifest()
 
+    @property
+    def _record(self) -> ServiceRecord:
+        return self.wanted.installer.work.state.record()
+
     def _apply(self, one_pass: Pass) -> PassResult:
         """Run a pass, and note its result."""
-        if one_pass.resource.parts and not self.keys.version.expects_urgent_keys:  # Otherwise the swap does.
-            self.keys.saved.keep(self._manifest.current)
         self._results.append(self.apply(one_pass))
         return self._results[-1]
 
@@ -169,14 +243,16 @@ class LonePass:
             return self.wanted
         return self.make_pass(version, self.wanted.resource, self._snapshot_of(version), self.wanted.timing)
 
-    def _refusal_of(self, batches: Collection[Batch]) -> AgentError | None:
-        """Return the error of a dry run with only these batches, if any."""
-        result = self.dry_run(self.wanted.resource, self._snapshot_of(self.parts.version_with(batches)))
+    def _refusal_without(self, writes: Collection[HeldPart]) -> AgentError | None:
+        """Return the error of a dry run without these writes and the held writes, if any."""
+        version = self.holds.wanted((*self.holds.left_out, *writes))
+        result = self.dry_run(self.wanted.resource, self._snapshot_of(version))
         return result if isinstance(result, AgentError) else None
 
     def _snapshot_of(self, version: HostVersion) -> Snapshot:
         """Return a version's keys. Those of the files on disk have passed the schemas of their time."""
-        new = keys_with_other_values(self.parts.base.entries if self.parts.base else {}, version.entries)
+        base = self.holds.base
+        new = keys_with_other_values(base.entries if base else {}, version.entries)
         return self.keys.snapshot.with_entries(version.entries, checked=new)
 
     # The result.
@@ -197,13 +273,14 @@ class LonePass:
         for result in self._results:
             if isinstance(result, PassOutcome) and not _is_stopped(result):
                 outcome = result
-        held = tuple(hold.report for hold in self.parts.holds)
-        return replace(outcome, reloaded=self._has_reloaded).with_findings(held_parts=held, held="")
+        return replace(outcome, reloaded=self._has_reloaded).with_findings(
+            held_parts=self.holds.left_out, held=""
+        )
 
     def _failure_of_held_parts(self, others: PassOutcome) -> PassResult:
         """Return what stands for all held parts. A refusal comes first, since it causes the next test."""
-        holds = self.parts.holds
-        if refusals := [self._refusals[hold.mark] for hold in holds if hold.is_refusal]:
+        waiting_keys = keys_of(part for part in self.holds.left_out if not part.is_stopped)
+        if refusals := [error for key, error in self._refusals.items() if key in waiting_keys]:
             waiting = [error for error in refusals if isinstance(error, ProbeError)]
             error = min(waiting, key=lambda error: error.pause_s) if waiting else refusals[0]
             if error not in self._results:
@@ -215,24 +292,25 @@ class LonePass:
             result for result in self._results if isinstance(result, PassOutcome) and _is_stopped(result)
         ]
         return self._with_effects(
-            stopped[-1] if stopped else replace(self._held_outcome(holds), findings=others.findings)
+            stopped[-1] if stopped else replace(self._held_outcome(), findings=others.findings)
         )
 
-    def _held_outcome(self, holds: Sequence[PartHold]) -> PassOutcome:
-        """Return the outcome for parts that were rolled back earlier. Its verdict asks for their retry."""
-        verdict = None if all(hold.is_certain for hold in holds) else Verdict.SUSPECT
-        return PassOutcome(HELD, self.keys.snapshot.revision, error=holds[0].error, verdict=verdict)
+    def _held_outcome(self) -> PassOutcome:
+        """Return the outcome for writes that were rolled back earlier. Its verdict asks for their retry."""
+        held = self.holds.left_out
+        verdict = Verdict.SUSPECT if any(part.lacks_verdict for part in held) else None
+        return PassOutcome(HELD, self.keys.snapshot.revision, error=held[-1].cause, verdict=verdict)
 
 
 def _is_stopped(result: PassResult) -> bool:
-    return isinstance(result, AgentError) or result.kind in (ROLLED_BACK, HELD)
+    return isinstance(result, AgentError) or result.kind in (ROLLED_BACK, HELD) or bool(result.findings.held)
 
 
-def _targets_of(error: AgentError) -> list[str]:
-    """Return the names of the targets whose probe has failed."""
-    return [name for name, _, _ in error.failures] if isinstance(error, ProbeError) else []
+def _is_verdict(result: PassResult) -> bool:
+    """Whether a failure is one of the keys, and not of the disk, say."""
+    return not isinstance(result, AgentError) or isinstance(result, (*_OF_PARTS, GuardError))
 
 
-def _named(batches: Sequence[Batch], names: Collection[str]) -> list[Batch]:
-    """Return the batches with a part that has the name of a failed target or check."""
-    return [batch for batch in batches if not batch.parts.isdisjoint(names)]
+def _named(parts: Sequence[HeldPart], names: Collection[str]) -> list[HeldPart]:
+    """Return the parts that have the name of a failed target or check."""
+    return [part for part in parts if part.name in names]

@@ -1,150 +1,232 @@
-"""The held parts of a resource during one pass, and each way in which a hold begins or ends.
+"""The writes that a host holds by itself, by the rule in ``etcd_fleet/protocol/holds.py``.
 
-The service's record knows rolled back keys only as a whole. While those keys stay the same, the record's
-rules decide about a retry. Once other keys change, a hold here keeps the part at fault out of the files.
+Without a group, those are all held writes. In a group, they are the urgent writes that the host has rolled
+back, and the writes that a person has rolled back there.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 
-from etcd_agent.apply.alone import batches
-from etcd_agent.apply.alone.batches import Batch
-from etcd_agent.apply.alone.held_file import Held, HeldFile, PartHold
-from etcd_agent.errors import AgentError, ProbeError
-from etcd_agent.model.results import ROLLED_BACK, PassOutcome, State
+from etcd_agent.apply.alone.held_file import Held, HeldFile
+from etcd_agent.disk.manifest import Content
+from etcd_agent.model.definitions import automatic_patterns, template_name, urgent_patterns
+from etcd_agent.model.results import PassOutcome
 from etcd_agent.model.version import HostVersion
 from etcd_agent.store.public_errors import public_error
+from etcd_fleet.protocol import holds
+from etcd_fleet.protocol.codes import Along
+from etcd_fleet.protocol.entries import (
+    Entries,
+    Entry,
+    Revisions,
+    differing_keys,
+    keys_with_other_values,
+)
+from etcd_fleet.protocol.holds import NEWEST, HeldValues, Holds, keys_of, without_keys
+from etcd_fleet.protocol.parts import holds_of, writes_of
 from etcd_fleet.protocol.records import Change, HeldPart, KeyAt
+from etcd_fleet.protocol.subtrees import split_urgent, within
 
 FindWrites = Callable[[Collection[KeyAt]], Mapping[KeyAt, Change]]
 
 
 class PartHolds:
-    """The holds against the keys ``newest``. ``read_base`` gives the version of the files on disk."""
+    """The holds against the keys ``newest``. ``read_base`` gives the version of the applied files."""
 
     def __init__(
         self, file: HeldFile, newest: HostVersion, read_base: Callable[[], HostVersion | None]
     ) -> None:
         self._file, self._newest, self._read_base = file, newest, read_base
-        self._ties = file.held.ties
-        self.base: HostVersion | None = None
-        self.batches: list[Batch] = []
-        self.holds = [
-            hold
-            for hold in file.held.holds
-            if hold.mark == batches.mark_of(newest, hold.blamed, is_urgent=hold.is_urgent)
-        ]
-        if self.holds:
-            self.compare()
+        self._values = HeldValues(file.held.values)
+        self.parts: Holds = (*file.held.parts, *self._earlier_holds()) if newest.patterns else ()
+        self.definition = file.held.definition
 
-    def compare(self) -> None:
-        """Find the batches that the files lack now, and end the holds that have no batch left."""
-        base, resource = self._read_base(), self._newest.resource
-        self.base = base if base and resource.parts and base.resource.ranges == resource.ranges else None
-        if self.base is None:
-            self.batches = []
-            self.release([hold for hold in self.holds if hold.is_refusal])
-        else:
-            self.batches, self._ties = batches.batches_between(self.base, self._newest, self._ties)
-            self.holds = [hold for hold in self.holds if any(map(hold.covers, self.batches))]
+    def _earlier_holds(self) -> Iterable[HeldPart]:
+        for hold in (each for each in self._file.held.holds if each.report.changes):
+            deleted = tuple(key for key in hold.report.keys if key not in self._newest.entries)
+            part = replace(hold.report, deleted=deleted, is_urgent=hold.is_urgent)
+            yield (
+                part if hold.is_certain else replace(part, old_value_fails=True, along=Along.WITH_NEXT_WRITE)
+            )
 
     # Questions.
 
-    def free(self, despite: Collection[PartHold] = ()) -> list[Batch]:
-        """Return the batches that no hold covers, except the holds in ``despite``."""
-        holds = [hold for hold in self.holds if hold not in despite]
-        return [batch for batch in self.batches if not any(hold.covers(batch) for hold in holds)]
+    @property
+    def base(self) -> HostVersion | None:
+        """The version of the applied files; None if it was not saved."""
+        return self._read_base()
 
-    def version_with(self, wanted: Collection[Batch]) -> HostVersion:
-        """Return the version of the files on disk after only these batches."""
-        others = [batch for batch in self.batches if batch not in wanted]
-        return batches.without(others, self.base or self._newest, self._newest)
+    @property
+    def left_out(self) -> Holds:
+        """The holds that do not go along."""
+        return tuple(part for part in self.parts if part.along != Along.NOW)
 
     @property
     def has_new_settings(self) -> bool:
         """Whether the resource file was edited since the files were written."""
-        return batches.settings_name(self.base or self._newest) != batches.settings_name(self._newest)
+        versions = (self.base or self._newest, self._newest)
+        return len({template_name(replace(each.resource, sources=())) for each in versions}) > 1
 
-    def left_to_record(self) -> list[PartHold]:
-        """Return the rolled back parts about whose retry the service's record decides in this pass."""
-        if known := [hold for hold in self.holds if hold.tried]:
-            digest = batches.digest_of(self.version_with(self.free(known)).entries)
-            if all(hold.tried == digest for hold in known):
-                return known
-        has_other_change = self.base is None or not all(batch.is_urgent for batch in self.free())
-        return [] if has_other_change else [hold for hold in self.holds if not hold.is_certain]
+    def wanted(self, parts: Iterable[HeldPart] | None = None) -> HostVersion:
+        """Return the version without the held writes, or without those of ``parts``."""
+        newest = self._newest
+        entries = holds.wanted(
+            newest.entries, (self.base or newest).entries, self.parts if parts is None else parts
+        )
+        return newest if entries is newest.entries else replace(newest, entries=entries)
+
+    def pending(self) -> dict[str, int]:
+        """Return the revisions of the staged keys that the files lack, held or not."""
+        newest, base = self._newest, self.base
+        keys = keys_with_other_values(base.staged, newest.staged) if base else newest.staged
+        return {
+            key: newest.seen.get(key, NEWEST)
+            for key in keys
+            if key in newest.staged or key not in newest.seen
+        }
+
+    def writes_in(self, version: HostVersion, base: Entries) -> Holds:
+        """Return the writes that lead from the keys ``base`` to a version, by part.
+
+        The writes of programs stand apart, so that a failover does not wait with a person's mistake.
+        A deletion leaves no revision, so it may belong to any of the other writes.
+        """
+        entries = version.entries
+        changed = {key: entries.get(key) or base[key] for key in keys_with_other_values(base, entries)}
+        staged = split_urgent(changed, automatic_patterns(version.resource)).staged
+        puts = {entries[key].mod_revision for key in staged if key in entries}
+        tied = {
+            *staged,
+            *(key for key in changed.keys() & entries.keys() if entries[key].mod_revision in puts),
+        }
+        common = HeldPart(revision=version.revision, patterns=version.patterns)
+        urgent = self._parts_of(version, changed.keys() - tied, replace(common, is_urgent=True))
+        return (*self._parts_of(version, tied, common), *urgent)
+
+    def _parts_of(self, version: HostVersion, keys: set[str], common: HeldPart) -> Holds:
+        writes, deleted = (
+            writes_of(version.entries, sorted(keys)),
+            tuple(sorted(keys - version.entries.keys())),
+        )
+        parts = holds_of(
+            (*writes, Change(version.revision, deleted)), version.patterns, replace(common, deleted=deleted)
+        )
+        if not deleted or common.is_urgent:
+            return parts
+        whole = (*writes, Change(version.revision, deleted))
+        return tuple(replace(part, changes=whole, deleted=deleted) for part in parts)
 
     # Transitions.
 
-    def refuse(self, batch: Batch, error: AgentError, named: Collection[str]) -> None:
-        """Hold a batch that cannot be rendered, or fails a check or a probe."""
-        state, cause = State.FAILED, str(error)
-        if isinstance(error, ProbeError):
-            own = [": ".join(filter(None, rest)) for name, *rest in error.failures if name in batch.parts]
-            state, cause = State.WAITING_PROBE, "; ".join(own) or cause
-        self.holds.append(self._hold(batch, named, state, cause))
+    def free_corrected_keys(self) -> Revisions:
+        """End the holds of the keys that have other values now. Returns them for ``after_writes``."""
+        newest, base = self._newest, self.base
+        held = keys_of(self.parts)
+        self._values.remember(self.parts, newest.entries)
+        keys = {
+            key
+            for part in self.parts
+            for key in self._values.corrected_keys(part, newest.entries, _no_history)
+        }
+        keys |= held.difference(keys_with_other_values(base.entries, newest.entries)) if base else set()
+        keys |= held - within(dict.fromkeys(held), newest.resource.ranges).keys()
+        urgent = newest.entries.keys() - newest.staged.keys()
+        for part in (part for part in self.parts if not part.is_urgent):  # Any put frees a program's key.
+            keys.update(key for key, at in part.revisions.items() if key in urgent and newest.seen[key] > at)
+        self.parts = without_keys(self.parts, keys)
+        return {key: 0 if key in urgent else newest.seen.get(key, NEWEST) for key in keys}
 
-    def roll_back(self, blamed: Sequence[Batch], outcome: PassOutcome, tried: HostVersion) -> None:
-        """Hold the batches of a version that was rolled back."""
-        named, digest = outcome.findings.failing_checks, batches.digest_of(tried.entries)
-        for batch in blamed:
-            is_certain = not outcome.retry or not batch.parts.isdisjoint(named)
-            hold = self._hold(batch, named, State.ROLLED_BACK, outcome.error)
-            self.holds.append(replace(hold, is_certain=is_certain, tried=digest))
+    def take_writes(self, definition: Callable[[], str], *, is_retried: bool) -> bool:
+        """Follow the writes and edits since the pass before. Returns whether the templates were edited.
 
-    def withdraw(self, error: str) -> None:
-        """Store holds for what an operator's rollback has taken out of the files. Earlier holds stay."""
-        self.compare()
-        # Without the store, ``newest`` is the version of the former files, which lacks the held keys.
-        unseen = [hold for hold in self._file.held.holds if hold not in self.holds]
-        staged = [batch for batch in self.free() if not batch.is_urgent]
-        self.roll_back(staged, PassOutcome(ROLLED_BACK, self._newest.revision, error=error), self._newest)
-        self.holds += unseen
-        self.overtake(despite=() if self._file.held.holds else self.holds)
+        ``is_retried``: these very keys have just failed, so the service's record decides on their retry.
+        """
+        if not self.parts:
+            return False
+        corrected, pending = self.free_corrected_keys(), self.pending()
+        earlier, self.definition = self.definition, definition()
+        is_edited = earlier not in ("", self.definition)
+        parts = holds.after_writes(self.parts, pending, corrected, self._newest.patterns, is_edited=is_edited)
+        is_idle = keys_of(parts).issuperset(pending)
 
-    def confirm(self, retried: Collection[PartHold], outcome: PassOutcome, tried: HostVersion) -> None:
-        """Note that the record has kept these parts out, or that their retry has failed too."""
-        is_certain = outcome.kind is ROLLED_BACK or not outcome.retry
-        digest = batches.digest_of(tried.entries)
-        self.holds = [
-            replace(hold, is_certain=hold.is_certain or is_certain, tried=digest) if hold in retried else hold
-            for hold in self.holds
-        ]
+        def is_due(part: HeldPart) -> bool:
+            if self.base is None and (corrected or not part.is_stopped):
+                return True  # No files can be made without the remaining writes.
+            return (is_idle and part.lacks_verdict) or (is_retried and part.may_go_along)
 
-    def overtake(self, despite: Collection[PartHold] = ()) -> None:
-        """Store that a version without the held parts is applied, which makes the record forget them."""
-        self.holds = [hold if hold in despite else replace(hold, tried="") for hold in self.holds]
-        self.save()
+        self.parts = tuple(replace(part, along=Along.NOW) if is_due(part) else part for part in parts)
+        return is_edited
 
-    def release(self, holds: Collection[PartHold]) -> None:
-        """End these holds."""
-        self.holds = [hold for hold in self.holds if hold not in holds]
+    def stopped(self, part: HeldPart, outcome: PassOutcome, *, is_final: bool = False) -> HeldPart:
+        """Return the hold of writes that were rolled back. Urgent writes never go along."""
+        only_urgent = self._newest.staged.keys().isdisjoint(part.keys) and (
+            part.is_urgent or not part.deleted
+        )
+        lacks_verdict = outcome.retry and part.name not in outcome.findings.failing_checks
+        along = Along.NEVER if is_final or (only_urgent and not lacks_verdict) else Along.WITH_NEXT_WRITE
+        cause = self.public(outcome.error or outcome.findings.held)
+        return replace(part, cause=cause, along=along, old_value_fails=lacks_verdict, is_urgent=only_urgent)
 
-    def describe(self, find_writes: FindWrites) -> None:
-        """Bring the keys and authors of each hold up to date. Only new writes are looked up."""
-        present, revision = self._newest.entries, self._newest.revision
-        for index, hold in enumerate(self.holds if self.base else ()):
-            keys = sorted(key for batch in filter(hold.covers, self.batches) for key in batch.keys)
-            wanted = [(key, present[key].mod_revision if key in present else revision) for key in keys]
-            is_written = any(at > hold.report.revision for key, at in wanted if key in present)
-            if keys != hold.report.keys or is_written:
-                found = find_writes(wanted)
-                changes = tuple(found.get((key, at)) or Change(at, (key,)) for key, at in wanted)
-                self.holds[index] = replace(
-                    hold, report=replace(hold.report, changes=changes, revision=revision)
-                )
+    def public(self, error: str) -> str:
+        """Return an error as reports may show it."""
+        return public_error(error, sensitive=self._newest.resource.sensitive, is_store_replaced=False)
 
-    def save(self) -> None:
-        """Store the holds."""
-        self._file.save(Held(tuple(self.holds), self._ties))
+    def add(self, blamed: Holds) -> None:
+        """Hold the writes that a failure speaks against."""
+        self.parts = holds.after_failure(self.parts, blamed, self._newest.revision)
 
-    def _hold(self, batch: Batch, named: Collection[str], state: State, error: str) -> PartHold:
-        """Return a new hold. It blames the batch's ``named`` parts, or else all its parts."""
-        blamed = tuple(sorted(batch.parts.intersection(named) or batch.parts))
-        is_secret = self._newest.resource.sensitive and state is not State.WAITING_PROBE
-        cause = public_error(error, sensitive=is_secret, is_store_replaced=False)
-        mark = batches.mark_of(self._newest, blamed, is_urgent=batch.is_urgent)
-        report = HeldPart(", ".join(blamed), state, cause, patterns=self._newest.resource.parts)
-        return PartHold(report, blamed, batch.is_urgent, mark, error)
+    def withdraw(self, error: str, before: Content, applied: HostVersion | None, restored: Content) -> None:
+        """Stop the keys that a person's rollback has changed. ``applied``: the version before."""
+        newest, base = self._newest, self.base
+        former = base.entries if base else _stand_ins(newest, restored.keys)
+        if base and applied:
+            changed = keys_with_other_values(applied.entries, former)
+        else:
+            changed = differing_keys(before.keys, restored.keys)
+        writes = [replace(part, cause=error) for part in self.writes_in(newest, former) if not part.is_urgent]
+        self.add(without_keys(writes, keys_of(writes).difference(changed)))
+
+    def stop_urgent_writes(self, outcome: PassOutcome, find_writes: FindWrites) -> None:
+        """In a group: hold the writes of a rolled-back version if all are urgent. Others are the group's."""
+        version, base = self.wanted(), self.base
+        if base is None or outcome.retry:
+            return
+        writes = without_keys(self.writes_in(version, base.entries), version.keys_of_programs(base))
+        changed = {key: version.entries.get(key) or base.entries[key] for key in keys_of(writes)}
+        if not split_urgent(changed, urgent_patterns(version.resource)).staged:
+            stopped = (self.stopped(replace(part, is_urgent=True), outcome) for part in writes)
+            self.parts = (*without_keys(self._file.held.parts, changed), *stopped)
+            self.save(find_writes)
+
+    def _describe(self, find_writes: FindWrites) -> None:
+        """Add the authors to the holds that are new."""
+        known = {change.revision: change for part in self._file.held.parts for change in part.changes}
+        writes = {change.revision: change for part in self.parts for change in part.changes}
+        found = find_writes([(change.keys[0], at) for at, change in writes.items() if at not in known])
+        known |= {at: write for (_, at), write in found.items()}
+
+        def described(change: Change) -> Change:
+            return replace(known.get(change.revision, change), revision=change.revision, keys=change.keys)
+
+        self.parts = tuple(replace(part, changes=tuple(map(described, part.changes))) for part in self.parts)
+
+    def save(self, find_writes: FindWrites) -> None:
+        """Store the holds, with their authors."""
+        self._describe(find_writes)
+        self._values.remember(self.parts, self._newest.entries)
+        self._values.keep(keys_of(self.parts))
+        self._file.save(Held(self.parts, self._values.digests, self.definition))
+
+
+def _no_history(revision: int) -> Entries:
+    return {}
+
+
+def _stand_ins(version: HostVersion, applied: Revisions) -> Entries:
+    """Return entries that differ from a version's as the applied keys do, whose values were not saved."""
+    return {
+        key: version.entries[key] if version.seen.get(key) == at else Entry(f"\0{at}".encode(), at)
+        for key, at in applied.items()
+    }

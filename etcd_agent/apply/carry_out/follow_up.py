@@ -60,8 +60,7 @@ def _are_from_last_apply(work: Work) -> bool:
 
 def do_pending_reload(work: Work, seen: Seen, permit: Now) -> None:
     """Reload with the current files. Raises CheckError, ReloadError or HealthError."""
-    work.state.save_record(transitions.reload_permitted(work.state.record(), permit))
-    _note_reloaded(seen, load_current_files(work))
+    _note_reloaded(seen, load_current_files(work, permit=permit))
 
 
 def do_missed_reload(work: Work, seen: Seen, permit: Now) -> PassOutcome | None:

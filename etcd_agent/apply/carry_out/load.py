@@ -33,8 +33,9 @@ def load_new_files(
     # A host that has waited for its turn has seen the old value work, and may return to it.
     is_urgent = _is_by_programs(work, manifest) and not (work.urgent and work.urgent.has_taken_turn)
     work.memory.urgent_hash = target.hash if is_urgent else ""
+    overrides = work.urgent.overrides(manifest.current, target) if work.urgent else ()
     try:
-        detail = work.service.load_new_files(manifest, is_urgent=is_urgent)
+        detail = work.service.load_new_files(manifest, is_urgent=is_urgent, overrides=overrides)
     except BakeInterruptedError:
         work.memory.interruptions += 1
         state.save(*transitions.bake_interrupted(manifest, state.record()))
@@ -75,8 +76,8 @@ def _is_put_back(work: Work, content: Content) -> bool:
 
 def _is_by_programs(work: Work, manifest: Manifest) -> bool:
     """Whether only keys of programs have caused the unfinished apply."""
-    return not work.state.record().is_held_by_hand and bool(
-        work.changed_by_programs(manifest.current, manifest.on_disk)
+    return not work.state.record().is_held_by_hand and work.never_goes_back(
+        manifest.current, manifest.on_disk
     )
 
 
@@ -99,7 +100,7 @@ def keep_failed_files(work: Work, error: AgentError) -> None:
         note_failed_reload(work, work.state.record(), error, ReloadFailureKind.RESTART, 1)
 
 
-def load_current_files(work: Work, attempt: int = 1) -> PassOutcome:
+def load_current_files(work: Work, attempt: int = 1, permit: Now | None = None) -> PassOutcome:
     """Do the pending reload of an idle manifest, as a part of this attempt with a change.
 
     Raises CheckError, ReloadError or HealthError.
@@ -108,6 +109,8 @@ def load_current_files(work: Work, attempt: int = 1) -> PassOutcome:
     manifest = state.manifest()
     current = manifest.current
     work.checker.check_destinations(work.resource, current, state.stage.directory)
+    if permit is not None:  # Only now, because a refused check must not use up the last attempt.
+        state.save_record(transitions.reload_permitted(state.record(), permit))
     try:
         detail = work.service.load_current_files(manifest)
     except HealthError:

@@ -69,7 +69,8 @@ def replace_files(
         work.memory.old_files_fail = False
         work.service.record_baseline(
             is_urgent=bool(by_programs),
-            is_by_programs=bool(by_programs),
+            is_by_programs=bool(by_programs)
+            and work.never_goes_back(work.state.manifest().on_disk, plan.target),
             is_old_value_broken=partial(_is_old_value_broken, work, plan),
             evidence=evidence,
         )
@@ -214,11 +215,7 @@ def swap(work: Work, plan: Plan, record: ServiceRecord, *, is_delayed: bool = Fa
     work.memory.forget_survey()
     before = state.manifest()
     generation = work.swap.save_generation(before, plan)
-    if (
-        work.urgent
-        and work.urgent.version.expects_urgent_keys
-        and not work.changed_by_programs(before.current, plan.target)
-    ):
+    if work.urgent and not work.never_goes_back(before.current, plan.target):
         work.urgent.saved.keep(before.current)
     changed = plan.changed
     if record.owed is Owed.RELOAD_AFTER_START:

@@ -59,3 +59,9 @@ class Work:
     def changed_by_programs(self, before: Content, after: Content) -> list[str]:
         """Return the keys of programs that have changed, if nothing else makes the two contents differ."""
         return self.urgent.changed_by_programs(before, after) if self.urgent else []
+
+    def never_goes_back(self, before: Content, after: Content) -> bool:
+        """Whether only keys of programs make the two contents differ, and none has replaced a setting."""
+        if self.urgent is None or self.urgent.overrides(before, after):
+            return False
+        return bool(self.urgent.changed_by_programs(before, after))

@@ -61,7 +61,9 @@ class Service(Protocol):
         ``evidence`` runs the checks without waiting for dead servers, and gets the result of the reload.
         """
 
-    def load_new_files(self, manifest: Manifest, *, is_urgent: bool = False) -> str:
+    def load_new_files(
+        self, manifest: Manifest, *, is_urgent: bool = False, overrides: tuple[str, ...] = ()
+    ) -> str:
         """Reload with the manifest's target and check health, also for the bake time.
 
         Returns a line for the log. Raises ReloadError, HealthError or BakeInterruptedError.
@@ -101,7 +103,9 @@ class NoService(Service):
     ) -> None:
         """Do nothing, because no service is observed."""
 
-    def load_new_files(self, manifest: Manifest, *, is_urgent: bool = False) -> str:
+    def load_new_files(
+        self, manifest: Manifest, *, is_urgent: bool = False, overrides: tuple[str, ...] = ()
+    ) -> str:
         return "neither checked nor reloaded (sync_only)"
 
     def load_current_files(self, manifest: Manifest) -> str:
@@ -254,18 +258,28 @@ class ManagedService(Service):
 
     # After a change.
 
-    def load_new_files(self, manifest: Manifest, *, is_urgent: bool = False) -> str:
+    def load_new_files(
+        self, manifest: Manifest, *, is_urgent: bool = False, overrides: tuple[str, ...] = ()
+    ) -> str:
         keys = changed_keys(manifest.current, manifest.on_disk)
         failed = self._state.record().baseline.failing_checks
         self._unrelated = parts.untouched(failed, self._resource, manifest.current, manifest.on_disk)
-        load = self._begin_load(manifest, keys=keys, is_rollback=False, is_urgent=is_urgent)
+        load = self._begin_load(
+            manifest, keys=keys, is_rollback=False, is_urgent=is_urgent, overrides=overrides
+        )
         return load.run(self._gate, self._evidence)
 
     def load_current_files(self, manifest: Manifest) -> str:
         return self._begin_load(manifest, keys=(), is_rollback=True).run(None)
 
     def _begin_load(
-        self, manifest: Manifest, *, keys: tuple[str, ...], is_rollback: bool, is_urgent: bool = False
+        self,
+        manifest: Manifest,
+        *,
+        keys: tuple[str, ...],
+        is_rollback: bool,
+        is_urgent: bool = False,
+        overrides: tuple[str, ...] = (),
     ) -> Load:
         """Return the reload of the files on disk, which becomes the latest one of this pass."""
         content, baseline = manifest.on_disk, self._state.record().baseline
@@ -279,6 +293,7 @@ class ManagedService(Service):
             resources=(self._resource.name,),
             was_running=baseline.running,
             was_stopped=baseline.stopped,
+            overrides=overrides,
         )
         self._latest = self._new_load(
             Reloading(self._inspector.observer, self._resource, applied),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.files.plan import Plan
@@ -37,11 +37,18 @@ class UrgentKeys:
     render: Callable[[Resource, Snapshot], tuple[RenderedFile, ...]]
     plan: Callable[[Resource, Snapshot], Plan]
     take_turn: Callable[[], WaitNotice | None] | None = None
+    held: Collection[str] = ()
+    """The urgent keys whose writes this host has stopped."""
     has_taken_turn: bool = False
     _is_outdated: bool = False
     _last_reader: object = None
 
     # --- earlier files ---
+
+    def overrides(self, before: Content, after: Content) -> tuple[str, ...]:
+        """Return the leased keys that had a value without a lease. Their writes can be rolled back."""
+        old, new = self.saved.of(before), self.saved.of(after)
+        return tuple(sorted(new.overrides(old))) if old and new else ()
 
     def changed_by_programs(self, before: Content, after: Content) -> list[str]:
         """Return the keys of programs that have changed, if nothing else makes the two contents differ."""
@@ -61,18 +68,20 @@ class UrgentKeys:
     def brought_up_to_date(self, content: Content, *, takes_listed: bool) -> HostVersion | None:
         """Return the version of earlier files with the present urgent keys; None if unknown or the same.
 
-        ``takes_listed``: also with the keys in ``rollout.urgent``, which people may have written.
+        ``takes_listed``: also with overrides and the keys in ``rollout.urgent``, which may be mistakes.
         """
         old = self.saved.of(content)
         if old is None or not (old.expects_urgent_keys or self.version.expects_urgent_keys):
             return None
         new = self._with_keys_of(old.with_urgency_of(self.resource), self.snapshot, takes_listed=takes_listed)
+        new = new if takes_listed else new.with_keys_of(old.entries, new.overrides(old))
         return new if keys_with_other_values(old.entries, new.entries) else None
 
     def _with_keys_of(self, old: HostVersion, snapshot: Snapshot, *, takes_listed: bool) -> HostVersion:
         """Return a version with the urgent keys of a snapshot. It reads no history, so it needs no store."""
         patterns = None if takes_listed else automatic_patterns(self.resource)
         new = old.with_urgent_keys_of(HostVersion.of(self.resource, snapshot), patterns=patterns)
+        new = new.with_keys_of(old.entries, self.held)
         # Without the history, a deletion could be a part of a staged transaction. Not so in these folders.
         folders = self.resource.urgent_keys
         ended = {key for key in new.entries.keys() - snapshot.entries.keys() if is_urgent(key, folders)}

@@ -83,7 +83,7 @@ class Coordinator:
         """Become the coordinator if the group has none, or an old one. Returns None otherwise."""
         key = Paths(config.rollout.prefix, config.rollout.group).coordinator
         incumbent = client.get(key)
-        if incumbent is not None and not legacy.stages_leased_keys(load(Member, incumbent.value)):
+        if incumbent is not None and not legacy.is_superseded(load(Member, incumbent.value)):
             return None
         lease = client.lease(max(1, round(min(_TTL_S, config.rollout.lease_ttl_s, config.report.ttl_s))))
         try:

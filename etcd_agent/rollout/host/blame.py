@@ -2,36 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from dataclasses import replace
 
 from etcd_agent.errors import AgentError, ProbeError
 from etcd_agent.model.gate import PassResult
 from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.outcomes import failure_text, is_refusal
-from etcd_fleet.protocol.codes import State
+from etcd_fleet.protocol.codes import Along, State
 from etcd_fleet.protocol.entries import keys_with_other_values
-from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part, part_checked_by, stopped_parts
-from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
+from etcd_fleet.protocol.holds import Holds
+from etcd_fleet.protocol.parts import (
+    OTHER_KEYS,
+    holds_of,
+    keys_by_part,
+    part_checked_by,
+    writes_of,
+)
+from etcd_fleet.protocol.records import Change, HeldPart
 
 
-def puts_of(version: HostVersion, changed_keys: Iterable[str]) -> tuple[Change, ...]:
-    """Return the writes that gave these keys their values, oldest first."""
-    by_revision: dict[int, list[str]] = {}
-    for key in changed_keys:
-        if key in version.entries:
-            by_revision.setdefault(version.entries[key].mod_revision, []).append(key)
-    return tuple(Change(revision, tuple(keys)) for revision, keys in sorted(by_revision.items()))
+def changed_parts(good: HostVersion, version: HostVersion, running: HostVersion | None = None) -> Holds:
+    """Return the writes that are not last good, by part; only those that ``running`` lacks, if any.
 
-
-def changed_parts(
-    good: HostVersion, version: HostVersion, patterns: tuple[PartPattern, ...]
-) -> tuple[HeldPart, ...]:
-    """Return each part that differs from the last good state. The coordinator dates the deletions."""
+    The coordinator dates the deletions.
+    """
     keys = keys_with_other_values(good.entries, version.entries)
+    keys = sorted({*keys} & {*keys_with_other_values((running or good).entries, version.entries)}) or keys
     deleted = tuple(key for key in keys if key not in version.entries)
-    changes = [*puts_of(version, keys), *(Change(0, (key,)) for key in deleted)]
-    return stopped_parts((), changes, patterns, HeldPart(deleted=deleted, revision=version.revision))
+    changes = [*writes_of(version.entries, keys), *(Change(0, (key,)) for key in deleted)]
+    return holds_of(changes, version.patterns, HeldPart(deleted=deleted, revision=version.revision))
 
 
 def untouched_parts(version: HostVersion, changed_keys: Collection[str]) -> set[str]:
@@ -55,6 +55,14 @@ def stopped_by(result: PassResult, part: HeldPart, version: HostVersion) -> Held
     cause = failure_text(result, version.resource)
     if isinstance(result, ProbeError):
         return replace(part, state=State.WAITING_PROBE, cause=cause, waits_for=result.targets)
+    if is_refusal(result):
+        return replace(part, state=State.FAILED, cause=cause)
     if not cause and not isinstance(result, AgentError):
         cause = result.findings.service
-    return replace(part, state=State.FAILED if is_refusal(result) else State.ROLLED_BACK, cause=cause)
+    return replace(part, cause=cause, along=Along.WITH_NEXT_WRITE)
+
+
+def rolled_back(changed: Holds, result: PassResult, version: HostVersion) -> Holds:
+    """Return those of the changed parts whose health checks have failed; without such evidence, all."""
+    named = [part for part in changed if part.name in names_in(result)]
+    return tuple(stopped_by(result, part, version) for part in named or changed)

@@ -10,13 +10,13 @@ from etcd_agent.errors import AgentError, ProbeError
 from etcd_agent.model.gate import ApplyStep, PassResult
 from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.blame import names_in, stopped_by
-from etcd_agent.rollout.host.held import held_keys
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.outcomes import is_refusal
-from etcd_fleet.protocol.codes import ApplyKind, State
-from etcd_fleet.protocol.parts import with_linked_parts
+from etcd_fleet.protocol.codes import Along, ApplyKind, State
+from etcd_fleet.protocol.holds import Holds, keys_of
 from etcd_fleet.protocol.records import Change, HeldPart
 
+_REFUSED = (State.FAILED, State.WAITING_PROBE)
 _MOST_PARTS = 20
 """If more parts have changed, all are blamed. The tests of the held parts then release the good parts."""
 _MOST_WRITES = 5
@@ -33,15 +33,13 @@ class PartTester:
         self._clock = clock
         self._due_at: dict[tuple[str, int], float] = {}
 
-    def refused(
-        self, changed: Sequence[HeldPart], error: PassResult, good: HostVersion
-    ) -> Generator[ApplyStep, PassResult, tuple[HeldPart, ...]]:
+    def refused(self, changed: Holds, error: PassResult) -> Generator[ApplyStep, PassResult, Holds]:
         """Return those of the changed parts for which the present version is refused, each with its cause."""
-        present, names = self._versions.present, names_in(error)
-        named = [part for part in changed if part.name in names]
+        present, running = self._versions.present, self._versions.saved.current or self._versions.good
+        named = [part for part in changed if part.name in names_in(error)]
         errors = dict.fromkeys(named or changed, error)
-        if not named and is_refusal(error) and 1 < len(changed) <= _MOST_PARTS:
-            accepted = good
+        if running and not named and is_refusal(error) and len(changed) <= _MOST_PARTS:
+            accepted = present.with_keys_of(running.entries, keys_of(changed))
             for part in (*changed, *changed):  # Twice, because a site may need a new upstream.
                 if part in errors and len(errors) > 1:
                     candidate = accepted.with_keys_of(present.entries, part.revisions)
@@ -63,20 +61,20 @@ class PartTester:
         return 0
 
     def test_held(self, names: Collection[str]) -> Generator[ApplyStep, PassResult, None]:
-        """Test the held parts of these names that are due, and note each part that passes as released."""
+        """Test the waiting writes of these parts that are due, and release each part that passes."""
         versions, holds = self._versions, self._versions.holds
         for part in self._to_test(names):
             if self._clock() < self._due_at.get((part.name, part.rollout), 0.0):
                 continue
-            linked = with_linked_parts([part.name], holds.parts)
-            together = [each for each in holds.parts if each.name in linked]
-            keys = {key for each in together for key in held_keys(each, versions.newest)}
+            together = [each for each in holds.parts if not set(each.keys).isdisjoint(part.keys)]
             base = versions.running() or versions.present
-            result = yield self._step(base.with_keys_of(versions.newest.entries, keys), probes=True)
+            result = yield self._step(
+                base.with_keys_of(versions.newest.entries, keys_of(together)), probes=True
+            )
             pause_s = result.pause_s if isinstance(result, ProbeError) else _RETEST_S
             self._due_at |= {(each.name, each.rollout): self._clock() + pause_s for each in together}
             if not isinstance(result, AgentError):
-                holds.released |= linked
+                holds.released.update(each.name for each in together)
 
     def next_test_at(self, names: Collection[str]) -> float:
         """Return when the next of these held parts is due; infinity if there is none."""
@@ -86,7 +84,7 @@ class PartTester:
 
     def _to_test(self, names: Collection[str]) -> list[HeldPart]:
         holds = self._versions.holds
-        refused = (part for part in holds.parts if part.state != State.ROLLED_BACK)
+        refused = (part for part in holds.parts if part.state in _REFUSED and part.along != Along.NOW)
         return [part for part in refused if part.name in names and part.name not in holds.released]
 
     def _step(self, version: HostVersion, *, probes: bool) -> ApplyStep:

@@ -1,29 +1,35 @@
-"""Gives the held parts of a resource their last good keys, and notices the writes that end a hold.
+"""Reads the group's holds, and notices the writes that have corrected their keys.
 
 All hosts must name the same version. So it follows from the keys and the group's record alone.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import cache, partial
+
 from etcd_agent.model.version import HostVersion
-from etcd_fleet.protocol.entries import Entries, Entry, keys_with_other_values
-from etcd_fleet.protocol.parts import part_of, with_linked_parts
+from etcd_fleet.protocol.entries import Entries, Entry, keys_with_other_values, values_of
+from etcd_fleet.protocol.holds import HeldValues, Holds, keys_of, wanted, without_keys
 from etcd_fleet.protocol.records import HeldPart
 from etcd_fleet.protocol.subtrees import within
 from etcd_fleet.state.last_good import LastGoodStore
 
 
-class Holds:
-    """The held parts of one resource on this host. Methods that read raise EtcdError."""
+class GroupHolds:
+    """The holds of one resource, as this host knows them. Methods that read raise EtcdError."""
 
     def __init__(self, store: LastGoodStore) -> None:
         self.revision = 0
         """The revision of the group's record."""
-        self.parts: tuple[HeldPart, ...] = ()
-        """The parts that are held here."""
+        self.parts: Holds = ()
+        """The recorded holds, without the corrected keys."""
+        self.corrected: dict[str, int] = {}
+        """For each held key that has another value, the revision of that write; 0 for an urgent write."""
         self.released: set[str] = set()
-        """The names of the recorded parts whose hold is to end."""
+        """The parts whose waiting writes have passed their tests."""
         self._store = store
+        self._recorded: Holds = ()
         self._good: Entries = {}
         self._read_for: HostVersion | None = None
 
@@ -31,31 +37,34 @@ class Holds:
         """Make the next pass read the record again."""
         self._read_for = None
 
-    def update(self, stored: HostVersion, running: HostVersion | None) -> None:
-        """Work out which parts of the store's keys are held. A change of urgent keys needs no read."""
-        if self._read_for is not None and self._read_for.has_same_staged_writes(stored):
-            return
-        record, revision = self._store.read_held()
-        # This host's watch may lag behind that of the host which has stopped a part.
-        is_behind = {
-            part.name: stored.revision < max(part.revisions.values(), default=0) for part in record.parts
-        }
-        own = [part for part in record.parts if within(part.revisions, stored.resource.ranges)]
-        good = self._read_good(stored, running) if own else {}
-        written = [
-            part.name
-            for part in own
-            if good is None or (not is_behind[part.name] and self._is_written(part, stored, good))
-        ]
-        self.revision, self._good, self._read_for = revision, good or {}, stored
-        self.released = with_linked_parts(written, record.parts)
-        self.parts = tuple(part for part in own if part.name not in self.released)
+    def update(
+        self, stored: HostVersion, running: HostVersion | None, blamed: Holds, values: HeldValues
+    ) -> None:
+        """Work out which of the store's keys are held. ``blamed``: the holds that are not recorded yet."""
+        if self._read_for is None or not self._read_for.has_same_staged_writes(stored):
+            self._read(stored, running)
+        known = (*self._recorded, *blamed)
+        values.remember(known, stored.entries)
+        if values.digests and running is not None:  # After a restart, the blamed writes are not known yet.
+            values.keep({*keys_of(known), *keys_with_other_values(running.entries, stored.entries)})
+        # This host's watch may lag behind that of the host which has stopped a write.
+        seen = (part for part in known if all(each.revision <= stored.revision for each in part.changes))
+        self.corrected = {key: at for part in seen for key, at in self._corrections(part, stored, values)}
+        self.parts = without_keys(self._recorded, self.corrected)
 
     def applied_to(self, stored: HostVersion) -> HostVersion:
-        """Return the version with the last good keys of the held parts."""
-        return stored.with_keys_of(
-            self._good, {key for part in self.parts for key in held_keys(part, stored)}
-        )
+        """Return the version with the last good values of the held keys."""
+        entries = wanted(stored.entries, self._good, self.parts)
+        return stored if entries is stored.entries else replace(stored, entries=entries)
+
+    def _read(self, stored: HostVersion, running: HostVersion | None) -> None:
+        """Read the record, and the last good keys. If those are gone, nothing can be held."""
+        record, self.revision = self._store.read_held()
+        keys = dict.fromkeys(keys_of(record.holds))
+        own = without_keys(record.holds, keys.keys() - within(keys, stored.resource.ranges))
+        good = self._read_good(stored, running) if own else None
+        self._recorded, self._good = () if good is None else own, good or {}
+        self._read_for, self.released = stored, set()
 
     def _read_good(self, stored: HostVersion, running: HostVersion | None) -> Entries | None:
         """Read the last good keys; None if any are gone. A root without a record has the present keys."""
@@ -70,29 +79,14 @@ class Holds:
             good.update(entries)
         return good
 
-    def _is_written(self, part: HeldPart, stored: HostVersion, good: Entries) -> bool:
-        """Whether a staged key of the part has got another value since the part was stopped."""
-        stopped = within(part.revisions, stored.resource.ranges)
-        before = stored.with_keys_of(good, {*good, *stored.entries})
-        urgent = (stored.entries.keys() - stored.staged.keys()) | (good.keys() - before.staged.keys())
-        for key in {*stopped, *keys_with_other_values(good, stored.entries)} - urgent:
-            if part_of(key, stored.resource.parts) != part.name:
-                continue
-            entry = stored.entries.get(key)
-            if key in stopped:
-                if not self._store.has_value_of(key, entry, stopped[key]):
-                    return True
-            elif entry is None or entry.mod_revision > part.revision:
-                return True
-        return False
-
-
-def held_keys(part: HeldPart, stored: HostVersion) -> set[str]:
-    """Return the keys that stay back. A later write frees an urgent key, and a key of another part."""
-    keys = set()
-    for key, revision in within(part.revisions, stored.resource.ranges).items():
-        entry = stored.entries.get(key)
-        is_own = key in stored.staged and part_of(key, stored.resource.parts) == part.name
-        if is_own or (entry.mod_revision if entry else 0) == revision:
-            keys.add(key)
-    return keys
+    def _corrections(self, part: HeldPart, stored: HostVersion, values: HeldValues) -> list[tuple[str, int]]:
+        """Return the held keys with other values, each with its revision. Any put frees an urgent key."""
+        entries, held = stored.entries, within(part.revisions, stored.resource.ranges)
+        read = cache(partial(self._store.history, stored.resource.ranges))
+        keys = held.keys() & values.corrected_keys(part, entries, read)
+        if part in self._recorded:  # Going along, the writes may have become last good without a rollout.
+            present, good = (values_of(within(each, held)) for each in (entries, self._good))
+            keys.update(key for key in held if present.get(key) == good.get(key))
+        urgent = held.keys() & (entries.keys() - stored.staged.keys())
+        written = [(key, 0) for key in urgent if entries[key].mod_revision > held[key]]
+        return [*((key, stored.seen.get(key, stored.revision)) for key in keys), *written]

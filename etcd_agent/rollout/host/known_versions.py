@@ -1,4 +1,4 @@
-"""The three versions of a resource that matter to a host: the present, the running and the last good one."""
+"""The versions of a resource that a host wants, runs, and may return to."""
 
 from __future__ import annotations
 
@@ -11,11 +11,13 @@ from etcd_agent.model.gate import HostFiles
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
-from etcd_agent.rollout.host.held import Holds
+from etcd_agent.rollout.host.blame import changed_parts
+from etcd_agent.rollout.host.held import GroupHolds
 from etcd_agent.rollout.host.version_file import VersionFile
 from etcd_agent.store.apis import is_of_v2, is_same_cluster
 from etcd_fleet.protocol.codes import ApplyKind
 from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, in_subtree, revisions_of
+from etcd_fleet.protocol.holds import Holds
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_CHANGES, Version
 from etcd_fleet.protocol.subtrees import KeySubtree, overlap, root_of, subtree_of, with_roots_of, within
@@ -43,7 +45,7 @@ class KnownVersions:
 
     def __init__(self, store: LastGoodStore, open_file: Callable[[Resource], VersionFile]) -> None:
         self.store = store
-        self.holds = Holds(store)
+        self.holds = GroupHolds(store)
         self.may_copy = True
         """The host may copy the last good keys. With a held part, the history does not have those."""
         self.files = HostFiles()
@@ -96,41 +98,18 @@ class KnownVersions:
         )
         self.taken = named
 
-    def take_pinned(self, rollout: Progress) -> list[str] | None:
-        """Name the version of a pinned rollout. Returns the keys that were written at least twice since.
-
-        Returns None if the history does not have that version.
-        """
-        newest, roots = self.newest, self.newest.resource.ranges
-        revision = max((target.revision for target in rollout.targets.values()), default=0)
-        later = {
-            key: entry.mod_revision for key, entry in newest.staged.items() if entry.mod_revision > revision
-        }
-        if not revision or not later or is_of_v2(self._snapshot):
-            return None
-        entries, between = (
-            self.store.history(roots, revision),
-            self.store.history(roots, min(later.values()) - 1),
-        )
-        if entries is None or between is None:
-            return None
-        self.taken = self._taken_with_urgent_keys = replace(
-            newest, entries=entries, revision=revision, seen=revisions_of(entries)
-        )
-        return [key for key in later if key in between and between[key].mod_revision > revision]
-
     @property
     def has_parts(self) -> bool:
-        """Whether the host can hold back single parts of the resource."""
-        return bool(self.newest.resource.parts) and self.may_copy and not is_of_v2(self._snapshot)
+        """Whether the host can leave held writes out."""
+        return bool(self.newest.patterns) and self.may_copy and not is_of_v2(self._snapshot)
 
-    def leave_out_held_parts(self) -> Mapping[str, Version]:
+    def leave_out_held_parts(self, blamed: Holds) -> Mapping[str, Version]:
         """Make the present version from the keys that were taken. Returns the names for the status."""
         taken, holds = self.taken, self.holds
         if self.has_parts:
-            holds.update(taken, self.saved.current)
+            holds.update(taken, self.saved.current, blamed, self.saved.held_values)
         elif holds.revision:
-            holds = self.holds = Holds(self.store)
+            holds = self.holds = GroupHolds(self.store)
         self.named = self.present = holds.applied_to(taken)
         if self._taken_with_urgent_keys is not taken:
             self.present = holds.applied_to(self._taken_with_urgent_keys)
@@ -141,10 +120,16 @@ class KnownVersions:
         held = {key: revisions.get(key, 0) for key in differing_keys(revisions, taken.seen)[:MOST_CHANGES]}
         for subtree_id, version in self.named.subtrees.items():
             root = root_of(subtree_id)
-            if in_store[root] != version.name:
+            if in_store[root] != version.name or within(held, [root]):
                 version = replace(version, in_store=in_store[root], earlier_keys=within(held, [root]))
             names[subtree_id] = replace(version, held=holds.revision)
         return names
+
+    def suspects(self, version: HostVersion) -> Holds:
+        """Return the writes that a failure of the version speaks against; none if it has new templates."""
+        if not self.has_parts or self.good is None or self.good.template != version.template:
+            return ()
+        return changed_parts(self.good, version, self.saved.current)
 
     def see_files(self, files: HostFiles) -> None:
         """Note what is on the disk, and which version that is if the files have changed."""

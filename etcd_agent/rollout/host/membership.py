@@ -121,7 +121,7 @@ class Membership:
     def take_assignment(self, kv: KeyValue | None) -> None:
         """Pass the grants of a new assignment to the resources. None means that it was deleted."""
         assignment = load(Assignment, kv.value) if kv else None
-        if assignment is not None and legacy.stages_leased_keys(assignment):
+        if assignment is not None and legacy.is_superseded(assignment):
             assignment = None  # This host then stands for election, and replaces that coordinator.
         self.assignment = assignment
         self._assignment_revision = kv.mod_revision if kv else 0

@@ -50,6 +50,11 @@ def is_change_blamed(result: PassResult) -> bool:
     return type(result) in (ReloadError, HealthError)
 
 
+def is_rolled_back(result: PassResult) -> bool:
+    """Whether the files were rolled back, now or earlier, and the host will not try them again."""
+    return isinstance(result, PassOutcome) and result.kind in (ROLLED_BACK, HELD) and not result.retry
+
+
 def is_refusal(result: PassResult) -> bool:
     """Whether the keys were refused before any file changed, so that a dry run can test them again."""
     is_of_keys = isinstance(result, RenderError | SchemaError | GuardError | CheckError)

@@ -5,9 +5,10 @@ Each change of the host's status is a method here. ``publisher.py`` writes the r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import combinations
+from typing import Any
 
 from etcd_agent.errors import ProbeError, StoreError
 from etcd_agent.model.definitions import subtrees_of
@@ -15,7 +16,7 @@ from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, PassOutcome
 from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
-from etcd_agent.rollout.host.blame import puts_of, untouched_parts
+from etcd_agent.rollout.host.blame import untouched_parts
 from etcd_agent.rollout.host.outcomes import (
     ended_service_text,
     failure_text,
@@ -34,7 +35,7 @@ from etcd_fleet.protocol.entries import (
     revisions_of,
     values_of,
 )
-from etcd_fleet.protocol.parts import part_checked_by
+from etcd_fleet.protocol.parts import part_checked_by, writes_of
 from etcd_fleet.protocol.records import (
     MOST_NAMES,
     Change,
@@ -47,6 +48,9 @@ from etcd_fleet.protocol.records import (
     Version,
 )
 from etcd_fleet.protocol.subtrees import KeySubtree, root_of, subtree_of, version_name
+
+_MOST_CORRECTED = 100
+"""A status names so many corrected keys. The next follow when the coordinator has freed these."""
 
 
 @dataclass(slots=True)
@@ -136,9 +140,9 @@ class OwnRecords:
             self.note_crash({}, {}, "")
             self.withdraw_request(new_ticket=True)
 
-    def retry_released(self, parts: Iterable[HeldPart]) -> None:
-        """Stop refusing the files of parts that an operator has released, until the next attempt."""
-        self._has_released_part |= any(parts)
+    def retry_released(self, keys: Collection[str]) -> None:
+        """Stop refusing the files of stopped keys that an operator has released, until the next attempt."""
+        self._has_released_part |= bool(keys)
         self.is_retry_due |= self._has_released_part
 
     def _move(self, state: HostState, request: str = "", *, new_ticket: bool = False) -> None:
@@ -323,12 +327,9 @@ class OwnRecords:
                 )
         self.status, self.named = replace(self.status, subtrees=subtrees), self._present
 
-    def note_steady_keys(self, keys: Sequence[str], last_deletion: int) -> None:
-        """Name the keys that a program is still writing, and date the deletions of other keys."""
-        if keys or self.status.steady_keys:
-            self.status = replace(
-                self.status, steady_keys=tuple(keys[:MOST_NAMES]), last_deletion=last_deletion if keys else 0
-            )
+    def note_steady_keys(self, keys: Sequence[str]) -> None:
+        """Name the keys that a program is still writing."""
+        self._note(steady_keys=tuple(keys[:MOST_NAMES]))
 
     def note_differences(self, present: HostVersion, baseline: HostVersion | None) -> None:
         """Name the keys that differ from the baseline, and the roots whose change this host cannot test."""
@@ -338,7 +339,7 @@ class OwnRecords:
             shadowed = _shadowed_roots(present, keys)
             keys = _without_overridden_writes(keys, baseline, present)
         self.status = replace(
-            self.status, keys=tuple(keys), changes=puts_of(present, keys), shadowed=shadowed
+            self.status, keys=tuple(keys), changes=writes_of(present.entries, keys), shadowed=shadowed
         )
 
     def note_rendered(self, present: HostVersion, files_hash: str) -> None:
@@ -383,6 +384,15 @@ class OwnRecords:
 
     # --- single facts ---
 
+    def _note(self, **fields: Any) -> None:
+        """Set fields of the status. Most passes change none, and need no copy of it."""
+        if any(getattr(self.status, name) != value for name, value in fields.items()):
+            self.status = replace(self.status, **fields)
+
+    def note_forced(self, is_forced: bool) -> None:
+        """Say whether a person has ordered the present version on this host."""
+        self._note(is_forced=is_forced)
+
     def note_needs_stage(self, needs_stage: bool) -> None:
         """Say whether the host may run the present version only with a place in a stage."""
         self.status = replace(self.status, is_change=needs_stage)
@@ -399,20 +409,22 @@ class OwnRecords:
             self.status, failing=tuple(sorted(set(map(part_checked_by, names)) - untouched))
         )
 
-    def note_parts(self, patterns: tuple[PartPattern, ...], released: Collection[str]) -> None:
-        """Say which parts the resource has, and which holds are to end."""
-        if (patterns, set(released)) != (self.status.patterns, set(self.status.released)):
-            self.status = replace(self.status, patterns=patterns, released=tuple(sorted(released)))
+    def note_holds(self, patterns: tuple[PartPattern, ...], corrected: Revisions) -> None:
+        """Say which parts the resource has, and which held keys have other values."""
+        first = sorted(corrected.items())[:_MOST_CORRECTED]
+        self._note(patterns=patterns, corrected=tuple(Change(at, (key,)) for key, at in first))
 
-    def note_busy_parts(self, names: tuple[str, ...]) -> None:
-        """Say which changed parts also have a steady writer."""
-        if names != self.status.busy_parts:
-            self.status = replace(self.status, busy_parts=names)
+    def note_released(self, names: Collection[str]) -> None:
+        """Say which parts have waiting writes that pass their tests now."""
+        self._note(released=tuple(sorted(names)))
+
+    def note_left_out(self, keys: Collection[str]) -> None:
+        """Say which keys only this host holds."""
+        self._note(left_out=tuple(sorted(keys))[:MOST_NAMES])
 
     def note_dead_parts(self, names: Collection[str]) -> None:
         """Say which stopped parts have a last good target that accepts no connection."""
-        if set(names) != set(self.status.dead_parts):
-            self.status = replace(self.status, dead_parts=tuple(sorted(names)))
+        self._note(dead_parts=tuple(sorted(names)))
 
     def note_refused_write(self, revision: int) -> None:
         """Name the write that causes the refusal of the present version."""

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Generator
+from dataclasses import replace
 
 from etcd_agent.model.gate import ApplyStep, PassResult
 from etcd_agent.model.results import PassOutcome
-from etcd_agent.rollout.host.blame import changed_parts, names_in
+from etcd_agent.rollout.host.blame import changed_parts, names_in, rolled_back
 from etcd_agent.rollout.host.dry_runs import PartTester
-from etcd_agent.rollout.host.held import held_keys
 from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.known_versions import KnownVersions
-from etcd_agent.rollout.host.outcomes import is_refusal
+from etcd_agent.rollout.host.outcomes import is_refusal, is_rolled_back
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.steps import Steps
-from etcd_fleet.protocol.codes import ApplyKind, HostState
-from etcd_fleet.protocol.entries import Entries, Entry, with_keys_from
-from etcd_fleet.protocol.parts import keys_by_part, with_linked_parts
+from etcd_fleet.protocol.codes import Along, ApplyKind, HostState
+from etcd_fleet.protocol.entries import Entries
+from etcd_fleet.protocol.holds import Holds, keys_of, wanted_with_write, without_keys
 from etcd_fleet.protocol.records import HeldPart, HostStatus
 
 _AT_REST = (HostState.DONE, HostState.REFUSED)
@@ -39,23 +39,26 @@ class HostParts:
         self._clock = clock
         self._survey_at = math.inf
 
-    def blamed_for(
-        self, result: PassResult, kind: ApplyKind
-    ) -> Generator[ApplyStep, PassResult, tuple[HeldPart, ...]]:
-        """Return the parts for which the present version is refused, or keeps the service unwell."""
-        status, good, present = self._records.status, self._versions.good, self._versions.present
-        if not status.patterns or good is None or good.template != present.template:
-            return ()
+    def blamed_for(self, result: PassResult, kind: ApplyKind) -> Generator[ApplyStep, PassResult, Holds]:
+        """Return the writes for which the present version is refused, or keeps the service unwell."""
+        status, versions = self._records.status, self._versions
+        if kind is ApplyKind.CHANGE and is_rolled_back(result):
+            return status.blamed or rolled_back(versions.suspects(versions.present), result, versions.present)
         if not (names_in(result) or (kind is ApplyKind.CHANGE and is_refusal(result))):
             return ()
         if status.blamed and not names_in(result):
             return status.blamed  # The version is the same, so the dry runs would be too.
-        return (yield from self._tester.refused(changed_parts(good, present, status.patterns), result, good))
+        return (yield from self._tester.refused(versions.suspects(versions.present), result))
 
     def refused_write(self, result: PassResult, kind: ApplyKind) -> Generator[ApplyStep, PassResult, int]:
         """Return the revision for which a resource without parts is refused; 0 if that is not known."""
         status, good = self._records.status, self._versions.good
-        if status.patterns or good is None or kind is not ApplyKind.CHANGE or not is_refusal(result):
+        if (
+            self._versions.present.resource.parts
+            or good is None
+            or kind is not ApplyKind.CHANGE
+            or not is_refusal(result)
+        ):
             return 0
         if status.state == HostState.REFUSED:
             return status.refused_write  # The version is the same, so the dry runs would be too.
@@ -75,14 +78,17 @@ class HostParts:
             and not getattr(result, "reloaded", False)
         ):
             yield from self._tester.test_held(guidance.tests)
-            records.note_parts(records.status.patterns, holds.released)
+            records.note_released(holds.released)
         yield from self._survey(guidance.tests)
         dry_run_at = self._tester.next_test_at(guidance.tests) if is_at_rest else math.inf
         self.tests_at = min(dry_run_at, self._survey_at)
-        held = {part.name: part for part in (*self._blamed(), *holds.parts)}
+        own = self._versions.files.held
+        records.note_left_out(keys_of(own))
+        of_group = (*self._blamed(), *(part for part in holds.parts if part.along != Along.NOW))
+        held = (*of_group, *without_keys(own, keys_of(of_group)))
         if isinstance(result, PassOutcome):
-            return result.with_findings(held_parts=tuple(held.values())) if held else result
-        result.held_parts = tuple(held.values())
+            return result.with_findings(held_parts=held) if held else result
+        result.held_parts = held
         return result
 
     def _survey(self, names: tuple[str, ...]) -> Generator[ApplyStep, PassResult, None]:
@@ -103,16 +109,17 @@ class HostParts:
         """Return the parts that have stopped the open rollout, unless this host has the present keys."""
         return () if self._records.status.state == HostState.DONE else self._intake.guidance.blamed
 
-    def without_held(self, entries: Entries, written: Collection[str]) -> dict[str, Entry]:
-        """Return the keys as hosts would take them after a write: the parts that stay held are last good."""
+    def without_held(self, entries: Entries, written: Collection[str]) -> Entries:
+        """Return the keys as hosts would take them after a write."""
         versions, patterns = self._versions, self._records.status.patterns
         if not patterns or versions.good is None:
-            return dict(entries)
-        blamed = {part.name for part in self._blamed()}
-        changed = changed_parts(versions.good, versions.present, patterns) if blamed else ()
-        parts = [*versions.holds.parts, *(part for part in changed if part.name in blamed)]
-        released = with_linked_parts(keys_by_part(written, patterns), parts)
-        keys = {
-            key for part in parts if part.name not in released for key in held_keys(part, versions.newest)
-        }
-        return with_keys_from(entries, versions.good.entries, keys - set(written))
+            return entries
+        # The guidance has only the first keys of each write.
+        changed = changed_parts(versions.good, versions.present) if self._blamed() else ()
+        whole = {change.revision: change for part in changed for change in part.changes if change.revision}
+        blamed = (
+            replace(part, changes=tuple(whole.get(each.revision, each) for each in part.changes))
+            for part in self._blamed()
+        )
+        holds = (*versions.holds.parts, *blamed, *versions.files.held)
+        return wanted_with_write(entries, versions.good.entries, holds, written, patterns)

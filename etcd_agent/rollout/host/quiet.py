@@ -56,7 +56,8 @@ def news_in(status: HostStatus, written: HostStatus, *, has_other_files: bool, i
 
 def _holds(status: HostStatus) -> tuple[object, ...]:
     """Return what the status says about held and failing parts."""
-    return status.held_revision, status.released, status.unhealthy_parts, status.dead_parts, status.crash
+    holds = status.held_revision, status.released, status.corrected, status.left_out
+    return *holds, status.unhealthy_parts, status.dead_parts, status.crash
 
 
 def _condition(status: HostStatus) -> tuple[object, ...]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Generator, Iterator, Sequence
+from dataclasses import replace
 
 from etcd_agent.errors import AgentError, ProbeError, StoreError
 from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
@@ -109,9 +110,9 @@ class Reconciler:
 
         base = self.base_finder.find(is_sent_back=is_sent_back)
         needs_stage = base.version is None or not base.version.equals(versions.present)
-        records.note_busy_parts(self.intake.busy_parts(records.status.keys, records.status.patterns))
         records.note_needs_stage(needs_stage or self._must_repeat_bake)
 
+        records.note_forced(is_forced)
         self._update_manual_hold(is_overruled=is_forced or is_sent_back)
         if versions.saved.held and not versions.files.is_held_by_hand:
             return (yield from self._keep_manual_hold(needs_stage))
@@ -339,6 +340,8 @@ class Reconciler:
         self._records.conclude(
             self._versions.named, ApplyKind.CHANGE if needs_stage else ApplyKind.RESTORE, held
         )
+        untested = self._versions.suspects(present) if needs_stage else ()
+        self._records.note_blamed(tuple(replace(part, cause=held.error) for part in untested))
         return result_of_pass(earlier, held)
 
 

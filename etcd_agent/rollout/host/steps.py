@@ -15,13 +15,14 @@ from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
 from etcd_agent.model.results import PassOutcome
 from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
-from etcd_agent.rollout.host.blame import changed_parts, names_in, stopped_by
+from etcd_agent.rollout.host.blame import rolled_back
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.outcomes import failure_text, is_change_blamed, is_postponed
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import Revisions, newest_put, revisions_of
-from etcd_fleet.protocol.records import Force, HeldPart
+from etcd_fleet.protocol.parts import keys_by_part
+from etcd_fleet.protocol.records import Force
 from etcd_fleet.protocol.subtrees import is_urgent, version_name
 
 _RESTORE_RETRY_S = 30.0
@@ -67,15 +68,18 @@ class StepRunner:
         resource, snapshot = self._versions.inputs_for(version)
         if on_failure := self._records.on_failure:
             resource = replace(resource, rollout=replace(resource.rollout, on_failure=on_failure))
-        if self._versions.holds.parts and self._records.exposure and kind is not ApplyKind.URGENT:
-            resource = replace(resource, held_parts=tuple(part.name for part in self._versions.holds.parts))
+        if self._records.exposure and kind is not ApplyKind.URGENT and (held := self._left_out_parts()):
+            resource = replace(resource, held_parts=held)
+        undo = self._records.grant.undo if self._records.grant and kind is ApplyKind.RESTORE else None
         result = yield ApplyStep(
             resource,
             snapshot,
             self.kind,
             is_present=version is self._versions.present,
             skips_guards=self._skips_guards(kind, version),
-            force=force,
+            force=force or bool(undo and undo.is_forced),
+            is_undo=undo is not None,
+            is_retry=self._records.is_retry_due,
             only_bakes=only_bakes,
             version=version,
             is_catching_up=kind in (ApplyKind.RESTORE, ApplyKind.FIRST_FILES) and self._has_missed_rollout(),
@@ -85,6 +89,11 @@ class StepRunner:
         if not is_postponed(result):
             self._record_result(kind, version, result)
         return result
+
+    def _left_out_parts(self) -> tuple[str, ...]:
+        """Return the parts that have only last good keys because of a hold."""
+        changed = keys_by_part(self._records.status.keys, self._records.status.patterns)
+        return tuple(part.name for part in self._versions.holds.parts if part.name not in changed)
 
     def finish_pending_work(self, resource: Resource) -> Steps:
         """Yield a step without keys, which only completes what an earlier one has left, such as a reload."""
@@ -165,7 +174,7 @@ class StepRunner:
         is_attempt = records.attempt is not None and kind is ApplyKind.CHANGE
         records.end_attempt(result, version.resource)
         if is_attempt and records.unwritten_failure is not None:
-            blamed = self._rolled_back_parts(version, result)
+            blamed = rolled_back(versions.suspects(version), result, version)
             records.unwritten_failure = replace(records.unwritten_failure, blamed=blamed)
         if versions.files.old_files_fail:
             records.note_old_files_fail()
@@ -176,18 +185,6 @@ class StepRunner:
             saved.target = None
         saved.save()
         records.note_applied(versions.applied_names(records.member), saved.current)
-
-    def _rolled_back_parts(self, version: HostVersion, result: PassResult) -> tuple[HeldPart, ...]:
-        """Return the parts whose checks have failed; else those that the attempt has brought to the host."""
-        good, before = self._versions.good, self._versions.saved.current
-        patterns = self._records.status.patterns
-        if not patterns or good is None or good.template != version.template:
-            return ()
-        changed = changed_parts(good, version, patterns)
-        brought = {part.name for part in changed_parts(before or good, version, patterns)}
-        named = [part for part in changed if part.name in names_in(result)]
-        suspects = named or [part for part in changed if part.name in brought] or changed
-        return tuple(stopped_by(result, part, version) for part in suspects)
 
     def _record_crash(self, result: PassResult) -> None:
         """Name the staged writes of a late rollback. They may be older than the present version."""

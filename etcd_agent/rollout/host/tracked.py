@@ -64,6 +64,8 @@ class TrackedResource:
                 self.reconciler.is_bake_interrupted = True
         elif records.may_take_slot and not self.is_pass_waiting:
             self._claim_by = self._clock() + CLAIM_S
+        if grant.undo != previous.undo:
+            self.reconciler.runner.retry_restore_at = 0.0
         if _announces_other_base(grant, previous) or grant.is_retry or self._has_unseen_answer:
             self.wake()
 
@@ -164,4 +166,5 @@ class TrackedResource:
 
 def _announces_other_base(grant: Grant, previous: Grant) -> bool:
     """Whether a grant sends the host to the last good state, and the previous one did not say the same."""
-    return grant.last_good != 0 and (grant.last_good, grant.is_undo) != (previous.last_good, previous.is_undo)
+    now, before = ((each.last_good, each.is_undo, each.undo) for each in (grant, previous))
+    return grant.last_good != 0 and now != before

@@ -11,6 +11,7 @@ from etcd_agent.disk.files import FileSystem
 from etcd_agent.model.definitions import Definition, definition_of, with_definition
 from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion, json_with_versions
+from etcd_fleet.protocol.holds import HeldValues
 
 logger = logging.getLogger(__name__)
 
@@ -60,6 +61,7 @@ class VersionFile:
         """The lease of the slot that was taken for ``target``."""
         self.held = ""
         """Names the version that an operator has rolled back on this host."""
+        self.held_values = HeldValues({})
         self._definitions: dict[str, Definition] = {}
         """The definitions that the host has run, by name; the one that was last used comes last."""
         self._file = file
@@ -79,6 +81,7 @@ class VersionFile:
     def _parse(self, document: Any, present: Resource) -> None:
         """Set the attributes from the file's JSON."""
         self.held = document.get("held", "")
+        self.held_values = HeldValues(document.get("held_values", {}))
         self.files_hash = document.get("hash", "")
         self.slot_lease = int(document.get("slot_lease", 0))
         self._definitions = document.get("definitions", {})
@@ -101,6 +104,8 @@ class VersionFile:
     def save(self) -> None:
         """Write the file if its content has changed. Raises FilesError."""
         document: dict[str, Any] = {"hash": self.files_hash, "held": self.held}
+        if self.held_values.digests:
+            document["held_values"] = self.held_values.digests
         if self.target is not None and self.slot_lease:
             document["slot_lease"] = self.slot_lease
         versions = {}

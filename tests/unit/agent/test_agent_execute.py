@@ -171,7 +171,8 @@ def test_failed_reload_or_health_restores_reloads_and_remembers(host: Host, valu
     reloads = host.service.reloads
     assert host.again(value) == HELD, "the same content with the same keys is not tried again"
     assert host.service.reloads == reloads
-    assert host.apply(value) == ROLLED_BACK, "a newer write of the key is tried"
+    assert host.apply(value) == HELD, "nor is a put of the same value"
+    assert host.apply(f"{value} 2") == ROLLED_BACK, "another value is tried"
     assert host.apply("two") == APPLIED
     assert host.text == "two\n"
 

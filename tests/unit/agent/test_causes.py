@@ -78,7 +78,7 @@ def test_the_history_of_a_rollback_names_revision_and_keys(tmp_path: Path, is_de
     applier = passes.make_applier(config, PluginSet(config.plugins, [("service", Service())]))
     applier.run(resource, snapshot({KEY: "good"}, 10))
     for revision in (11, 12):  # the same error with another key is no repeat
-        bad = snapshot({KEY: "BAD"}, revision)
+        bad = snapshot({KEY: f"BAD {revision}"}, revision)
         assert not is_delayed or applier.run(resource, bad, defer=True).kind == WRITTEN
         assert applier.run(resource, None if is_delayed else bad).kind == ROLLED_BACK
         line = json.loads((tmp_path / "state/audit.jsonl").read_text().splitlines()[-1])

@@ -189,6 +189,9 @@ def test_an_operators_rollback_is_reported_and_holds_the_keys(
     with running(monkeypatch, config, store) as live:
         assert live.wait(passes=1).state is State.ROLLED_BACK and (tmp_path / "a.conf").read_text() == "extra"
         store.put({KEY: "2"})
+        status = live.wait(revision=store.revision, state=State.ROLLED_BACK)
+        assert status.other_parts is State.APPLIED and (tmp_path / "a.conf").read_text() == "extra"
+        store.put({f"{KEY}/extra": "other"})
         live.wait(state=State.APPLIED)
 
 

@@ -67,13 +67,14 @@ def test_other_bytes_from_the_same_keys_end_no_hold(host, monkeypatch, how, is_o
 
 @pytest.mark.parametrize("is_old", [False, True])
 @pytest.mark.parametrize("how", ["failure", "by hand"])
-def test_an_edit_of_the_template_ends_a_hold(host, how, is_old):
+def test_an_edit_of_the_template_takes_along_only_a_failed_value(host, how, is_old):
     value = hold(host, how)
     if is_old:
         as_an_earlier_release_stores_it(host)
     (host.folder / "templates/a.j2").write_text('{{ getv("/value") | lower }}\n')
     restart(host)
-    assert (host.again(value), host.text) == (APPLIED, f"{value.lower()}\n")
+    expected = (APPLIED, f"{value.lower()}\n") if how == "failure" else (HELD, "good\n")
+    assert (host.again(value), host.text) == expected
 
 
 @pytest.mark.parametrize(("how", "kind"), [("failure", ROLLED_BACK), ("by hand", HELD)])

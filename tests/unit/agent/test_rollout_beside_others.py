@@ -45,7 +45,7 @@ def test_a_new_host_that_has_never_worked_keeps_no_change_from_the_others(hosts,
 
 def test_after_a_compaction_the_advice_names_only_the_key_at_fault():
     world = group(hosts=3, canaries=1)
-    for key, kind in (("/app/a", "bad"), ("/app/b", "good")):
+    for key, kind in (("/app/a", "invalid"), ("/app/b", "good")):
         world.put(key, kind)
         world.run(20)
     world.compact()

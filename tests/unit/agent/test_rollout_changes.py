@@ -115,14 +115,19 @@ def test_an_undo_reaches_a_resource_that_begins_later():
     assert world.operator.is_applied()
 
 
-def test_a_change_that_has_waited_behind_an_undo_can_be_undone():
+def test_a_change_that_has_overtaken_an_undo_can_be_undone():
     world = Team(1, ("app",), waves=(), canaries=1, on_failure="undo")
     written(world, STAGING, "bad")
+    attempts = []
+    world.rolled_back = lambda host, resource: attempts.append(host)
     value = written(world, PRODUCTION)
-    for hosts in (3, 0):
-        assert world.operator.undo(keys=True)
-        world.settle(6)
-        assert len(world.running(value)) == hosts
+    world.settle(6)
+    assert len(world.running(value)) == 3 and not attempts, (
+        "hosts that do not read a write take nothing along"
+    )
+    assert world.operator.undo(keys=True)
+    world.settle(6)
+    assert not world.running(value)
 
 
 @pytest.mark.parametrize("is_earlier", [False, True])

@@ -8,11 +8,10 @@ from dataclasses import replace
 import pytest
 
 from etcd_agent.model.settings import Report, Rollout
-from etcd_fleet.operator.actions import resume_and_retry
 from etcd_fleet.operator.following import ChangeFollower
 from etcd_fleet.operator.reach import Reach, file_hashes, reach_of
 from etcd_fleet.operator.review import may_revert, objection_to_undo
-from etcd_fleet.operator.status import rollouts_of, template_remarks
+from etcd_fleet.operator.status import template_remarks
 from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.operator.waiting import Patience
 from etcd_fleet.protocol.records import Change
@@ -34,7 +33,8 @@ def test_a_retry_is_one_more_attempt_of_the_canary(on_failure, is_cause_gone, mo
     if is_cause_gone:
         monkeypatch.setattr(fleet_host, "has", lambda files, word: False)
         world.ran = lambda *_: None  # The oracle knows no cure.
-    resume_and_retry(world.client, PATHS, by="ann")
+        world.stops["app"].started = {world.keys["/app/a"]}
+    world.operator.retry()
     world.run(60)
     if is_cause_gone:
         assert len(having(world, "bad")) == 3 and world.operator.is_applied()
@@ -162,22 +162,24 @@ def test_only_a_host_with_its_old_files_is_said_to_refuse_a_change(value, words)
     assert words in world.operator.rollout().reason
 
 
-def test_a_change_behind_another_resources_undo_is_not_advised_to_resume():
+def test_new_templates_pass_an_undo_of_two_resources():
     policy = Rollout("web", canaries=1, max_failures=0, on_failure="undo", lease_ttl_s=fleet_host.TTL_S)
     world = World(0, policy, hosts=2, resources=("app", "second"))
     world.roll_out()
     world.put("/app/b", "bad")
     world.settle(8)
-    world.hosts[0].deploy("template 1")
-    world.run(30)
-    failed, waiting = rollouts_of(*world.operator.look())
-    assert waiting.next == failed.next and "--keys" in waiting.next
+    for host in world.hosts:
+        host.deploy("template 1")
+    world.run(60)
+    files = [disk.files for host in world.hosts for disk in host.disks.values()]
+    assert {each["template"] for each in files} == {"template 1"} and not having(world, "bad")
 
 
 def test_a_value_that_has_crashed_after_the_short_bake_time_gets_the_long_bake_time():
     world = group(hosts=2, canaries=1, on_failure="undo", bake_s=30.0, reload_bake_s=3.0)
     world.oracles, world.crash_after_s = {}, 100
     world.ran = lambda host, name, _: host.member.shorten_bake(name)  # as the gate does after a reload
+    world.stops["app"].bake_s = 3.0
     world.put("/app/a", "late")
     world.run(20)
     assert len(having(world, "late")) == 2

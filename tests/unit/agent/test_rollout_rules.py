@@ -15,6 +15,7 @@ from etcd_agent.model.definitions import subtrees_of
 from etcd_agent.model.settings import Report, Resource, Rollout, Wave
 from etcd_client import ops
 from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
+from etcd_fleet.operator.held import plan_held_restore
 from etcd_fleet.operator.queries import read_group, read_history
 from etcd_fleet.operator.restore_keys import keys_to_put_back
 from etcd_fleet.operator.status import hosts_by_version, rollouts_of, warnings_of
@@ -291,13 +292,17 @@ def test_undo_returns_the_hosts_and_then_the_keys(is_completed):
     world.run(10)
     assert len(having(world, "good")) == 4
     assert world.operator.rollout().reason == "undone by ann; all hosts are in the last good state"
+    undone = world.operator.rollout().number
     world.put("/hosts/h1/app/a", "own")
     world.same_value()
     world.run(5)
     world.put("/app/unread", "any")
     world.run(20)
-    assert len(having(world, "good")) == 4, "neither another subtree nor a write without effect ends the undo"
-    world.undo(keys=True)
+    assert (len(having(world, "good")), having(world, "own")) == (3, ["h1"]), "only the other writes go on"
+    changes = plan_held_restore(world.client, read_group(world.client, PATHS), "app", undone)
+    world.client.txn(
+        success=[ops.put(each.key, each.value) if each.value else ops.delete(each.key) for each in changes]
+    )
     world.settle()
     assert (world.keys["/app/a"], "/app/added" in world.keys) == ("good 1", False)
     assert having(world, "own") == ["h1"] and "/app/unread" in world.keys, "later writes are no part of it"
@@ -575,7 +580,7 @@ def test_a_renamed_resource_does_not_release_a_paused_change(first):
     world = group(hosts=4, waves=PAUSE)
     world.put("/app/a", "new")
     world.run(10)
-    world.oracles = {"second": Oracle("second", world.policy)}
+    world.oracles, world.stops["second"] = {"second": Oracle("second", world.policy)}, world.stops["app"]
     world.converge = lambda: None
     exposed = having(world, "new")
     hosts = sorted(world.hosts, key=lambda each: (each.name in exposed) != (first == "exposed"))
@@ -1151,7 +1156,7 @@ def test_the_code_of_a_grant_counts_and_not_its_words(fields, is_rollout_stopped
     world = World(1, Rollout("web"), 1, ("app",))
     member = world.hosts[0].member
     grant = {"ticket": member.tracked["app"].records.status.ticket, **fields}
-    world.client.put(PATHS.assignment(member.id), json.dumps({"protocol": 5, "turns": {"app": grant}}))
+    world.client.put(PATHS.assignment(member.id), json.dumps({"protocol": 6, "turns": {"app": grant}}))
     member.take_assignment(world.client.get(PATHS.assignment(member.id)))
     notice = member.claim("app", 0)
     assert (notice.text, notice.reason.is_rollout_stopped) == (fields["reason"], is_rollout_stopped)
@@ -1181,7 +1186,7 @@ def test_a_host_that_is_killed_in_its_bake_time_goes_on_first_and_at_once(off_s,
 
 def test_a_host_that_could_not_go_back_tries_again_by_itself(monkeypatch):
     """Its pass succeeds, because it runs the present keys. So the scheduler would not repeat it."""
-    world = group(hosts=2)
+    world = group(hosts=2, waves=PAUSE)
     world.put("/app/a", "new")
     world.settle()
     with monkeypatch.context() as patch:
@@ -1190,6 +1195,24 @@ def test_a_host_that_could_not_go_back_tries_again_by_itself(monkeypatch):
         until(world, lambda: "cannot go back" in world.operator.rollout().reason)
         world.run(10)
     until(world, lambda: len(having(world, "good")) == 2)
+
+
+def test_an_undo_to_values_that_no_longer_work_changes_nothing(monkeypatch):
+    world = group(hosts=4, max_concurrent=1)
+    world.put("/app/a", "new")
+    world.settle()
+    with monkeypatch.context() as patch:
+        patch.setattr(fleet_host, "has", lambda files, kind: kind == "invalid" and "good" in files["a"])
+        world.undo(keys=False)
+        until(world, lambda: world.operator.rollout().is_undo_refused)
+        world.stops["app"].resumed()
+        world.join(has_layer=False)
+        world.put("/app/b", "other")
+        world.settle()
+        assert len(having(world, "new")) == len(having(world, "other", "b")) == 5
+        assert world.operator.is_applied()
+    assert world.operator.undo(keys=False, to=1)
+    until(world, lambda: len(having(world, "good")) == 5)
 
 
 def test_a_new_key_that_is_deleted_during_a_halt_blocks_nothing():
@@ -1253,7 +1276,7 @@ def test_a_key_that_a_person_has_written_often_is_not_sent_out_again_and_again()
     world.run(120)
     assert len(world.reached[world.keys["/app/a"]]) <= 2
     world.put("/app/a", "mended")
-    until(world, lambda: having(world, "mended"), 15)
+    until(world, lambda: having(world, "mended"), 30)  # after the script's running rollout
 
 
 def test_the_newest_write_of_a_steady_writer_does_not_keep_other_keys_from_going_back():

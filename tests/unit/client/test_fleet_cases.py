@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from etcd_fleet.operator.actions import halt_group, promote, resume_group
+from etcd_fleet.operator.actions import end_halt_of_person, halt_group, promote, resume_group
 from etcd_fleet.operator.queries import read_group, read_hosts
 from etcd_fleet.operator.status import view_of
 from etcd_fleet.operator.undo import plan_undo, request_undo
@@ -17,7 +17,7 @@ OPERATOR = SHARED["operator"]
 PATHS = Paths("/fleet", "web")
 ACTIONS = {
     "halt": lambda client, group: halt_group(client, PATHS, **OPERATOR),
-    "resume": lambda client, group: resume_group(client, PATHS),
+    "resume": lambda client, group: end_halt_of_person(client, PATHS) or resume_group(client, PATHS),
     "promote": lambda client, group: promote(client, group, by=OPERATOR["by"], to_all=False),
     "undo": lambda client, group: request_undo(client, group, plan_undo(group), by=OPERATOR["by"]),
 }

@@ -254,7 +254,9 @@ export function askToResume(group: Group) {
   ask({
     title: t("Resume group {name}?", { name: group.name }),
     action: t("Resume"),
-    children: (
+    children: group.halt?.isByPerson ? (
+      <p>{t("The halt ends. What was undone or rolled back stays stopped.")}</p>
+    ) : (
       <>
         <p>{t("The waiting hosts apply the present keys. Recorded rollbacks are forgotten.")}</p>
         <Returning

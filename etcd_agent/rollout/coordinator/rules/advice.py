@@ -26,7 +26,7 @@ def refine(decision: Decision) -> None:
     if not progress.next.startswith(undo) or not progress.keys or not progress.cause:
         decision.progress = replace(progress, suspects=()) if progress.suspects else progress
         return
-    is_by_person = decision.stored.undo is not None and decision.stored.undo.by != "on_failure"
+    is_by_person = decision.stored.undo is not None and decision.stored.undo.is_by_person
     suspects = () if is_by_person or progress.templates else _suspects(progress, _refused_writes(decision))
     old_value_fails = progress.old_value_fails or any(part.is_old_target_dead for part in progress.blamed)
     if not is_by_person and (earlier := late_failures.still_in_doubt(decision)):
@@ -65,17 +65,12 @@ def _suspects(progress: Progress, refused: set[int]) -> tuple[int, ...]:
     """Return the revisions at fault, if the rollout has other changes too.
 
     Those are the writes that hosts have found to be ``refused``, or else those to keys that have stopped a
-    rollout before, or else those that no host has baked.
+    rollout before.
     """
     changes = [change for change in progress.changes if not set(change.keys).isdisjoint(progress.keys)]
     last_writes = {key: change.revision for change in changes for key in change.keys}
     in_force = set(last_writes.values())
-    at_fault = (
-        in_force & refused
-        or in_force.intersection(progress.stopped_changes)
-        or in_force.difference(progress.passed_changes)
-    )
+    at_fault = in_force & refused or in_force.intersection(progress.stopped_changes)
     keys = {key for key, revision in last_writes.items() if revision in at_fault}
     writes = {change.revision for change in changes if not keys.isdisjoint(change.keys)}
-    writes = at_fault | writes.difference(progress.passed_changes)
     return tuple(sorted(writes)) if in_force - writes and len(writes) <= MOST_NAMES else ()

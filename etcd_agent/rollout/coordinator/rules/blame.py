@@ -1,27 +1,29 @@
-"""Records what has stopped a rollout: its first cause, and the parts at fault.
+"""Records what has stopped a rollout: its first cause, and the writes at fault.
 
-Hosts name the parts, by their probes, checks and dry runs. Without such evidence, as after an undo by a
-person, each changed part is at fault.
+Hosts name the writes, by their probes, checks and dry runs. Without such evidence, as after an undo by a
+person, each write is at fault.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_fleet.protocol.codes import HostState, Reason, State
+from etcd_fleet import legacy
+from etcd_fleet.protocol.codes import Along, HostState, Reason, State
+from etcd_fleet.protocol.holds import Holds, keys_of, without_keys
 from etcd_fleet.protocol.logins import OLD_IS_REFUSED
-from etcd_fleet.protocol.parts import stopped_parts
+from etcd_fleet.protocol.parts import holds_of
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Change, HeldPart, HostFailure, PartPattern
+from etcd_fleet.protocol.records import Change, HeldPart, HostFailure, HostStatus, PartPattern
 from etcd_fleet.protocol.subtrees import within
 
 _REFUSED = (Reason.PROBE_FAILS, Reason.HOST_REFUSES)
 
 
 def can_hold(decision: Decision) -> bool:
-    """Whether each member knows the resource's parts. Older agents and other templates do not."""
+    """Whether each member can leave held writes out."""
     return all(
         each.patterns or each.state == HostState.STARTING for each in decision.observed.statuses.values()
     )
@@ -36,28 +38,25 @@ def patterns_of(decision: Decision) -> tuple[PartPattern, ...]:
 
 
 def record(decision: Decision) -> None:
-    """Put the cause and the blamed parts into a stopped rollout, and take them out when it goes on."""
-    progress, observed = decision.progress, decision.observed
+    """Put the cause and the blamed writes into a stopped rollout, and take them out when it goes on."""
+    progress = decision.progress
     if not progress.is_open or progress.overtaken:
         return
     if progress.is_undone or progress.reason_code == Reason.ROLLED_BACK:
         first = min(decision.failures.values(), key=lambda failure: failure.at, default=None)
         cause = f"{first.host}: {first.error}" if first else progress.reason.partition(";")[0]
-        progress = decision.progress = replace(progress, cause=progress.cause or cause)
+        decision.progress = replace(progress, cause=progress.cause or cause)
         blamed = of_undo(decision) if progress.is_undone else _of_rollback(decision)
     elif progress.reason_code in _REFUSED:
-        refusing = sorted(member for member in observed.up_to_date if observed.statuses[member].error)
-        causes = (f"{observed.host_of(member)}: {observed.statuses[member].error}" for member in refusing)
-        fails = any(observed.statuses[member].failing for member in refusing)
-        progress = replace(progress, cause=_cause(progress.cause, next(causes, "")), old_value_fails=fails)
-        # Holding back what has repaired some hosts would break them again.
-        blamed = () if fails and progress.done else _of_refusals(decision, refusing)
-    elif progress.is_running and observed.have_all_looked:
-        progress, blamed = replace(progress, cause="", old_value_fails=False), ()
+        blamed = _of_refusals(decision)
+    elif progress.is_running and decision.observed.have_all_looked:
+        decision.progress, blamed = replace(progress, cause="", old_value_fails=False), ()
     else:
         return
-    blamed = with_dead_targets(decision, blamed)
-    decision.progress = replace(progress, blamed=blamed, patterns=patterns_of(decision) if blamed else ())
+    patterns = patterns_of(decision) if blamed else ()
+    decision.progress = replace(
+        decision.progress, blamed=with_dead_targets(decision, blamed), patterns=patterns
+    )
 
 
 def _cause(first: str, latest: str) -> str:
@@ -73,55 +72,91 @@ def with_dead_targets(decision: Decision, parts: Iterable[HeldPart]) -> tuple[He
     )
 
 
-def of_failures(decision: Decision, failures: Iterable[HostFailure]) -> tuple[HeldPart, ...]:
-    """Return the parts that hosts have rolled back. A failure with the old value too is no verdict."""
-    named = [
-        replace(part, host=each.host) for each in failures if not each.old_files_fail for part in each.blamed
-    ]
-    return _completed(decision, named)
+def _of_failures(decision: Decision, failures: Sequence[HostFailure]) -> Holds:
+    """Return the writes that hosts have rolled back; all writes, if the hosts name none."""
+    named = [replace(part, host=each.host) for each in failures for part in each.blamed]
+    return (
+        _completed(decision, named) if named or not failures else _all_writes(decision, Along.WITH_NEXT_WRITE)
+    )
 
 
-def _of_rollback(decision: Decision) -> tuple[HeldPart, ...]:
+def stopping_failures(decision: Decision) -> list[HostFailure]:
+    """Return the rollbacks that stop the open rollout, even if a newer write has come meanwhile."""
+    progress, failures = decision.progress, decision.stored.failures.values()
+    of_changes = (each for each in failures if each.blamed or each.rollout == progress.number)
+    own = [each for each in of_changes if not each.old_files_fail]
+    is_untested = not progress.done or progress.stage == 0 < progress.last_stage
+    return own if is_untested or len(own) > decision.policy.max_failures else []
+
+
+def of_failed_canary(decision: Decision) -> Holds:
+    """Return the writes that those rollbacks speak against."""
+    return _of_failures(decision, stopping_failures(decision))
+
+
+def _of_rollback(decision: Decision) -> Holds:
     # Newer keys outdate the failures before the halt ends, although they may correct nothing.
-    if not decision.failures:
-        return decision.progress.blamed
-    failures = decision.blaming_failures
-    return (of_failures(decision, failures) or _all_parts(decision)) if failures else ()
+    return (
+        _of_failures(decision, decision.blaming_failures) if decision.failures else decision.progress.blamed
+    )
 
 
-def of_undo(decision: Decision) -> tuple[HeldPart, ...]:
-    """Return the undone parts. An undo that a rollback has caused is meant only for the parts at fault."""
-    blamed, request = decision.progress.blamed, decision.stored.undo
-    if request is not None and request.by == "on_failure" and blamed:
-        return tuple(replace(part, state=State.ROLLED_BACK) for part in blamed)
-    parts = _all_parts(decision)
-    if request is not None and request.suspects:
-        return tuple(
-            part for part in parts if any(each.revision in request.suspects for each in part.changes)
-        )
-    return parts
+def of_undo(decision: Decision) -> Holds:
+    """Return the undone writes. An undo that a rollback has caused is meant only for the writes at fault."""
+    progress, request = decision.progress, decision.stored.undo
+    if request is None or request.is_by_person:
+        return _all_writes(decision, Along.NEVER)
+    if progress.blamed:
+        return tuple(part if part.is_stopped else _as_stopped(part) for part in progress.blamed)
+    innocent = (
+        key for each in progress.changes if each.revision not in request.suspects for key in each.keys
+    )
+    at_fault = {key for each in progress.changes if each.revision in request.suspects for key in each.keys}
+    return without_keys(
+        _all_writes(decision, Along.WITH_NEXT_WRITE), set(innocent) - at_fault if at_fault else ()
+    )
 
 
-def _of_refusals(decision: Decision, refusing: Sequence[str]) -> tuple[HeldPart, ...]:
-    observed = decision.observed
-    named = [
-        replace(
-            part,
-            host=observed.host_of(member),
-            old_value_fails=part.name in (observed.statuses[member].failing or ()),
-        )
-        for member in refusing
-        for part in observed.statuses[member].blamed
-    ]
-    return _completed(decision, named)
+def _as_stopped(part: HeldPart) -> HeldPart:
+    return replace(part, state=State.ROLLED_BACK, along=Along.WITH_NEXT_WRITE)
+
+
+def in_way_of_repair(decision: Decision) -> Holds:
+    """Return the writes to working parts, if another resource's halt keeps them and a repair behind them."""
+    progress, observed = decision.progress, decision.observed
+    if progress.reason_code != Reason.GROUP_HALTED or decision.halt is None or decision.is_halted_by_operator:
+        return ()
+    failing = {name for member in observed.up_to_date for name in observed.statuses[member].failing or ()}
+    changed = _all_writes(decision, Along.NEVER) if failing else ()
+    repair = keys_of(part for part in changed if part.name in failing)
+    waiting = (part for part in changed if repair and repair.isdisjoint(part.keys))
+    return tuple(replace(part, state=State.WAITING_SLOT, cause=decision.halt.reason) for part in waiting)
+
+
+def _of_refusals(decision: Decision) -> Holds:
+    """Note why members refuse the change, and return the writes that they blame."""
+    progress, observed = decision.progress, decision.observed
+    statuses = {observed.host_of(member): observed.statuses[member] for member in sorted(observed.up_to_date)}
+    refusals = {host: status for host, status in statuses.items() if status.error}
+    latest = next((f"{host}: {status.error}" for host, status in refusals.items()), "")
+    fails = any(status.failing for status in refusals.values())
+    decision.progress = replace(progress, cause=_cause(progress.cause, latest), old_value_fails=fails)
+    if fails and progress.done:
+        return ()  # Holding back what has repaired some hosts would break them again.
+    return _completed(decision, [part for host, each in refusals.items() for part in _blamed_by(host, each)])
+
+
+def _blamed_by(host: str, status: HostStatus) -> Iterator[HeldPart]:
+    for part in status.blamed:
+        yield replace(part, host=host, old_value_fails=part.name in (status.failing or ()))
 
 
 def _changed_keys(decision: Decision) -> dict[str, int]:
     return decision.observed.changed_keys(decision.observed.up_to_date)
 
 
-def _all_parts(decision: Decision) -> tuple[HeldPart, ...]:
-    """Return each part that the rollout changes, once the members' statuses show which keys are deleted."""
+def _all_writes(decision: Decision, along: Along) -> Holds:
+    """Return all writes of the rollout, once the members' statuses show which keys are deleted."""
     progress = decision.progress
     if not progress.has_all_keys or not can_hold(decision):
         return ()
@@ -133,23 +168,27 @@ def _all_parts(decision: Decision) -> tuple[HeldPart, ...]:
         cause=progress.cause or progress.reason,
         deleted=tuple(key for key in keys if not changed[key]),
         revision=max((target.revision for target in progress.targets.values()), default=0),
-        old_value_fails=progress.old_value_fails,
+        along=along,
     )
-    return _completed(decision, stopped_parts((), changes, patterns_of(decision), common))
+    return _completed(decision, holds_of(changes, patterns_of(decision), common))
 
 
-def _completed(decision: Decision, parts: Sequence[HeldPart]) -> tuple[HeldPart, ...]:
-    """Return each part once, with its authors and its first cause; none if they cannot be held."""
+def _can_be_held(decision: Decision, parts: Sequence[HeldPart]) -> bool:
+    """Whether all members can leave the writes out. Beside new templates, only an undo blames a write."""
+    keys, names = dict.fromkeys(keys_of(parts)), {part.name for part in parts}
+    if decision.progress.templates and not all(part.is_final for part in parts):
+        return False
+    lasts = legacy.would_hold_last(names, decision.observed.statuses.values())
+    return lasts and can_hold(decision) and len(within(keys, decision.stored.last_good)) == len(keys)
+
+
+def _completed(decision: Decision, parts: Sequence[HeldPart]) -> Holds:
+    """Return each part once, with its authors and its first cause; none if the writes cannot be held."""
     progress = decision.progress
-    if not parts or progress.templates or not can_hold(decision):
+    if not parts or not _can_be_held(decision, parts):
         return ()
-    by_name = {part.name: part for part in reversed(parts)}
-    keys = dict.fromkeys(key for part in by_name.values() for key in part.keys)
-    is_busy = any(
-        not by_name.keys().isdisjoint(each.busy_parts) for each in decision.observed.statuses.values()
-    )
-    if is_busy or len(within(keys, decision.stored.last_good)) < len(keys):
-        return ()
+    # A host that has run the earlier writes blames fewer.
+    by_name = {part.name: part for part in sorted(parts, key=lambda part: len(part.changes))[::-1]}
     deleted = {key for key, revision in _changed_keys(decision).items() if not revision}
     first = by_name | {part.name: part for part in progress.blamed}
     return tuple(
@@ -157,7 +196,7 @@ def _completed(decision: Decision, parts: Sequence[HeldPart]) -> tuple[HeldPart,
             _with_writes(part, progress, deleted),
             rollout=progress.number,
             cause=_cause(first[name].cause, part.cause),
-            revision=first[name].revision,
+            revision=max(first[name].revision, *part.revisions.values()),
         )
         for name, part in sorted(by_name.items())
     )

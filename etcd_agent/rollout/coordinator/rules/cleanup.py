@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_fleet import legacy
@@ -46,7 +47,7 @@ def _with_failed_hosts(decision: Decision, lagging: Sequence[str]) -> Progress:
     still_failed = set(progress.failed) & {*map(observed.host_of, lagging), *decision.failures}
     failed = tuple(sorted(still_failed.union(observed.some_hosts(refusing)))[:MOST_NAMES])
     if refusing and not progress.failed:
-        text = f"not all hosts have the keys: {observed.statuses[min(refusing)].error}"
+        text = f"{observed.host_of(min(refusing))} lacks the change: {observed.statuses[min(refusing)].error}"
         return replace(progress, failed=failed, reason=text, reason_code=Reason.HOSTS_LEFT_OUT)
     if progress.failed and not failed:
         return replace(progress, failed=(), reason="", reason_code=Reason.NONE)
@@ -56,6 +57,14 @@ def _with_failed_hosts(decision: Decision, lagging: Sequence[str]) -> Progress:
 def _refuses(status: HostStatus) -> bool:
     """Whether a member refuses the keys, or has not accepted a restored store."""
     return status.state == HostState.REFUSED or status.is_ahead_of_store
+
+
+def _is_out_of_rollout(decision: Decision, member: str) -> bool:
+    """Whether an exposed member is back in the last good state, and the remaining writes do not affect it."""
+    observed, exposure = decision.observed, decision.stored.exposures[member]
+    if not observed.is_done(member) or exposure.is_baking or member in observed.new_templates:
+        return False
+    return not decision.stored.is_off_last_good(member)
 
 
 def delete_outdated_records(decision: Decision) -> None:
@@ -75,6 +84,8 @@ def delete_outdated_records(decision: Decision) -> None:
         decision.delete(paths.key(legacy.ATTEMPT, resource, member), is_guarded=True)
     if not decision.progress.is_open:
         decision.clear_exposures(stored.exposures.keys() - stored.statuses.keys())
+    elif decision.progress.reason_code == Reason.STAGE_FULL:
+        decision.clear_exposures(filter(partial(_is_out_of_rollout, decision), stored.exposures))
     if decision.has_begun_rollout:
         _delete_unused_key_lists(decision)
 

@@ -35,10 +35,11 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     _record_settings(decision)
     # Each changes the versions or the exposed hosts, which the other rules must first see in the store.
     first = (
-        held_parts.release,
+        held_parts.update,
         held_parts.hold_if_overtaken,
         undo.begin_if_requested,
         late_failures.undo_earlier,
+        undo.cancel_if_refused,
         undo.end_if_over,
     )
     if not any(rule(decision) for rule in first):

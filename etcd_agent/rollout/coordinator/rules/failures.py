@@ -15,6 +15,7 @@ from etcd_agent.rollout.coordinator.rules.tally import Tally
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitNotice, WaitReason
 from etcd_fleet.protocol.records import (
+    ON_FAILURE,
     Halt,
     HostFailure,
     HostStatus,
@@ -129,7 +130,7 @@ def stop_failed_rollout(decision: Decision, tally: Tally) -> None:
     cause = _latest_failure(decision) if decision.failures else decision.halt
     assert cause is not None
     if decision.policy.on_failure == "undo" and decision.stored.last_good and decision.blaming_failures:
-        request = RolloutRequest(rollout=decision.progress.number, by="on_failure")
+        request = RolloutRequest(rollout=decision.progress.number, by=ON_FAILURE)
         decision.put(decision.paths.undo(decision.resource), request, is_guarded=True)
     # A host that has restarted during this change would otherwise stay with its untested files.
     is_in_doubt = not decision.blaming_failures

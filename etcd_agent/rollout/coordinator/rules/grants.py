@@ -8,7 +8,7 @@ from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.undo import is_unaware
 from etcd_agent.rollout.coordinator.rules.waves import stages_of
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
-from etcd_fleet.protocol.records import Grant, HostFailure, describe_rollback
+from etcd_fleet.protocol.records import Grant, HostFailure, RolloutRequest, describe_rollback
 
 
 def answer_members(decision: Decision) -> None:
@@ -24,7 +24,7 @@ def _grant_for(decision: Decision, member: str, *, is_admitted: bool) -> Grant |
     observed, status = decision.observed, decision.observed.statuses[member]
     is_sent_back = member in decision.sent_back
     is_behind = member not in observed.exposures and decision.stored.is_off_last_good(member)
-    has_left_good = bool(status.crash and status.restore_error)  # An undo may have moved that state since.
+    has_left_good = bool(status.restore_error)  # An undo, or its end, may have moved that state since.
     must_return = is_sent_back or is_behind or has_left_good or is_unaware(decision, member)
     is_asking = status.state == HostState.READY and not observed.is_changing(member)
     is_retry = observed.must_retry(member)
@@ -35,12 +35,20 @@ def _grant_for(decision: Decision, member: str, *, is_admitted: bool) -> Grant |
         last_good=decision.stored.last_good_revision if must_return else 0,
         is_undo=is_sent_back,
         is_retry=is_retry,
+        undo=_persons_undo(decision) if is_sent_back else None,
     )
     if _may_go_back_at_once(decision, member, is_asking=is_asking):
         return replace(grant, verdict=GrantVerdict.BACK, rollout=decision.progress.number)
     if is_asking:
         return _go_or_wait(decision, member, grant, is_admitted=is_admitted)
     return grant  # It wakes the host, which then asks.
+
+
+def _persons_undo(decision: Decision) -> RolloutRequest | None:
+    """Return the request of a person's undo that is in force, as far as hosts need it."""
+    request = decision.stored.undo
+    is_in_force = request is not None and request.is_by_person and decision.progress.is_undo_in_force
+    return replace(request, keys=()) if request and is_in_force else None
 
 
 def _may_go_back_at_once(decision: Decision, member: str, *, is_asking: bool) -> bool:
@@ -89,9 +97,10 @@ def _notice(decision: Decision, member: str) -> WaitNotice | None:
 
 def _may_retry(decision: Decision, member: str, failure: HostFailure) -> bool:
     """Whether a member that has rolled back may try again. Only that can clear the change of the blame."""
-    if not failure.retries or decision.progress.is_undo_in_force:
+    status = decision.observed.statuses[member]
+    if not (failure.retries or status.is_forced) or decision.progress.is_undo_in_force:
         return False
-    asks_for_change = decision.observed.statuses[member].request == ApplyKind.CHANGE
+    asks_for_change = status.request == ApplyKind.CHANGE
     if asks_for_change and member not in decision.observed.exposures:
         return False  # It would be exposed without a place in the stage.
     return decision.halt is None or decision.is_halted_by_own_failures

@@ -73,7 +73,8 @@ def guide_members(decision: Decision) -> None:
 def _abridged(part: HeldPart) -> HeldPart:
     """Return what a host's report needs of a part. Each member gets a copy."""
     changes = tuple(replace(change, keys=change.keys[:MOST_NAMES]) for change in part.changes[-MOST_NAMES:])
-    return HeldPart(part.name, part.state, part.cause, changes)
+    deleted = tuple(key for change in changes for key in change.keys if key in part.deleted)
+    return HeldPart(part.name, part.state, part.cause, changes, deleted, part.revision, along=part.along)
 
 
 def _pin_if_due(decision: Decision) -> bool:
@@ -94,12 +95,12 @@ def _pin_if_due(decision: Decision) -> bool:
 
 
 def _steady_keys(progress: Progress) -> tuple[str, ...]:
-    """Return the keys whose next write, by a program, would send out a failed or undone value again.
+    """Return the keys whose next write, by a program, would send out a value that cannot be held.
 
     A person's corrections do not count: they replace stopped rollouts, not running rollouts.
     """
     has_stopped = progress.is_undone or (progress.has_failed and not progress.is_running)
-    if not (has_stopped and progress.replacements):
+    if not (has_stopped and progress.replacements) or progress.blamed:
         return ()
     rewritten = progress.rewritten_keys
     return tuple(sorted(rewritten)[:MOST_NAMES]) if set(progress.keys) - rewritten else ()

@@ -1,145 +1,115 @@
-"""Begins and ends the holds of parts.
+"""Keeps the group's record of held writes, by the rule in ``etcd_fleet/protocol/holds.py``.
 
-A stopped rollout stays open while nothing waits behind it. When another part changes, it is *overtaken*: its
-blamed parts go into the record ``HeldParts``, and hosts leave their changes out of the present version. So no
-other rule needs to know of parts.
+A stopped rollout stays open while nothing waits behind it. With another write it is *overtaken*: its blamed
+writes go into the record ``HeldParts``, and hosts leave them out of the present version. So no other rule
+needs to know of holds.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules import blame
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_fleet.protocol.codes import Reason, RolloutPhase, State
+from etcd_fleet import legacy
+from etcd_fleet.protocol import holds
+from etcd_fleet.protocol.codes import Along, Reason, RolloutPhase, State
+from etcd_fleet.protocol.holds import NEWEST, Holds, keys_of, without_keys
 from etcd_fleet.protocol.parts import HeldParts, keys_by_part
-from etcd_fleet.protocol.records import HeldPart
+from etcd_fleet.protocol.records import ON_FAILURE, HeldPart, PartPattern, RolloutRequest
 from etcd_fleet.protocol.subtrees import within
 from etcd_fleet.state.undo_scope import undo_targets
 
+_FAILED = (Reason.ROLLED_BACK, Reason.PROBE_FAILS, Reason.HOST_REFUSES)
 
-def release(decision: Decision) -> bool:
-    """End the holds that a member or an operator has released. Returns whether the record changes."""
-    held, observed, request = decision.stored.held, decision.observed, decision.stored.release
-    if request is not None:
+
+# --- the holds in the record ---
+
+
+def update(decision: Decision) -> bool:
+    """Apply later writes, passed tests and requests to the holds. Returns whether the record changes."""
+    if decision.stored.release is not None:
         decision.delete(decision.paths.release(decision.resource), is_guarded=True)
-    if not held.parts:
+    recorded, observed = decision.stored.held.holds, decision.observed
+    if not recorded:
         return False
+    kept = tuple(part for part in recorded if not _is_released(decision, part))
+    held = dict.fromkeys(keys_of(kept))
+    readers = [member for member in observed.up_to_date if within(held, observed.roots([member]))]
+    kept = holds.after_writes(
+        holds.after_failure_alone(kept, decision.progress.blamed),
+        _dated(decision, observed.changed_keys(readers)),
+        _corrected(decision),
+        _patterns(decision),
+        is_edited=any(map(observed.new_template_text, observed.up_to_date)),
+    )
+    return put(decision, blame.with_dead_targets(decision, kept if blame.can_hold(decision) else ()))
+
+
+def note_completed(decision: Decision) -> None:
+    """Record that the writes of the rollout have passed."""
+    if recorded := decision.stored.held.holds:
+        applied = _dated(decision, dict.fromkeys(decision.progress.keys, 0))
+        put(decision, holds.after_success(recorded, applied, _patterns(decision)))
+
+
+def put(decision: Decision, parts: Holds, *, is_read_again: bool = False) -> bool:
+    """Plan to write the record if it differs, and return whether it does. Each member then reads it again."""
+    stored, record = decision.stored.held, HeldParts.of(parts, _patterns(decision))
+    is_new = (record.parts, record.going_along) != (stored.parts, stored.going_along)
+    if is_new or (is_read_again and parts):
+        decision.put(decision.paths.held(decision.resource), record)
+    return is_new
+
+
+def _patterns(decision: Decision) -> tuple[PartPattern, ...]:
+    return tuple(dict.fromkeys([*blame.patterns_of(decision), *decision.stored.held.patterns]))
+
+
+def _dated(decision: Decision, keys: dict[str, int]) -> dict[str, int]:
+    """Give each key without a revision that of its last write in the rollout, if that lists the key."""
+    listed = {key: change.revision for change in decision.progress.changes for key in change.keys}
+    return {key: revision or listed.get(key, NEWEST) for key, revision in keys.items()}
+
+
+def _corrected(decision: Decision) -> dict[str, int]:
+    """Return the held and blamed keys that have other values by now, with the revisions of those writes."""
+    observed = decision.observed
     statuses = filter(observed.has_read_held_parts, observed.statuses.values())
-    released = {name for status in statuses for name in status.released}
-    if request is not None:
-        released.update(part.name for part in held.parts if request.rollout in (0, part.rollout))
-    if _is_nothing_on_its_way(decision):
-        released.update(part.name for part in held.parts if _lacks_verdict(part))
-    can_hold = blame.can_hold(decision)
-    kept = (part for part in held.parts if can_hold and part.name not in released)
-    remaining = blame.with_dead_targets(decision, kept)
-    if remaining == held.parts:
-        return False
-    put(decision, remaining)
-    return True
+    return {key: write.revision for each in statuses for write in each.corrected for key in write.keys}
 
 
-def _lacks_verdict(part: HeldPart) -> bool:
-    """Whether a canary was unwell with and without the change, which may be a repair that is still starting.
-
-    No dry run can tell. So the part only lets other changes pass, and then returns to the canary.
-    """
-    return part.state == State.ROLLED_BACK and part.old_value_fails and bool(part.host)
+def _is_released(decision: Decision, part: HeldPart) -> bool:
+    """Whether a person has asked for a retry, or what the writes have waited for has come."""
+    observed, request = decision.observed, decision.stored.release
+    if request is not None and request.rollout in (0, part.rollout):
+        return True
+    if part.state == State.WAITING_SLOT:
+        return decision.group.halt is None
+    if part.lacks_verdict and _is_nothing_on_its_way(decision):
+        return True
+    return any(
+        observed.has_read_held_parts(status)
+        and legacy.is_released_by(part, decision.group.members[member], status)
+        for member, status in observed.statuses.items()
+    )
 
 
 def _is_nothing_on_its_way(decision: Decision) -> bool:
-    """Whether all hosts have the other parts' changes, except those that have been found wrong."""
+    """Whether all hosts have the other writes, except those that have been found wrong."""
     progress, observed = decision.progress, decision.observed
     if not observed.statuses or not observed.have_all_looked:
         return False
     if not progress.is_open:
         return not any(map(observed.wants_change, observed.statuses))
-    is_stopped = (
-        bool(progress.blamed) and not progress.is_running and not is_overtaken(decision, progress.blamed)
-    )
-    return is_stopped and not any(map(_lacks_verdict, progress.blamed))
-
-
-def put(decision: Decision, parts: Iterable[HeldPart]) -> None:
-    """Plan to write the record. That makes each member read the last good keys of these parts again."""
-    by_name = {part.name: part for part in parts}
-    patterns = dict.fromkeys(
-        [*decision.stored.held.patterns, *blame.patterns_of(decision)] if by_name else ()
-    )
-    decision.put(decision.paths.held(decision.resource), HeldParts(tuple(by_name.values()), tuple(patterns)))
-
-
-def hold_if_overtaken(decision: Decision) -> bool:
-    """Hold the blamed parts of an open rollout if other changes wait. ``undo.py`` does so for an undo."""
-    progress, stored = decision.progress, decision.stored
-    is_undo_asked_for = stored.undo is not None and (stored.undo.by != "on_failure" or not stored.failures)
-    if not progress.is_open or progress.is_undone or is_undo_asked_for:
+    if not progress.blamed or progress.is_running or is_overtaken(decision, progress.blamed):
         return False
-    blamed = (*progress.blamed, *_just_rolled_back(decision))
-    if not is_overtaken(decision, blamed) or _needs_undo_elsewhere(decision):
-        return False
-    hold(decision, blamed)
-    names = ", ".join(sorted({part.name for part in blamed}))
-    decision.set_phase(RolloutPhase.IN_PROGRESS, Reason.STAGE_RUNNING, f"it goes on without {names}")
-    return True
-
-
-def _just_rolled_back(decision: Decision) -> tuple[HeldPart, ...]:
-    """Return the parts that a canary has rolled back, even if a newer change has come during its bake."""
-    progress, failures = decision.progress, decision.stored.failures
-    stops_rollout = progress.stage == 0 < progress.last_stage or len(failures) > decision.policy.max_failures
-    return blame.of_failures(decision, failures.values()) if stops_rollout else ()
-
-
-def _needs_undo_elsewhere(decision: Decision) -> bool:
-    """Whether a failed transaction has keys in another resource, which only an undo takes back."""
-    is_undo_due = decision.policy.on_failure == "undo" and bool(decision.stored.failures)
-    return is_undo_due and len(undo_targets(decision.group, [decision.progress])) > 1
-
-
-def is_overtaken(decision: Decision, blamed: Sequence[HeldPart]) -> bool:
-    """Whether members ask for a change that would take an uncorrected blamed part along."""
-    if not blamed or not blame.can_hold(decision):
-        return False
-    observed, patterns = decision.observed, blame.patterns_of(decision)
-    asking = list(filter(observed.wants_change, observed.statuses))
-    wanted = observed.changed_keys(asking)
-    stopped = {key: at for part in blamed for key, at in part.revisions.items()}
-    stopped = within(stopped, observed.roots(asking))
-    written = keys_by_part({key for key, _ in wanted.items() ^ stopped.items()}, patterns).keys()
-    names = {part.name for part in blamed if not wanted.keys().isdisjoint(part.keys)}
-    # Only hosts can tell a correction from a put of the same value. They release a corrected part.
-    return any(written - {name} for name in names)
-
-
-def hold(decision: Decision, blamed: Sequence[HeldPart]) -> None:
-    """Record the parts as held, and drop the failures and the halt that they have caused."""
-    progress, paths = decision.progress, decision.paths
-    suspects = {each.revision for part in blamed for each in part.changes}.intersection(progress.suspects)
-    held = (
-        replace(part, suspects=tuple(each.revision for each in part.changes if each.revision in suspects))
-        for part in blamed
-    )
-    put(decision, (*decision.stored.held.parts, *held))
-    for host in decision.stored.failures:
-        decision.delete(paths.failure(decision.resource, host), is_guarded=True)
-    if decision.is_halted_by_own_failures:
-        decision.delete(paths.halt, is_guarded=True)
-    decision.progress = replace(
-        progress,
-        overtaken=tuple(sorted({*progress.overtaken, *(key for part in blamed for key in part.keys)})),
-        blamed=(),
-        patterns=(),
-        suspects=tuple(sorted(suspects)),
-        cause=progress.cause or blamed[0].cause,
-        has_failed=progress.has_failed or bool(decision.stored.failures),
-    )
+    return not any(part.lacks_verdict for part in progress.blamed)
 
 
 def testers(decision: Decision) -> dict[str, tuple[str, ...]]:
-    """Choose one member for each stopped part, so that a wrong password is not sent by all hosts."""
+    """Choose one member for each held part, so that a wrong password is not sent by all hosts."""
     observed = decision.observed
     tests: dict[str, tuple[str, ...]] = {}
     for part in (*decision.stored.held.parts, *decision.progress.blamed):
@@ -148,3 +118,111 @@ def testers(decision: Decision) -> dict[str, tuple[str, ...]]:
         if member := next(readers, None):
             tests[member] = (*tests.get(member, ()), part.name)
     return tests
+
+
+# --- new holds ---
+
+
+def hold_if_overtaken(decision: Decision) -> bool:
+    """Hold the blamed writes of an open rollout if other writes wait. ``undo.py`` does so for an undo."""
+    progress, request = decision.progress, decision.stored.undo
+    if not progress.is_open or progress.is_undone or (request and request.is_by_person):
+        return False
+    blamed = blame.of_failed_canary(decision) or progress.blamed or blame.in_way_of_repair(decision)
+    is_joint = has_failed_along(decision, blamed)
+    if not (is_joint or is_overtaken(decision, blamed)):
+        return False
+    if not _needs_undo(decision, is_joint=is_joint):
+        hold(decision, blamed)
+        decision.set_phase(
+            RolloutPhase.IN_PROGRESS, Reason.STAGE_RUNNING, "it goes on without the held writes"
+        )
+        return True
+    if request is None:
+        decision.progress = replace(progress, blamed=blamed)
+        undo = RolloutRequest(rollout=progress.number, by=ON_FAILURE)
+        decision.put(decision.paths.undo(decision.resource), undo, is_guarded=True)
+    return request is None
+
+
+def _needs_undo(decision: Decision, *, is_joint: bool) -> bool:
+    """Whether further hosts or resources have a part of a failed change, which an undo takes back at once."""
+    progress = decision.progress
+    if decision.stored.undo is not None and not decision.stored.failures:
+        return True  # Another resource has failed with the change.
+    if (
+        decision.policy.on_failure != "undo"
+        or decision.is_halted_by_operator
+        or not blame.stopping_failures(decision)
+    ):
+        return False
+    has_spread = progress.stage > 0 and progress.done > 0
+    return has_spread or (not is_joint and len(undo_targets(decision.group, [progress])) > 1)
+
+
+def has_failed_along(decision: Decision, blamed: Holds) -> bool:
+    """Whether the rollout has failed with rolled-back writes, so that its other writes are due alone."""
+    progress = decision.progress
+    along = keys_of(holds.failed_along(decision.stored.held.holds, blamed)).intersection(progress.keys)
+    has_failed = any(
+        (blamed, progress.is_undone, progress.reason_code in _FAILED, blame.stopping_failures(decision))
+    )
+    return has_failed and not along.issubset(progress.overtaken)
+
+
+def uncorrected(decision: Decision, blamed: Holds) -> Holds:
+    """Return the blamed writes without the keys that have other values by now."""
+    written = {key: change.revision for part in blamed for change in part.changes for key in change.keys}
+    return without_keys(blamed, {key for key, at in _corrected(decision).items() if at > written.get(key, 0)})
+
+
+def is_overtaken(decision: Decision, blamed: Holds) -> bool:
+    """Whether members ask for a change that has blamed writes, and writes that need not wait for these."""
+    observed = decision.observed
+    asking = list(filter(observed.wants_change, observed.statuses))
+    if not blamed or not asking or not blame.can_hold(decision):
+        return False
+    wanted = observed.changed_keys(asking)
+    at_fault = within(
+        {key: at for part in blamed for key, at in part.revisions.items()}, observed.roots(asking)
+    )
+    others = {key: wanted.get(key) or NEWEST for key, _ in wanted.items() ^ at_fault.items()}
+    remaining = (part for part in uncorrected(decision, blamed) if not wanted.keys().isdisjoint(part.keys))
+    is_edited = not decision.progress.templates and any(map(observed.new_template_text, asking))
+    return any(
+        _goes_on_without(part, others, _patterns(decision)) or (is_edited and part.is_stopped)
+        for part in remaining
+    )
+
+
+def _goes_on_without(part: HeldPart, writes: dict[str, int], patterns: tuple[PartPattern, ...]) -> bool:
+    """Whether any of the writes goes on. Only the later writes to its part wait with a waiting write."""
+    later = keys_by_part((key for key, at in writes.items() if at > part.revision), patterns)
+    return len(writes) > (0 if part.is_stopped else len(later.get(part.name, ())))
+
+
+def hold(decision: Decision, blamed: Iterable[HeldPart]) -> None:
+    """Record the writes as held, and drop the failures and the halt that they have caused."""
+    progress, paths, recorded = decision.progress, decision.paths, decision.stored.held.holds
+    blamed = tuple(_with_suspects(part, progress.suspects) for part in blamed)
+    revision = max((target.revision for target in progress.targets.values()), default=0)
+    parts = holds.after_failure(recorded, blamed, revision)
+    put(decision, parts)
+    for host in decision.stored.failures:
+        decision.delete(paths.failure(decision.resource, host), is_guarded=True)
+    if decision.is_halted_by_own_failures:
+        decision.delete(paths.halt, is_guarded=True)
+    left_out = keys_of(part for part in parts if part.along != Along.NOW).intersection(progress.keys)
+    decision.progress = replace(
+        progress,
+        overtaken=tuple(sorted(left_out.union(progress.overtaken))),
+        blamed=(),
+        patterns=(),
+        suspects=tuple(sorted({revision for part in blamed for revision in part.suspects})),
+        cause=progress.cause or next((part.cause for part in blamed), ""),
+        has_failed=progress.has_failed or bool(decision.stored.failures),
+    )
+
+
+def _with_suspects(part: HeldPart, suspects: tuple[int, ...]) -> HeldPart:
+    return replace(part, suspects=tuple(each.revision for each in part.changes if each.revision in suspects))

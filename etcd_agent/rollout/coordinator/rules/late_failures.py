@@ -9,7 +9,7 @@ from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_fleet.protocol.codes import RolloutResult
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Change, RolloutRequest
+from etcd_fleet.protocol.records import ON_FAILURE, Change, RolloutRequest
 from etcd_fleet.state.undo_scope import is_undoable, undo_request
 
 
@@ -101,4 +101,4 @@ def _request(
     if not are_enough or not is_undoable(decision.group, rollout):
         return None
     to = rollout.number - 1
-    return undo_request(decision.group, decision.resource, to, by="on_failure", is_whole=is_asked_for)
+    return undo_request(decision.group, decision.resource, to, by=ON_FAILURE, is_whole=is_asked_for)

@@ -183,7 +183,8 @@ class ObservedState:
     def must_retry(self, member: str) -> bool:
         """Whether the member has refused its version before an operator last asked for another try."""
         group, paths = self._group, self._group.paths
-        if self.statuses[member].state != HostState.REFUSED or legacy.ignores_policy(group.members[member]):
+        refuses = self.statuses[member].state == HostState.REFUSED or self.statuses[member].left_out
+        if not refuses or legacy.ignores_policy(group.members[member]):
             return False
         requested = group.revision_of(paths.retry)
         if self.statuses[member].is_refusal_old:  # A failure after the request would have ended that.

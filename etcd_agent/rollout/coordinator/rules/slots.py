@@ -50,11 +50,8 @@ def assignments_of(
     )
     grants: defaultdict[str, dict[str, Grant]] = defaultdict(dict)
     for member, resource, grant in queue:
-        if grant.has_slot and member in decisions[resource].hurried:
-            pool.give(member)
-        elif grant.has_slot and (notice := pool.reserve(member, decisions[resource].max_slots)):
-            grant = grant.deferred(notice)
-        grants[member][resource] = grant
+        notice = _take_slot(pool, member, grant, decisions[resource]) if grant.has_slot else None
+        grants[member][resource] = grant.deferred(notice) if notice else grant
     guidance: defaultdict[str, dict[str, Guidance]] = defaultdict(dict)
     for resource, decision in decisions.items():
         for member, each in decision.guidance.items():
@@ -72,6 +69,17 @@ def assignments_of(
         )
         for member in group.members
     }
+
+
+def _take_slot(pool: _SlotPool, member: str, grant: Grant, decision: Decision) -> WaitNotice | None:
+    """Give a member its slot, or return why it must wait. An undo waits for no other resource's change."""
+    if member in decision.hurried:
+        pool.give(member)
+        return None
+    group = decision.group
+    changing = {name for name, state in group.resources.items() if grant.is_undo and not state.undo}
+    others = sum(slot.resource in changing - {decision.resource} for slot in group.slots.values())
+    return pool.reserve(member, decision.max_slots + others)
 
 
 class _SlotPool:

@@ -1,26 +1,27 @@
 """The coordinator's side of an undo: it moves the last good state back, and keeps all hosts there.
 
 The store still has the undone keys, so the rollout stays open. The undo is over when the keys and templates
-are *put back*, or are *revised* to something new, when an operator resumes the group, or when another
-part changes: the undone parts are then held.
+are put back, when an operator resumes the group, or with another write: the undone writes are then held.
+Where they cannot be held, the undo lasts until they are *revised*.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import replace
+from itertools import chain, groupby
 
 from etcd_agent.rollout.coordinator.rules import blame, held_parts
-from etcd_agent.rollout.coordinator.rules.change_list import keys_without_revision
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
+from etcd_fleet.protocol.holds import Holds
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Version
-from etcd_fleet.protocol.subtrees import root_of
+from etcd_fleet.protocol.records import HostStatus, RolloutRequest, Version
+from etcd_fleet.protocol.subtrees import root_of, subtree_of
 from etcd_fleet.protocol.template_names import is_templates_root, may_render_differently, text_hash
-from etcd_fleet.state.undo_scope import is_undoable, undo_request, undo_targets
+from etcd_fleet.state.undo_scope import is_undoable, rollouts_after, undo_request, undo_targets
 
 # --- its beginning ---
 
@@ -41,20 +42,31 @@ def begin_if_requested(decision: Decision) -> bool:
     dropped = _move_last_good_back(decision, to)
     if not dropped and not progress.is_open:
         return False
-    if dropped and decision.stored.held.parts:
-        held_parts.put(decision, decision.stored.held.parts)
-    decision.progress = replace(_reopened(decision, dropped, request_revision), overtaken=())
-    for rollout in decision.stored.rollouts():
-        if rollout.number > to and is_undoable(decision.group, rollout):
+    held_parts.put(decision, decision.stored.held.holds, is_read_again=bool(dropped))
+    decision.progress = _describing(_reopened(decision, dropped, request_revision), request)
+    for rollout in rollouts_after(decision.stored.rollouts(), decision.resource, to):
+        if is_undoable(decision.group, rollout):
             decision.progress = decision.progress.with_changes(rollout.changes)
-    if request.suspects:
-        decision.progress = replace(
-            decision.progress, stopped_changes=request.suspects, cause=request.cause, blamed=()
-        )
-    if request.keys:
-        decision.progress = replace(decision.progress, keys=request.keys, has_all_keys=True)
+    if _may_be_cancelled(progress, request, dropped):
+        decision.progress = replace(decision.progress, dropped=tuple(chain(*dropped.values())))
     decision.set_phase(RolloutPhase.IN_PROGRESS, Reason.UNDOING, f"being undone by {request.by}")
     return True
+
+
+def _describing(progress: Progress, request: RolloutRequest) -> Progress:
+    """Return the record of an undo with what its request knows of the keys and the cause."""
+    if request.suspects:
+        progress = replace(progress, stopped_changes=request.suspects, cause=request.cause, blamed=())
+    keys, has_all_keys = request.keys or progress.keys, bool(request.keys) or progress.has_all_keys
+    return replace(progress, keys=keys, has_all_keys=has_all_keys, dropped=())
+
+
+def _may_be_cancelled(
+    progress: Progress, request: RolloutRequest, dropped: Mapping[str, Sequence[Version]]
+) -> bool:
+    """Whether a person takes back keys that all hosts run, so that no host shows if the old keys work."""
+    is_of_keys = not any(map(is_templates_root, dropped))
+    return is_of_keys and request.is_by_person and not request.is_forced and not progress.is_open
 
 
 def _move_last_good_back(decision: Decision, to: int) -> dict[str, Sequence[Version]]:
@@ -126,6 +138,7 @@ def send_members_back(decision: Decision) -> None:
         done=len(away),
         hosts=max(decision.progress.hosts, len(away)),
         failed=(),
+        dropped=() if _is_anyone_back(decision, away) else decision.progress.dropped,
         dead=observed.some_hosts(observed.exposed_dead),
     )
     cause = f"undone by {request.by}"
@@ -143,7 +156,7 @@ def send_members_back(decision: Decision) -> None:
 def _absorb_writes_without_effect(decision: Decision) -> None:
     """Count later writes as part of the undone change, once all members show that they revise nothing."""
     observed, progress = decision.observed, decision.progress
-    if observed.have_all_looked and not _is_revised(decision):
+    if observed.have_all_looked and not (progress.blamed or progress.dropped or _is_revised(decision)):
         targets = {subtree_id: observed.latest[subtree_id] for subtree_id in progress.targets}
         decision.progress = replace(progress, targets=targets)
 
@@ -169,7 +182,11 @@ def _show_halted(decision: Decision, cause: str, stuck: Set[str]) -> None:
         text = f"{cause}; {observed.host_of(first)} cannot go back: {observed.statuses[first].restore_error}"
     else:
         reason = Reason.UNDONE
-        text = f"{cause}; all hosts are in the last good state"
+        own_holds = observed.some_hosts(each for each, status in observed.statuses.items() if status.left_out)
+        state = (
+            f"{own_holds[0]} has rolled back more" if own_holds else "all hosts are in the last good state"
+        )
+        text = f"{cause}; {state}"
     do_keys_differ = any(status.keys for status in observed.statuses.values())
     if decision.progress.templates and not do_keys_differ:
         advice = "deploy the old or corrected templates"
@@ -202,6 +219,35 @@ def _may_run_other_version(decision: Decision, member: str) -> bool:
 # --- its end ---
 
 
+def _is_anyone_back(decision: Decision, away: Set[str]) -> bool:
+    """Whether a member runs the keys to which the undo leads."""
+    roots = {root_of(version.subtree) for version in decision.progress.dropped}
+    statuses = decision.observed.statuses
+    return any(roots & statuses[member].applied.keys() for member in statuses.keys() - away)
+
+
+def cancel_if_refused(decision: Decision) -> bool:
+    """Restore the last good state if the first hosts cannot go back. Returns whether it did."""
+    progress, observed = decision.progress, decision.observed
+    away = _members_not_back(decision) if progress.dropped and decision.stored.undo else set()
+    stuck = sorted(member for member in away if observed.statuses[member].restore_error)
+    if (
+        not stuck
+        or len(stuck) < min(len(away), decision.policy.max_failures + 1)
+        or _is_anyone_back(decision, away)
+    ):
+        return False
+    for root, versions in groupby(progress.dropped, key=lambda version: root_of(version.subtree)):
+        decision.put_last_good((*versions, *decision.stored.last_good[root]))
+    held_parts.put(decision, decision.stored.held.holds, is_read_again=True)
+    is_own = any(version.rollout == progress.number for version in progress.dropped)
+    result = RolloutResult.COMPLETED if is_own else RolloutResult.WITHDRAWN
+    text = f"the undo is refused by {observed.host_of(stuck[0])}: {observed.statuses[stuck[0]].restore_error}"
+    decision.progress = replace(progress, is_undone=False, done=progress.hosts)
+    decision.end_rollout(result, Reason.CANNOT_GO_BACK, text)
+    return True
+
+
 def end_if_over(decision: Decision) -> bool:
     """Lift an undo that an operator has resumed, or end one that is over. Returns whether it did either."""
     observed, request = decision.observed, decision.stored.undo
@@ -212,26 +258,38 @@ def end_if_over(decision: Decision) -> bool:
         decision.clear_exposures(observed.exposures.keys() - away)
         decision.progress = decision.progress.resumed()
         return True
-    is_anyone_returning = any(not observed.statuses[member].restore_error for member in away)
-    if is_anyone_returning or not observed.statuses:
+    if not observed.statuses or not all(observed.statuses[member].restore_error for member in away):
         return False
     # A member that cannot go back is done with its present version, because that is still the undone one.
     is_still_run = any(map(observed.is_done, away))
-    is_put_back = not is_still_run and all(_is_put_back(decision, member) for member in observed.statuses)
-    blamed = () if is_put_back else blame.of_undo(decision)
-    if held_parts.is_overtaken(decision, blamed):
-        extend_to_other_resources(decision)
-        held_parts.hold(decision, blamed)
-    elif not is_put_back and (not _is_revised(decision) or _has_only_steady_writes(decision)):
-        return False
-    elif blamed and not any(map(observed.wants_change, observed.statuses)):
-        return False  # No member has shown yet which parts the newer write changes.
+    if is_still_run or not all(_is_put_back(decision, member) for member in observed.statuses):
+        blamed = blame.of_undo(decision)
+        if not _has_further_change(decision, blamed):
+            return False
+        if held_parts.is_overtaken(decision, blamed) or held_parts.has_failed_along(decision, blamed):
+            extend_to_other_resources(decision)
+            held_parts.hold(decision, blamed)
     decision.clear_exposures(observed.exposures)
     decision.progress = replace(
         decision.progress, done=len(away), dead=observed.some_hosts(observed.exposed_dead)
     )
     decision.end_rollout(RolloutResult.UNDONE, Reason.UNDONE, f"undone by {request.by}")
     return True
+
+
+def _has_further_change(decision: Decision, blamed: Holds) -> bool:
+    """Whether members have something to try beside the undone writes, or in their place."""
+    observed = decision.observed
+    if not any(map(observed.wants_change, observed.statuses)):
+        return not blamed and _is_revised(decision)
+    if not blamed or decision.progress.templates:
+        return _is_revised(decision) or (not blamed and held_parts.has_failed_along(decision, blamed))
+    is_corrected = not held_parts.uncorrected(decision, blamed)
+    return (
+        is_corrected
+        or held_parts.is_overtaken(decision, blamed)
+        or held_parts.has_failed_along(decision, blamed)
+    )
 
 
 def _is_put_back(decision: Decision, member: str) -> bool:
@@ -266,27 +324,6 @@ def _is_revised(decision: Decision) -> bool:
     )
 
 
-def _has_only_steady_writes(decision: Decision) -> bool:
-    """Whether all writes since a pinned undo come from a steady writer, and other keys are still undone.
-
-    Members defer such writes, but a member can read a write before it has heard of the pin.
-    """
-    observed, progress = decision.observed, decision.progress
-    if not progress.is_pinned or observed.new_templates:
-        return False
-    steady = {key for status in observed.statuses.values() for key in status.steady_keys}
-    others = set(progress.keys) - steady
-    differing: set[str] = set()
-    untouched: set[str] = set()
-    for member in observed.up_to_date:
-        status = observed.statuses[member]
-        differing.update(status.keys)
-        untouched.update(*(each.keys for each in status.changes if each.revision <= progress.undo_revision))
-        if 0 < status.last_deletion <= progress.undo_revision:
-            untouched.update(keys_without_revision(status))
-    return bool(steady and others) and differing - steady == untouched - steady == others
-
-
 def _has_revised_keys(decision: Decision, member: str) -> bool:
     """Whether a write to an undone subtree, after the undo, gives the member other untested files."""
     observed, progress = decision.observed, decision.progress
@@ -295,7 +332,7 @@ def _has_revised_keys(decision: Decision, member: str) -> bool:
     if member in observed.new_templates:
         # Keys that are put back must not release the templates that were undone with them.
         untested_keys &= set(progress.keys)
-    if not untested_keys:
+    if not untested_keys or not _has_correction(decision, status):
         return False
     by_root = {root_of(subtree_id): target for subtree_id, target in progress.targets.items()}
     for subtree_id, version in status.subtrees.items():
@@ -307,6 +344,21 @@ def _has_revised_keys(decision: Decision, member: str) -> bool:
         if has_seen_effect or not _has_witness(observed, subtree_id, version.since):
             return True
     return False
+
+
+def _has_correction(decision: Decision, status: HostStatus) -> bool:
+    """Whether a write since the undo may correct it: not a program's, and for a person's undo of its keys."""
+    progress, request = decision.progress, decision.stored.undo
+    steady = {key for each in decision.observed.statuses.values() for key in each.steady_keys}
+    later = [change for change in status.changes if change.revision > progress.undo_revision]
+    written = {key for change in later for key in change.keys}
+    if steady.issuperset(progress.keys) or status.last_effective_write not in {
+        each.revision for each in later
+    }:
+        return True  # The latter is a deletion, or a last good value.
+    if request is not None and request.is_by_person and progress.has_all_keys and not progress.templates:
+        written &= set(progress.keys) - {subtree_of(subtree_id).trigger for subtree_id in status.subtrees}
+    return bool(written - steady)
 
 
 def _has_witness(observed: ObservedState, subtree_id: str, revision: int) -> bool:

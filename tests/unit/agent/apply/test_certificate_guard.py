@@ -245,8 +245,8 @@ def test_a_rollback_returns_only_to_a_valid_certificate(host):
     assert host.put(shop=renewal).kind is ROLLED_BACK
     host.day = 100
     with pytest.raises(ReloadError, match="the new files stay"):
-        host.put(shop=renewal)
-    assert host.file.read_text() == renewal
+        host.put(shop=f"{renewal} again")
+    assert host.file.read_text() == f"{renewal} again"
 
 
 def test_a_rollback_by_hand_may_lose_a_name_but_not_return_to_an_expired_certificate(host):

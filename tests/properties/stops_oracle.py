@@ -1,0 +1,182 @@
+"""What an administrator may expect of stopped values, in every story, with a group or without.
+
+The oracle knows the writes, the values that each service has loaded, its rollbacks, and what people have
+asked for. It reads no record, and imports nothing of the product.
+
+Each value is unique. A value that begins with "bad" fails the health check; "typo" and "invalid" are refused.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from dataclasses import dataclass, field
+
+
+@dataclass(eq=False)
+class Write:
+    """A transaction. `values` has only the keys that still have its values; None is a deletion."""
+
+    number: int
+    values: dict
+    is_urgent: bool
+    parts: set
+    undone_at: dict = field(default_factory=dict)
+    was_rolled_back: bool = False
+    rollbacks: Counter = field(default_factory=Counter)  # by host, since the latest retry
+    chances: int = 1
+    is_final: bool = False
+
+
+def is_kind(value, *kinds):
+    return str(value).startswith(kinds)
+
+
+class StopsOracle:
+    """`delay_s`: a host may act so late on a command. `bake_s`: None if hosts need not wait for a canary."""
+
+    def __init__(self, part_of, delay_s=0.0, bake_s=None):
+        self.part_of, self.delay_s, self.bake_s = part_of, delay_s, bake_s
+        self.writes = {}  # the latest write of each key
+        self.known = defaultdict(set)  # all values of each key
+        self.put_back = set()  # values that a key has got again
+        self.running = {}  # the values of each host
+        self.first_run = {}  # of each value: the host, and when
+        self.passing = {}  # for a rolled-back write: since when all hosts have run a later write without it
+        self.started = set()  # refused values whose servers work by now
+        self.count = 0
+        self.has_new_templates = False
+
+    # --- what it is told ----------------------------------------------------------------------------------
+
+    def value_of(self, key):
+        return self.writes[key].values[key] if key in self.writes else None
+
+    def wrote(self, values, *, is_urgent=False):
+        changed = {key: value for key, value in values.items() if value != self.value_of(key)}
+        self.count += 1
+        parts = set(map(self.part_of, changed))
+        write = Write(self.count, changed, is_urgent, parts)
+        for earlier in set(self.writes.values()):
+            is_next = not is_urgent and not parts.isdisjoint(earlier.parts)
+            # Until new templates have passed, a failure may be theirs, and stops no write.
+            earlier.chances += (is_next and not earlier.is_final) or self.has_new_templates
+        for key, value in changed.items():
+            if key in self.writes:
+                del self.writes[key].values[key]
+            self.writes[key] = write
+            self.put_back.update({value} & self.known[key])
+            self.known[key].add(value)
+
+    def deployed(self):
+        for write in set(self.writes.values()):
+            write.chances += not write.is_final
+
+    def undone(self, revisions, now):
+        """`revisions`: for each key that the command has listed, the number of its last listed write."""
+        for key, number in revisions.items():
+            if key in self.writes and self.writes[key].number <= number:
+                self.writes[key].undone_at.setdefault(key, now)
+
+    def resumed(self):
+        for write in self.writes.values():
+            write.undone_at.clear()
+
+    def retried(self):
+        self.resumed()
+        self.passing.clear()
+        for write in set(self.writes.values()):
+            write.chances, write.is_final = write.chances + 1, False
+
+    def ran(self, host, values, now):
+        """A service has loaded these values."""
+        before, self.running[host] = self.running.get(host), values
+        for key, value in values.items():
+            write = self.writes.get(key)
+            if write is None or write.values[key] != value or (before and before.get(key) == value):
+                continue
+            is_undone = now >= write.undone_at.get(key, math.inf) + self.delay_s
+            assert not is_undone, f"{host} has loaded the undone value {value} of {key}"
+            assert not is_kind(value, "typo", "invalid") or value in self.started, (
+                f"{value} has reached {host}"
+            )
+            if is_kind(value, "bad") and value not in self.started:
+                assert write.rollbacks[host] < write.chances, (
+                    f"the stopped value {value} has returned to {host}"
+                )
+            if before and value not in {None, *self.put_back} and not write.is_urgent:
+                self._check_canary(host, value, now)
+
+    def _check_canary(self, host, value, now):
+        canary, since = self.first_run.setdefault(value, (host, now))
+        is_early = self.bake_s is not None and host != canary and now - since < self.bake_s
+        assert not is_early, f"{value} has met no canary on its way to {host}"
+
+    def rolled_back(self, host, restored):
+        """The host goes back from the values that it runs to these."""
+        failed = {
+            self.writes[key]
+            for key, value in self.running[host].items()
+            if key in self.writes and self.value_of(key) == value != restored.get(key)
+        }
+        # A new write that has taken a rolled-back write along is still due alone.
+        for write in {write for write in failed if write.was_rolled_back} or failed:
+            write.rollbacks[host] += 1
+            write.was_rolled_back = True
+        self.passing.clear()
+
+    def look(self, hosts, now, settled_s):
+        """A write has passed alone if all these hosts have run it for `settled_s`."""
+        for write in {write for write in self.writes.values() if write.rollbacks and not write.is_final}:
+            if hosts and all(self._runs_later_write(host, write) for host in hosts):
+                if now - self.passing.setdefault(write, now) >= settled_s:
+                    write.is_final, write.chances = True, 0
+            else:
+                self.passing.pop(write, None)
+
+    def _runs_later_write(self, host, write):
+        running = self.running.get(host, {})
+        parts = {self.part_of(key) for key, value in write.values.items() if is_kind(value, "bad")}
+        is_out = all(running.get(key) != value for key, value in write.values.items())
+        return is_out and any(
+            self.part_of(key) in parts and later.number > write.number and not later.is_urgent
+            for key, later in self.writes.items()
+            if running.get(key, "") == later.values[key] is not None
+        )
+
+    # --- what it demands of hosts that have had all the time they need ------------------------------------
+
+    def _may_stay_back(self, key):
+        """A refused write waits with the other writes to its parts, and these with their transactions."""
+        write, writes = self.writes[key], set(self.writes.values())
+        if key in write.undone_at or write.was_rolled_back:
+            return True
+        values = (
+            (each, value) for each in writes for value in each.values.values() if value not in self.started
+        )
+        waiting = {each for each, value in values if is_kind(value, "typo", "invalid")}
+        for later in sorted(writes, key=lambda each: each.number):
+            if not later.is_urgent and any(not later.parts.isdisjoint(each.parts) for each in waiting):
+                waiting.add(later)
+        return write in waiting
+
+    def lacking(self, hosts):
+        """Return the keys whose values a host lacks, each with the host."""
+        return {
+            key: host
+            for host in hosts
+            for key, value in self.running[host].items()
+            if key in self.writes and value != self.value_of(key)
+        }
+
+    def check_at_rest(self, hosts, is_status_ok):
+        for key, host in self.lacking(hosts).items():
+            assert self._may_stay_back(key), (
+                f"{self.value_of(key)} of {key} is not stopped, but {host} lacks it"
+            )
+            assert not is_status_ok, f"exit status 0, and {host} lacks {key}"
+        for host in hosts:
+            for key, value in self.running[host].items():
+                assert not is_kind(value, "bad") or value in self.started, f"{host} keeps {value}"
+                is_undone = key in self.writes and key in self.writes[key].undone_at
+                assert not is_undone or value != self.value_of(key), f"{host} keeps the undone value of {key}"
