@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from etcd_client import Client, OutOfRange, PermissionDenied
 from etcd_fleet.operator.errors import KeysNotRestored
@@ -18,12 +18,8 @@ from etcd_fleet.state.last_good import LastGoodStore
 def substitutes(client: Client, group: Group) -> dict[str, str]:
     """Return what to advise in place of each command that would fail. Raises EtcdError."""
     found = {}
-    for resource, state in group.resources.items():
-        stopped = [(advice_about(group, resource, part), part.changes) for part in state.held.parts]
-        if (rollout := state.progress).is_open and rollout.cause:
-            at_fault = tuple(each for each in rollout.changes if each.revision in rollout.suspects)
-            stopped.append((rollout.next, at_fault or rollout.changes))
-        for advice, changes in stopped:
+    for resource in group.resources:
+        for advice, changes in _advice_with_writes(group, resource):
             if not (is_revert(advice) or advice.endswith("--keys")) or not _is_compacted(
                 client, group, changes
             ):
@@ -35,6 +31,15 @@ def substitutes(client: Client, group: Group) -> dict[str, str]:
                 reason = "the history is compacted, and only an administrator may read the old value"
                 found[advice] = write_anew(keys, reason)
     return found
+
+
+def _advice_with_writes(group: Group, resource: str) -> Iterator[tuple[str, tuple[Change, ...]]]:
+    """Yield the advice about each held part and about a stopped rollout, with the writes at fault."""
+    state = group.resources[resource]
+    yield from ((advice_about(group, resource, part), part.changes) for part in state.held.parts)
+    if (rollout := state.progress).is_open and rollout.cause:
+        at_fault = tuple(each for each in rollout.changes if each.revision in rollout.suspects)
+        yield rollout.next, at_fault or rollout.changes
 
 
 def _is_compacted(client: Client, group: Group, changes: Sequence[Change]) -> bool:

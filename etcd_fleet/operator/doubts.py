@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from etcd_fleet.operator.reach import without_other_holds
@@ -16,7 +16,7 @@ from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import HeldPart, HostStatus
 from etcd_fleet.protocol.reports import ResourceReport, has_applied
 from etcd_fleet.protocol.subtrees import any_overlap, root_of, within
-from etcd_fleet.state.group import Group
+from etcd_fleet.state.group import Group, ResourceState
 
 _MOMENT_S = 20.0
 """An election, a restart or a report takes no longer."""
@@ -63,12 +63,7 @@ def find_doubts(
     )
     if not any(map(group.living, group.resources)):
         yield Doubt("no host of the group is alive", _MOMENT_S)
-    for rollout in unfinished:
-        yield Doubt(f"the rollout of {rollout.resource} is {rollout.state}", _patience_s(rollout))
-        if own and rollout.blamed and not any(any_overlap(part.keys, own) for part in rollout.blamed):
-            yield Doubt(f"the change is about to overtake the rollout of {rollout.resource}", _MOMENT_S)
-    for resource, part in held_parts_of(group, own):
-        yield Doubt(f"{resource}: {part}")
+    yield from _doubts_about_writes(group, unfinished, own)
     for resource in (resource for resource in group.resources if resource not in arrived):
         yield from _doubts_about_health(group, resource, own)
         if resource not in passed:
@@ -134,20 +129,34 @@ def doubt_about_report(
     return Doubt(f"{host}: {resource} is {state}" + (f": {error}" if error else ""), _MOMENT_S)
 
 
+def _doubts_about_writes(
+    group: Group, unfinished: Iterable[Progress], own: OwnKeys | None
+) -> Iterator[Doubt]:
+    """Yield a doubt for each unfinished rollout, and for each held part that concerns the ``own`` keys."""
+    for rollout in unfinished:
+        yield Doubt(f"the rollout of {rollout.resource} is {rollout.state}", _patience_s(rollout))
+        if own and rollout.blamed and not any(any_overlap(part.keys, own) for part in rollout.blamed):
+            yield Doubt(f"the change is about to overtake the rollout of {rollout.resource}", _MOMENT_S)
+    for resource, part in held_parts_of(group, own):
+        yield Doubt(f"{resource}: {part}")
+
+
+def _has_stored_keys(state: ResourceState, member: str, status: HostStatus, stored: StoredKeys) -> bool:
+    """Whether a member runs the stored keys, as the last good state or as a later change."""
+    good = {name: state.good_version(root_of(name)) for name in status.subtrees}
+    if status.error or status.is_v2 or not status.applied or stored.is_behind(status):
+        return False
+    is_off = state.is_off_last_good(member) and member not in state.exposures
+    return not is_off and not stored.is_newer_than(good, counts_urgent=False)
+
+
 def _carries_only_later_writes(group: Group, rollout: Progress, stored: StoredKeys) -> bool:
     """Whether all hosts have got the stored keys, and a steady writer has begun the next rollout since."""
     state, statuses = group.resources[rollout.resource], group.living(rollout.resource)
     if not rollout.is_running or rollout.is_undone or rollout.templates or state.undo or stored.unreadable:
         return False
-    for member, status in statuses.items():
-        good = {name: state.good_version(root_of(name)) for name in status.subtrees}
-        if status.error or status.is_v2 or not status.applied or stored.is_behind(status):
-            return False
-        if stored.is_newer_than(good, counts_urgent=False):
-            return False
-        if state.is_off_last_good(member) and member not in state.exposures:
-            return False
-    return bool(statuses) and stored.is_before(min(rollout.revisions, default=0))
+    have_all = all(_has_stored_keys(state, member, status, stored) for member, status in statuses.items())
+    return bool(statuses) and have_all and stored.is_before(min(rollout.revisions, default=0))
 
 
 def _patience_s(rollout: Progress) -> float:

@@ -18,6 +18,7 @@ from etcd_fleet.operator.status import GroupView, view_of
 from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys, read_entries
 from etcd_fleet.operator.waiting import Patience
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, State
+from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES, Change
@@ -94,17 +95,7 @@ class ChangeFollower:
                 return self._lost(views, lost)
             is_settled = patience.is_settled(doubts)
             if held := self._held(views, is_settled=is_settled):
-                reach = self._completed(held, views, hosts).reach
-                keys = {
-                    key
-                    for view in views
-                    for _, part in held_parts_of(view.group, self._own)
-                    for key in part.keys
-                }
-                if not keys.issuperset(self._values):
-                    return held._replace(reach=reach, reason=f"only other parts go on. {held.reason}")
-                lacking = reach.changed + reach.unaffected + reach.behind
-                return held._replace(reach=Reach(behind=lacking, absent=reach.absent))
+                return self._with_reach_of_held(held, views, hosts)
             if is_settled:
                 return self._completed(_outcome(views, doubts), views, hosts)
             if doubts:
@@ -113,6 +104,18 @@ class ChangeFollower:
                     return self._completed(Outcome(Result.TIMED_OUT, text), views, hosts)
                 on_progress(text)
             patience.sleep()
+
+    def _with_reach_of_held(
+        self, held: Outcome, views: Sequence[GroupView], hosts: Sequence[HostReports]
+    ) -> Outcome:
+        """Add the hosts that lack a held change: all hosts, if each of its keys is held."""
+        reach = self._completed(held, views, hosts).reach
+        keys = keys_of(part for view in views for _, part in held_parts_of(view.group, self._own))
+        if not keys.issuperset(self._values):
+            return held._replace(reach=reach, reason=f"only other parts go on. {held.reason}")
+        return held._replace(
+            reach=Reach(behind=reach.changed + reach.unaffected + reach.behind, absent=reach.absent)
+        )
 
     def _held(self, views: Sequence[GroupView], *, is_settled: bool) -> Outcome | None:
         """Return the outcome of a change whose part is held. A newer write may still be ending the hold."""

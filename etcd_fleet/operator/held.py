@@ -85,10 +85,7 @@ def plan_override_restore(client: Client, group: Group, after: int) -> list[KeyC
 
     Such a write is urgent, so it has no rollout. ``after``: the revision of the latest rollout.
     """
-    statuses = (status for resource in group.resources for status in group.living(resource).values())
-    subtrees = [subtree_of(name) for name in {name for status in statuses for name in status.subtrees}]
-    roots = {subtree.root for subtree in subtrees if LEASED in subtree.urgent}
-    of_programs = tuple({pattern for subtree in subtrees for pattern in subtree.urgent} - {LEASED})
+    roots, of_programs = _urgent_scope(group)
     store = LastGoodStore(client, group.paths, "", "")
     with suppress(PermissionDenied):  # Such a user could not put the keys back either.
         present = store.history(roots, read_revision(client, group.paths)) or {}
@@ -98,6 +95,14 @@ def plan_override_restore(client: Client, group: Group, after: int) -> list[KeyC
             if keys := [key for key in write.keys if former and key in former and not former[key].leased]:
                 return [write_back(key, former or {}, present) for key in keys]
     return []
+
+
+def _urgent_scope(group: Group) -> tuple[set[str], tuple[str, ...]]:
+    """Return the roots whose leased keys are urgent, and the patterns of the keys that are urgent by name."""
+    statuses = (status for resource in group.resources for status in group.living(resource).values())
+    subtrees = [subtree_of(name) for name in {name for status in statuses for name in status.subtrees}]
+    patterns = {pattern for subtree in subtrees for pattern in subtree.urgent} - {LEASED}
+    return {subtree.root for subtree in subtrees if LEASED in subtree.urgent}, tuple(patterns)
 
 
 def release(

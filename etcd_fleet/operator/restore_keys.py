@@ -114,13 +114,7 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
         covered_revision = undone[-1].ended_revision
     else:
         covered_revision = _newest_revision_seen(group, resource, versions.keys(), default=revision)
-    # A steady writer goes on, and would win any race.
-    is_pinned = any(
-        rollout.is_pinned
-        for rollout in (*undone, *[each for each in history if each.resource == resource][-2:])
-    )
-    rewritten = undone[-1].rewritten_keys if undone else ()
-    steady = [key for key in keys if is_pinned or key in rewritten]
+    steady = _steady_keys(keys, undone, [each for each in history if each.resource == resource])
     keys = sorted(set(keys) - _overwritten_after(steady, present, covered_revision, read))
     _refuse_later_writes(keys, present, covered_revision, read)
 
@@ -186,6 +180,13 @@ def _newest_revision_seen(group: Group, resource: str, roots: Collection[str], *
         (version.revision for subtree_id, version in latest.items() if root_of(subtree_id) in roots),
         default=default,
     )
+
+
+def _steady_keys(keys: Sequence[str], undone: Sequence[Progress], history: Sequence[Progress]) -> list[str]:
+    """Return the keys that a program may keep writing. It goes on, and would win any race."""
+    is_pinned = any(rollout.is_pinned for rollout in (*undone, *history[-2:]))
+    rewritten = undone[-1].rewritten_keys if undone else ()
+    return [key for key in keys if is_pinned or key in rewritten]
 
 
 def _overwritten_after(keys: Sequence[str], present: Entries, revision: int, read: ReadHistory) -> set[str]:

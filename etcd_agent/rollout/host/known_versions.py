@@ -258,23 +258,38 @@ class KnownVersions:
         good = HostVersion(resource, template, keys.entries, keys.revision, seen=seen)
         if (
             running
-            and running.template == template
-            and running.staged == good.staged
+            and (running.template, running.staged) == (template, good.staged)
             and running.revision >= good.revision
         ):
             good = running  # It has followed the urgent keys, and needs no history for that.
-        rollout = state.progress
-        if rollout.is_open and rollout.is_cut and (good.has_urgent_keys or self.newest.has_urgent_keys):
-            rollout = self.store.read_whole_rollout()
-        open_rollout = rollout if rollout.is_open else None
+        open_rollout = self._whole_if_open(state.progress, good)
         updated = self.with_present_urgent_keys(good, open_rollout)
         if good is running or updated is good or is_of_v2(self._snapshot):
             return updated
-        # The history before a root's own revision would bring back keys that a rollout has deleted.
-        for revision in sorted(set(revisions.values()) - {keys.revision}):
+        return self._updated_by_root(
+            good, updated, revisions, open_rollout, has_held_parts=bool(has_held_parts)
+        )
+
+    def _whole_if_open(self, rollout: Progress, good: HostVersion) -> Progress | None:
+        """Return an open rollout, with all its keys if urgent keys must be told from those."""
+        if rollout.is_open and rollout.is_cut and (good.has_urgent_keys or self.newest.has_urgent_keys):
+            rollout = self.store.read_whole_rollout()
+        return rollout if rollout.is_open else None
+
+    def _updated_by_root(
+        self,
+        good: HostVersion,
+        updated: HostVersion,
+        revisions: Revisions,
+        open_rollout: Progress | None,
+        *,
+        has_held_parts: bool,
+    ) -> HostVersion:
+        """Follow each root's urgent keys from its own revision; before that, deleted keys would return."""
+        for revision in sorted(set(revisions.values()) - {good.revision}):
             later = good
             if revision < self.present.revision:
-                seen = self._stored_at(resource, KeysAt(revision, entries))
+                seen = self._stored_at(good.resource, KeysAt(revision, good.entries))
                 if not has_held_parts:
                     older = [root for root, at in revisions.items() if at < revision]
                     seen = with_roots_of(good.seen, seen, older)

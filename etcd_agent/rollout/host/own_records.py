@@ -197,12 +197,18 @@ class OwnRecords:
             return
         if is_change_blamed(result) or (attempt.kind is ApplyKind.CHANGE and has_service_ended(result)):
             self.unwritten_failure = self._failure_of(attempt, result, resource)
-        if self.exposure is None or attempt.kind is not ApplyKind.CHANGE:
-            return
-        if is_healthy(result) or self._unrelated_failures(result, attempt.status):
-            self.exposure = replace(self.exposure, is_baking=False, has_baked=True)
-        elif isinstance(result, PassOutcome):  # A stopped service, say, leaves the bake to be repeated.
-            self.exposure = replace(self.exposure, is_baking=result.kind != ROLLED_BACK)
+        if self.exposure is not None and attempt.kind is ApplyKind.CHANGE:
+            self.exposure = self._after_bake(self.exposure, result, attempt.status)
+
+    def _after_bake(self, exposure: Exposure, result: PassResult, status: HostStatus) -> Exposure:
+        """Return the exposure with its bake's result. After a stopped service, say, the bake is repeated."""
+        if is_healthy(result) or self._unrelated_failures(result, status):
+            return replace(exposure, is_baking=False, has_baked=True)
+        return (
+            replace(exposure, is_baking=result.kind != ROLLED_BACK)
+            if isinstance(result, PassOutcome)
+            else exposure
+        )
 
     def note_late_rollback(self, result: PassOutcome, resource: Resource) -> None:
         """Count a rollback against the present version, with which the service has crashed after its bake."""

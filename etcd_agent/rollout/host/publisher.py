@@ -50,24 +50,40 @@ class RecordPublisher:
         records, written = self._records, self._status
         self._news, self.status_due_at = News.IMPORTANT, math.inf
         self._older_readers.follow(records.named, files_hash)
-        needs_other_form = self.may_adapt != self._was_adapted and self._status_to_store() != self._stored
-        is_asked = repeats or needs_other_form or self.refresh not in (0, self._answered_refresh)
+        is_asked = repeats or self._is_asked
         self.has_new_status = is_asked or records.status != written
-        is_told_to_return = records.grant is not None and records.grant.last_good
-        is_awaited = self.refresh or (is_told_to_return and records.status.state == HostState.DONE)
-        if written is None or is_asked or is_awaited or not self.has_new_status:
+        if written is None or is_asked or self._is_awaited or not self.has_new_status:
             return
-        self._news = news_in(
-            records.status, written, has_other_files=files_hash != self._files_hash, is_in_pass=is_in_pass
-        )
-        if self._news is News.NONE and self.may_adapt:
-            is_same = hashes_of(self._status_to_store()) == hashes_of(self._stored)
-            self._news = News.NONE if is_same else News.UNASKED
+        self._news = self._news_since(written, files_hash, is_in_pass=is_in_pass)
         due_at = self._pace_of_news.due_at(self._news)
         if now < due_at and written.is_quiet:
             self.has_new_status, self.status_due_at = False, due_at
         elif now < due_at or (records.status.is_stale and not records.status.is_v2 and _has_leases(written)):
             records.note_quiet()
+
+    @property
+    def _is_asked(self) -> bool:
+        """Whether the coordinator has asked for a status, or for its other form."""
+        needs_other_form = self.may_adapt != self._was_adapted and self._status_to_store() != self._stored
+        return needs_other_form or self.refresh not in (0, self._answered_refresh)
+
+    @property
+    def _is_awaited(self) -> bool:
+        """Whether the coordinator waits for each new status, or for this host's return."""
+        grant, state = self._records.grant, self._records.status.state
+        return bool(self.refresh or (grant and grant.last_good and state == HostState.DONE))
+
+    def _news_since(self, written: HostStatus, files_hash: str, *, is_in_pass: bool) -> News:
+        """Return what the present status tells, also to older commands."""
+        has_other_files = files_hash != self._files_hash
+        news = news_in(self._records.status, written, has_other_files=has_other_files, is_in_pass=is_in_pass)
+        if (
+            news is News.NONE
+            and self.may_adapt
+            and hashes_of(self._status_to_store()) != hashes_of(self._stored)
+        ):
+            return News.UNASKED
+        return news
 
     @property
     def _pace_of_news(self) -> StatusPace:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import enum
 import math
 from dataclasses import replace
+from operator import attrgetter
 
 from etcd_fleet.protocol.codes import HostState
 from etcd_fleet.protocol.records import HostStatus
@@ -35,23 +36,28 @@ def news_in(status: HostStatus, written: HostStatus, *, has_other_files: bool, i
     """Compare a status with the written status."""
     if status.subtrees.keys() != written.subtrees.keys() or _holds(status) != _holds(written):
         return News.IMPORTANT
-    pairs = [(version, written.subtrees[name]) for name, version in status.subtrees.items()]
-    if has_other_files and any(new.unleased != old.unleased for new, old in pairs):
+    if has_other_files and _differ(status, written, "unleased"):
         return News.IMPORTANT
     if status.change == written.change:
-        if replace(status, subtrees=written.subtrees) != written or any(
-            new.since != old.since for new, old in pairs
-        ):
-            return News.IMPORTANT
-        is_routine = has_other_files or any(
-            (new.unleased, new.in_store) != (old.unleased, old.in_store) for new, old in pairs
-        )
-        return News.ROUTINE if is_routine else News.NONE
+        return _news_of_urgent_keys(status, written, has_other_files=has_other_files)
     if written.state != HostState.DONE or status.is_v2 or _condition(status) != _condition(written):
         return News.IMPORTANT
     if status.state == HostState.PENDING and is_in_pass:
         return News.UNDECIDED
     return News.ROUTINE if status.state == HostState.DONE else News.IMPORTANT
+
+
+def _news_of_urgent_keys(status: HostStatus, written: HostStatus, *, has_other_files: bool) -> News:
+    """Compare two statuses that name the same staged keys."""
+    if replace(status, subtrees=written.subtrees) != written or _differ(status, written, "since"):
+        return News.IMPORTANT
+    return News.ROUTINE if has_other_files or _differ(status, written, "unleased", "in_store") else News.NONE
+
+
+def _differ(status: HostStatus, written: HostStatus, *fields: str) -> bool:
+    """Whether the versions of any subtree differ in these fields."""
+    read = attrgetter(*fields)
+    return any(read(version) != read(written.subtrees[name]) for name, version in status.subtrees.items())
 
 
 def _holds(status: HostStatus) -> tuple[object, ...]:

@@ -266,12 +266,17 @@ class Reconciler:
         if has_kind(result, ROLLED_BACK) or (had_grant and failure_text(result, present.resource)):
             yield from self._apply_plan(self._plan_urgent_keys())
         if not has_kind(result, WRITTEN) and records.attempt is None:
-            blamed = yield from self.parts.blamed_for(result, kind)
-            records.note_refused_write((yield from self.parts.refused_write(result, kind)))
-            records.conclude(self._versions.named, kind, result)
-            records.note_blamed(blamed if records.status.error else ())
-            self.is_at_base = kind is ApplyKind.CHANGE and records.status.state != HostState.DONE
+            yield from self._conclude(kind, result)
         return result
+
+    def _conclude(self, kind: ApplyKind, result: PassResult) -> Generator[ApplyStep, PassResult, None]:
+        """Put the result of the present version into the status, with the writes at fault."""
+        records = self._records
+        blamed = yield from self.parts.blamed_for(result, kind)
+        records.note_refused_write((yield from self.parts.refused_write(result, kind)))
+        records.conclude(self._versions.named, kind, result)
+        records.note_blamed(blamed if records.status.error else ())
+        self.is_at_base = kind is ApplyKind.CHANGE and records.status.state != HostState.DONE
 
     def _kind_for_present(self, *, needs_stage: bool, force: bool) -> ApplyKind:
         """Return the kind of the step to the present version, which decides what that has to wait for."""

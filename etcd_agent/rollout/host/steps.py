@@ -66,13 +66,9 @@ class StepRunner:
         if self.kind in (ApplyKind.FIRST_FILES, ApplyKind.URGENT) or self._records.attempt:
             self.save_target()  # Any other step does so when it takes its slot.
         resource, snapshot = self._versions.inputs_for(version)
-        if on_failure := self._records.on_failure:
-            resource = replace(resource, rollout=replace(resource.rollout, on_failure=on_failure))
-        if self._records.exposure and kind is not ApplyKind.URGENT and (held := self._left_out_parts()):
-            resource = replace(resource, held_parts=held)
         undo = self._records.grant.undo if self._records.grant and kind is ApplyKind.RESTORE else None
         result = yield ApplyStep(
-            resource,
+            self._as_in_group(resource, kind),
             snapshot,
             self.kind,
             is_present=version is self._versions.present,
@@ -89,6 +85,14 @@ class StepRunner:
         if not is_postponed(result):
             self._record_result(kind, version, result)
         return result
+
+    def _as_in_group(self, resource: Resource, kind: ApplyKind) -> Resource:
+        """Return the resource with the group's ``on_failure`` and held parts."""
+        if on_failure := self._records.on_failure:
+            resource = replace(resource, rollout=replace(resource.rollout, on_failure=on_failure))
+        if self._records.exposure and kind is not ApplyKind.URGENT and (held := self._left_out_parts()):
+            resource = replace(resource, held_parts=held)
+        return resource
 
     def _left_out_parts(self) -> tuple[str, ...]:
         """Return the parts that have only last good keys because of a hold."""
@@ -161,21 +165,11 @@ class StepRunner:
         error = failure_text(result, version.resource)
         if isinstance(result, AgentError) and records.status.state == HostState.PENDING:
             self.note_rendered("")  # It has failed before it could ask for a grant.
-        if not error and self._becomes_current(kind):
-            saved.current = self._as_applied(version)
-            if records.has_crashed_with(version):  # A person has forced it.
-                records.note_crash({}, {}, "")
-            if kind is ApplyKind.CHANGE:
-                records.note_exposed_to(version.template)
-        if not error and kind is ApplyKind.CHANGE and records.attempt:
-            self._clear_restore_error()  # An undo of this change is another way back.
+        if not error:
+            self._record_success(kind, version)
         if version is versions.present and kind in (ApplyKind.REPAIR, ApplyKind.URGENT):
             self._record_late_rollback(result)
-        is_attempt = records.attempt is not None and kind is ApplyKind.CHANGE
-        records.end_attempt(result, version.resource)
-        if is_attempt and records.unwritten_failure is not None:
-            blamed = rolled_back(versions.suspects(version), result, version)
-            records.unwritten_failure = replace(records.unwritten_failure, blamed=blamed)
+        self._end_attempt(kind, version, result)
         if versions.files.old_files_fail:
             records.note_old_files_fail()
         if not error and versions.is_good(saved.current):
@@ -185,6 +179,27 @@ class StepRunner:
             saved.target = None
         saved.save()
         records.note_applied(versions.applied_names(records.member), saved.current)
+
+    def _record_success(self, kind: ApplyKind, version: HostVersion) -> None:
+        """Note that the host runs the version."""
+        records = self._records
+        if self._becomes_current(kind):
+            self._versions.saved.current = self._as_applied(version)
+            if records.has_crashed_with(version):  # A person has forced it.
+                records.note_crash({}, {}, "")
+            if kind is ApplyKind.CHANGE:
+                records.note_exposed_to(version.template)
+        if kind is ApplyKind.CHANGE and records.attempt:
+            self._clear_restore_error()  # An undo of this change is another way back.
+
+    def _end_attempt(self, kind: ApplyKind, version: HostVersion, result: PassResult) -> None:
+        """End the attempt, and name the writes at fault in the failure of a change."""
+        records = self._records
+        is_attempt = records.attempt is not None and kind is ApplyKind.CHANGE
+        records.end_attempt(result, version.resource)
+        if is_attempt and records.unwritten_failure is not None:
+            blamed = rolled_back(self._versions.suspects(version), result, version)
+            records.unwritten_failure = replace(records.unwritten_failure, blamed=blamed)
 
     def _record_crash(self, result: PassResult) -> None:
         """Name the staged writes of a late rollback. They may be older than the present version."""

@@ -16,29 +16,37 @@ _OF_FAILING_HOSTS = (Reason.HOST_REFUSES, Reason.SERVICE_FAILS, Reason.ROLLED_BA
 
 def refine(decision: Decision) -> None:
     """Replace the advice to undo, if that would leave the keys, restore a dead value, or take too much."""
-    progress, undo = decision.progress, decision.command("undo")
+    progress = decision.progress
     if progress.overtaken or (progress.is_running and progress.blamed):
         return  # The suspects go with the blamed parts.
-    if progress.next.startswith(undo) and _fails_only_on_new_hosts(decision):
-        advice = f"repair {progress.failed[0]}, where no files have worked yet; see its agent's journal"
-        decision.progress = replace(progress, next=advice, suspects=())
-        return
-    if not progress.next.startswith(undo) or not progress.keys or not progress.cause:
-        decision.progress = replace(progress, suspects=()) if progress.suspects else progress
-        return
-    is_by_person = decision.stored.undo is not None and decision.stored.undo.is_by_person
-    suspects = () if is_by_person or progress.templates else _suspects(progress, _refused_writes(decision))
+    advice, suspects = (
+        _instead_of_undo(decision) if progress.next.startswith(decision.command("undo")) else ("", ())
+    )
+    decision.progress = replace(progress, next=advice or progress.next, suspects=suspects)
+
+
+def _instead_of_undo(decision: Decision) -> tuple[str, tuple[int, ...]]:
+    """Return the better advice, if any, and the revisions at fault."""
+    progress = decision.progress
+    if _fails_only_on_new_hosts(decision):
+        return f"repair {progress.failed[0]}, where no files have worked yet; see its agent's journal", ()
+    if not progress.keys or not progress.cause:
+        return "", ()
+    if decision.stored.undo is not None and decision.stored.undo.is_by_person:
+        return _way_back(decision, ()), ()
+    if earlier := late_failures.still_in_doubt(decision):
+        return f"wait, and look again: if the crashes go on, their cause is rollout #{earlier}", ()
+    suspects = () if progress.templates else _suspects(progress, _refused_writes(decision))
+    return _way_back(decision, suspects), suspects
+
+
+def _way_back(decision: Decision, suspects: tuple[int, ...]) -> str:
+    """Return what takes the suspects out of the store; without suspects, all writes of the rollout."""
+    progress = decision.progress
     old_value_fails = progress.old_value_fails or any(part.is_old_target_dead for part in progress.blamed)
-    if not is_by_person and (earlier := late_failures.still_in_doubt(decision)):
-        advice = f"wait, and look again: if the crashes go on, their cause is rollout #{earlier}"
-        suspects = ()
-    elif old_value_fails and not set(suspects) & set(progress.stopped_changes):
-        advice = write_anew(progress.keys)
-    elif suspects:
-        advice = revert(suspects)
-    else:
-        advice = f"{undo} --keys"
-    decision.progress = replace(progress, next=advice, suspects=suspects)
+    if old_value_fails and not set(suspects) & set(progress.stopped_changes):
+        return write_anew(progress.keys)
+    return revert(suspects) if suspects else f"{decision.command('undo')} --keys"
 
 
 def _fails_only_on_new_hosts(decision: Decision) -> bool:

@@ -29,15 +29,9 @@ def follow(decision: Decision) -> None:
     if previous.is_undo_in_force:
         return  # The undo must end before another rollout begins.
     asking = [member for member in observed.statuses if observed.wants_change(member)]
-    if not previous.is_open:
-        if not _is_rollout_needed(decision, asking):
-            return
+    if _is_new_rollout_due(decision, asking):
         _begin(decision, asking)
-    elif previous.overtaken and not asking and not any(map(observed.is_done, observed.exposed_living)):
-        return  # The members have yet to leave the held parts out.
-    elif previous.overtaken or _is_replaced(decision, asking):
-        _begin(decision, asking)
-    elif not _is_effect_known(observed, asking):
+    elif not previous.is_open or previous.overtaken or not _is_effect_known(observed, asking):
         return
     statuses = observed.one_for_each_key_list(asking)
     decision.progress = decision.progress.carrying(
@@ -48,6 +42,16 @@ def follow(decision: Decision) -> None:
     )
     _record_writes(decision, asking)
     list_changes(decision, statuses)
+
+
+def _is_new_rollout_due(decision: Decision, asking: Sequence[str]) -> bool:
+    """Whether a rollout begins. After new holds, the members must first have left those writes out."""
+    observed, previous = decision.observed, decision.progress
+    if not previous.is_open:
+        return _is_rollout_needed(decision, asking)
+    if previous.overtaken:
+        return bool(asking) or any(map(observed.is_done, observed.exposed_living))
+    return _is_replaced(decision, asking)
 
 
 def _is_rollout_needed(decision: Decision, asking: Sequence[str]) -> bool:

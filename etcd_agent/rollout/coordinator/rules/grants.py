@@ -23,9 +23,7 @@ def _grant_for(decision: Decision, member: str, *, is_admitted: bool) -> Grant |
     """Return the grant of a member that asks, must go back or must try again; otherwise None."""
     observed, status = decision.observed, decision.observed.statuses[member]
     is_sent_back = member in decision.sent_back
-    is_behind = member not in observed.exposures and decision.stored.is_off_last_good(member)
-    has_left_good = bool(status.restore_error)  # An undo, or its end, may have moved that state since.
-    must_return = is_sent_back or is_behind or has_left_good or is_unaware(decision, member)
+    must_return = is_sent_back or _has_left_last_good(decision, member)
     is_asking = status.state == HostState.READY and not observed.is_changing(member)
     is_retry = observed.must_retry(member)
     if not must_return and not is_asking and not is_retry:
@@ -42,6 +40,12 @@ def _grant_for(decision: Decision, member: str, *, is_admitted: bool) -> Grant |
     if is_asking:
         return _go_or_wait(decision, member, grant, is_admitted=is_admitted)
     return grant  # It wakes the host, which then asks.
+
+
+def _has_left_last_good(decision: Decision, member: str) -> bool:
+    """Whether a member must read the last good state again, which an undo or its end may have moved."""
+    is_behind = member not in decision.observed.exposures and decision.stored.is_off_last_good(member)
+    return is_behind or bool(decision.observed.statuses[member].restore_error) or is_unaware(decision, member)
 
 
 def _persons_undo(decision: Decision) -> RolloutRequest | None:
@@ -74,17 +78,24 @@ def _go_or_wait(decision: Decision, member: str, grant: Grant, *, is_admitted: b
         if _may_retry(decision, member, failure):
             return _go(decision, grant, request, in_spite_of_halt=True)
         return grant.deferred(WaitNotice(WaitReason.HALTED, describe_rollback(failure)))
-    if request == ApplyKind.CHANGE and member in decision.hurried:
-        go = _go(decision, grant, request, in_spite_of_halt=True)
-        return replace(go, bake_s=0.0, reload_bake_s=None) if member in decision.without_bake else go
     if request == ApplyKind.CHANGE:
-        return _go(decision, grant, request) if is_admitted else grant.deferred(_notice(decision, member))
+        return _answer_to_change(decision, member, grant, is_admitted=is_admitted)
     # A repair, or catching up with the last good state: that needs no stage, but waits during a halt.
     if decision.halt is None:
         return _go(decision, grant, request)
     if request == ApplyKind.RESTORE and _is_halt_unrelated(decision):
         return _go(decision, grant, request, in_spite_of_halt=True)
     return grant.deferred(WaitNotice(WaitReason.HALTED, decision.halt.reason))
+
+
+def _answer_to_change(decision: Decision, member: str, grant: Grant, *, is_admitted: bool) -> Grant:
+    """Return a GO for an admitted member, and for one that a repair hurries; otherwise a WAIT."""
+    if member not in decision.hurried and not is_admitted:
+        return grant.deferred(_notice(decision, member))
+    if member not in decision.hurried:
+        return _go(decision, grant, ApplyKind.CHANGE)
+    go = _go(decision, grant, ApplyKind.CHANGE, in_spite_of_halt=True)
+    return replace(go, bake_s=0.0, reload_bake_s=None) if member in decision.without_bake else go
 
 
 def _notice(decision: Decision, member: str) -> WaitNotice | None:

@@ -40,9 +40,7 @@ def note_predecessor(decision: Decision, previous: Progress, asking: Sequence[st
 
 def guide_members(decision: Decision) -> None:
     """Pin the rollout if that is due, and fill ``decision.guidance``."""
-    observed, group = decision.observed, decision.group
-    newest = max((version.revision for version in observed.latest.values()), default=0)
-    for_all = Guidance()
+    observed, for_all = decision.observed, Guidance()
     if _pin_if_due(decision):
         phase = RolloutPhase.HALTED if decision.progress.is_undone else decision.progress.state
         for_all = Guidance(
@@ -50,24 +48,34 @@ def guide_members(decision: Decision) -> None:
         )
     for_all = replace(for_all, blamed=tuple(map(_abridged, decision.progress.blamed[:MOST_NAMES])))
     tests = testers(decision)
-    requested = group.revision_of(group.paths.refresh)
-    needs_names = (
-        decision.progress.is_open
-        or bool(observed.new_templates)
-        or any(status.state == HostState.READY for status in observed.statuses.values())
-    )
-    for member in group.members:  # Also a starting member, whose status may be on its way.
-        refresh, status = 0, observed.statuses.get(member)
-        if status is not None and status.is_quiet:
-            if group.revision_of(group.paths.status(decision.resource, member)) < requested:
-                refresh = requested
-            elif needs_names and status.state == HostState.DONE and member not in observed.up_to_date:
-                refresh = newest
+    refreshes = _refreshes(decision)
+    for member in decision.group.members:  # Also a starting member, whose status may be on its way.
+        refresh, status = refreshes.get(member, 0), observed.statuses.get(member)
         held = 0 if status is None or observed.has_read_held_parts(status) else decision.stored.held_revision
         if refresh or held or member in tests or for_all.up_to or for_all.blamed:
             decision.guidance[member] = replace(
                 for_all, refresh=refresh, held=held, tests=tests.get(member, ())
             )
+
+
+def _refreshes(decision: Decision) -> dict[str, int]:
+    """Return the quiet members whose statuses are needed, each with the request's revision."""
+    observed, group = decision.observed, decision.group
+    newest = max((version.revision for version in observed.latest.values()), default=0)
+    requested = group.revision_of(group.paths.refresh)
+    states = {status.state for status in observed.statuses.values()}
+    needs_names = decision.progress.is_open or bool(observed.new_templates) or HostState.READY in states
+    refreshes = {}
+    for member in (member for member, status in observed.statuses.items() if status.is_quiet):
+        if group.revision_of(group.paths.status(decision.resource, member)) < requested:
+            refreshes[member] = requested
+        elif (
+            needs_names
+            and observed.statuses[member].state == HostState.DONE
+            and member not in observed.up_to_date
+        ):
+            refreshes[member] = newest
+    return refreshes
 
 
 def _abridged(part: HeldPart) -> HeldPart:

@@ -31,6 +31,12 @@ def admit(decision: Decision, tally: Tally) -> None:
         decision.without_bake = {member for member in failing if _is_cured(decision, member, repaired)}
     decision.hurried = decision.without_bake or set(_next_to_try(decision, tally, failing))
     decision.admitted = list(dict.fromkeys([*sorted(decision.hurried), *decision.admitted]))
+    _show_hurried(decision, tally)
+
+
+def _show_hurried(decision: Decision, tally: Tally) -> None:
+    """Show a stopped rollout as in progress while failing members try it."""
+    progress = decision.progress
     trying = [member for member in tally.changing if decision.observed.statuses[member].failing]
     if (
         progress.state != RolloutPhase.IN_PROGRESS
@@ -59,16 +65,20 @@ def _is_cured(decision: Decision, member: str, repaired: set[str]) -> bool:
     return bool(cured) and (not is_mixed or (progress.stage == progress.last_stage and progress.done > 0))
 
 
+def _may_try_again(decision: Decision, tally: Tally) -> bool:
+    """Whether no member has the change, and only a few have refused it, for what may be their own network."""
+    if tally.changing or tally.failed or tally.lost or len(tally.refusing) >= _MOST_TRIES:
+        return False
+    refusals = (decision.observed.statuses[member] for member in tally.refusing)
+    return all(each.waits_for and not each.is_login_rejected for each in refusals)
+
+
 def _next_to_try(decision: Decision, tally: Tally, failing: Sequence[str]) -> list[str]:
     """Return the one failing member that may try the change now, if there is such a member."""
-    observed = decision.observed
-    if not failing or tally.changing or tally.failed or tally.lost:
-        return []
-    refusals = [observed.statuses[member] for member in tally.refusing]
-    if len(refusals) >= _MOST_TRIES or any(each.is_login_rejected or not each.waits_for for each in refusals):
+    if not failing or not _may_try_again(decision, tally):
         return []
     granted = [member for member in tally.ready if member in decision.context.granted]
-    if not decision.admitted and not refusals and (decision.halt is None or tally.tested):
+    if not decision.admitted and not tally.refusing and (decision.halt is None or tally.tested):
         return []  # The stage waits for another host, or the change has repaired nothing.
     candidates = granted or decision.admitted or sorted(failing)
     return [member for member in candidates if member in failing][:1]
