@@ -158,7 +158,8 @@ const heldPartsOf = (part: string, list: unknown): HeldPart[] =>
       host: textOf(document.host),
       oldValueFails: document.old_value_fails === true || document.is_old_target_dead === true,
       suspects: listOf(document.suspects).map(numberOf).filter(Number.isInteger),
-      mayGoAlong: (document.state ?? "ROLLED_BACK") !== "ROLLED_BACK" || document.along === "with the next write",
+      mayGoAlong:
+        (document.state ?? "ROLLED_BACK") !== "ROLLED_BACK" || document.along === "with the next write",
     }));
 
 export const keysOf = ({ changes }: HeldPart) => changes.flatMap(({ keys }) => keys);
@@ -229,7 +230,8 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
     const { key, value } = pair;
     const [part = "", kind, , root = ""] = key.slice(prefix.length).split("/");
     group(part).records.set(key.slice(group(part).top.length), pair);
-    if (kind === "halt") group(part).halt = { ...incidentOf(value), isByPerson: documentOf(value).by !== "agent" };
+    if (kind === "halt")
+      group(part).halt = { ...incidentOf(value), isByPerson: documentOf(value).by !== "agent" };
     // Only a coordinator keeps the copy up to date, but some roles may read nothing else.
     if (kind === undefined) group(part).policy = documentOf(value);
     if (kind === "policy") group(part).policy ??= documentOf(value);
