@@ -21,11 +21,10 @@ from etcd_agent.apply.planner import Planner
 from etcd_agent.apply.service import certificate_guard, probes
 from etcd_agent.apply.service.prober import Comparison, Prober
 from etcd_agent.apply.service.survey import Survey
-from etcd_agent.disk.saved_targets import SavedTarget
 from etcd_agent.disk.stage import Stage
 from etcd_agent.errors import AgentError, ProbeError, unexpected
 from etcd_agent.masking.redact import Secrets, concealed, current_secrets
-from etcd_agent.model.probe import Target
+from etcd_agent.model.probe import SavedTarget, Target
 from etcd_agent.model.results import PLANNED, PassOutcome, Snapshot
 from etcd_agent.model.settings import Resource
 from etcd_agent.process import workers

@@ -6,7 +6,7 @@ import enum
 import hashlib
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 FAILS_LABEL, UNTRIED_LABEL, WARNS_LABEL = LABELS = (
     "the probe fails: ",
@@ -98,3 +98,23 @@ class Probe:
 
     def __str__(self) -> str:
         return ": ".join(filter(None, (self.target, self.address, self.cause)))
+
+
+@dataclass(frozen=True, slots=True)
+class SavedTarget:
+    """A target with its latest probe, if it has had one. ``digest`` covers a login that was not saved."""
+
+    target: Target
+    digest: str
+    probe: Probe | None = None
+    earlier: Probe | None = None
+    """The last working probe under this name, also of an earlier value, while ``probe`` does not work."""
+
+    @property
+    def last_working(self) -> Probe | None:
+        return self.probe if self.probe and self.probe.result is ProbeResult.WORKS else self.earlier
+
+    def with_probe(self, probe: Probe | None) -> SavedTarget:
+        """Return the target with a later probe."""
+        works = probe is not None and probe.result is ProbeResult.WORKS
+        return replace(self, probe=probe, earlier=None if works else self.last_working)

@@ -15,13 +15,13 @@ from etcd_agent.apply.service.lockout import LockoutGuard, Occasion, can_lock
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.manifest import Content
-from etcd_agent.disk.saved_targets import SavedTarget, SavedTargets
+from etcd_agent.disk.saved_targets import SavedTargets
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import ProbeError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.gate import Gate
-from etcd_agent.model.probe import NO_CONTAINER, Probe, ProbeResult, Target
+from etcd_agent.model.probe import NO_CONTAINER, Probe, ProbeResult, SavedTarget, Target
 from etcd_agent.model.results import NO_KEYS, ActionKind, FileState, Snapshot
 from etcd_agent.model.settings import Resource
 

@@ -10,8 +10,16 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.service import rights
-from etcd_agent.disk.saved_targets import SavedTarget
-from etcd_agent.model.probe import FAILS_LABEL, LABELS, UNTRIED_LABEL, WARNS_LABEL, Probe, ProbeResult, Target
+from etcd_agent.model.probe import (
+    FAILS_LABEL,
+    LABELS,
+    UNTRIED_LABEL,
+    WARNS_LABEL,
+    Probe,
+    ProbeResult,
+    SavedTarget,
+    Target,
+)
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource
 from etcd_client._discovery import drain
