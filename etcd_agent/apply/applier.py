@@ -533,6 +533,8 @@ class ResourceApplier:
     def _run_step(self, gate: Gate, wanted: Pass, step: ApplyStep) -> PassResult:
         """Run a pass with the version that the gate has chosen. First files and urgent keys need no slot."""
         resource, kind, timing = step.resource, step.kind, wanted.timing
+        if step.only_checks_health:
+            return _result_of(resource, partial(self._dry_runs.check_health, resource))
         if step.surveyed:
             return _result_of(resource, partial(self._dry_runs.survey, resource, step.surveyed))
         if step.is_dry_run:

@@ -98,6 +98,12 @@ class DryRuns:
                     raise refusal
         return PassOutcome(PLANNED, plan.target.revision, plan.changed)
 
+    def check_health(self, resource: Resource) -> PassOutcome:
+        """Raise HealthError if a health check fails that has passed before the latest change."""
+        work = self._context.begin(resource).work
+        work.inspector.await_health(work.state.manifest().current, ())
+        return PassOutcome(PLANNED, 0)
+
     def survey(self, resource: Resource, names: Collection[str]) -> PassOutcome:
         """Name those of these targets in use that accept no connection. The next call gets a slow answer."""
         outcome, prober = PassOutcome(PLANNED, 0), self._context.prober(resource)

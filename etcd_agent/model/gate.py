@@ -42,6 +42,8 @@ class ApplyStep:
     """A person's undo leads to this version, which is probed like a change."""
     is_retry: bool = False
     """An operator wants another try of what was rolled back."""
+    only_checks_health: bool = False
+    """Only run the health checks of the files on disk. The result is PLANNED, or their error."""
     surveyed: tuple[str, ...] = ()
     """Only connect to these targets of the files on disk. Dead targets are the result's failing checks."""
 

@@ -30,7 +30,7 @@ class Target:
     """Such as "upstream app". It stays the same when the addresses change."""
     addresses: tuple[str, ...] = ()
     settings: Mapping[str, str] = field(default_factory=dict)
-    """How the addresses are reached, such as the settings of TLS."""
+    """How the addresses are reached, such as the settings of TLS. The ``role`` "any" needs no primary."""
     login: Mapping[str, str] | None = field(default=None, repr=False)
     """The secrets to send. None: only test whether an address answers."""
     registrations: Mapping[str, str] = field(default_factory=dict)

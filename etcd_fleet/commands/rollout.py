@@ -24,12 +24,13 @@ from etcd_fleet.commands.undoing import Undo
 from etcd_fleet.operator import actions
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.groups import readable_groups
-from etcd_fleet.operator.held import held_by
+from etcd_fleet.operator.held import command_for, held_by
 from etcd_fleet.operator.queries import check_group_exists, read_group, read_history, with_authors
 from etcd_fleet.operator.reach import hosts_by_warning
 from etcd_fleet.operator.status import GroupView
 from etcd_fleet.operator.undone import failed_hosts, resume_warnings
 from etcd_fleet.operator.waiting import GroupObserver
+from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.state.group import Group
 from etcd_fleet.views.hosts import rows, table
@@ -323,6 +324,7 @@ def rollout_promote(
 ) -> None:
     """Let a paused or blocked rollout go on.
 
+    A paused rollout goes on only if the hosts that have the change still pass their health checks.
     With --all, the hosts still change max_concurrent at a time, with checks, health check and bake time.
     With --now, only probes, checks and health checks remain, and the history records who has run it.
 
@@ -345,6 +347,13 @@ def rollout_promote(
             for each in chosen:  # The coordinator would ignore the request for a replaced rollout.
                 actions.check_is_latest(read_group(client, paths), each.resource, each.number)
         promoted = actions.promote(client, records, by=caller.signature(), to_all=to_all, is_now=now)
+        for each in (each for each in promoted if each.state == RolloutPhase.PAUSED and not now):
+            if errors := actions.await_health(client, paths, each.resource, records.revision):
+                undo = command_for("undo", paths.group, each.resource, each.number)
+                raise NotApplicable(
+                    f"rollout {each.resource} #{each.number} stays paused: {errors[0]}. "
+                    f"Mend that and promote again, or run: {caller.program} {undo} --keys"
+                )
     if not promoted:
         remark = f"; the group is halted, see `rollout status {paths.group}`" if records.halt else ""
         raise NotApplicable(

@@ -279,6 +279,10 @@ class HostStatus(SparseRecord):
     """The first writes that it has last rolled back after their bake time. A deletion has the revision 0."""
     crash: str = field(default="", kw_only=True)
     """The error of that rollback."""
+    promotion: int = field(default=0, kw_only=True)
+    """The revision of the latest request for a promotion for which it has run its health checks."""
+    health_error: str = field(default="", kw_only=True)
+    """How those checks have failed."""
     refused_write: int = field(default=0, kw_only=True)
     """The revision without which the refused version passes a dry run; 0 if that is not known."""
 
@@ -567,6 +571,8 @@ class Guidance:
     """The held and blamed parts that this member is to test from time to time."""
     steady: tuple[str, ...] = ()
     """Keys that a program kept writing before the rollout stopped. A host that baked has not seen that."""
+    promotion: int = 0
+    """If not 0, the revision of a request for a promotion, which waits for this member's health checks."""
 
 
 @dataclass(frozen=True, slots=True)

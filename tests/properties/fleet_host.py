@@ -314,6 +314,8 @@ class Host:
     def _apply(self, step):
         name, disk, snapshot = step.resource.name, self.disks[step.resource.name], step.snapshot
         is_gated = step.kind not in (ApplyKind.FIRST_FILES, ApplyKind.URGENT)
+        if step.only_checks_health:
+            return PassOutcome(PLANNED, 0)
         if step.surveyed:
             dead = self.world.failing(disk.files).intersection(step.surveyed)
             return PassOutcome(PLANNED, 0).with_findings(failing_checks=tuple(sorted(dead)))

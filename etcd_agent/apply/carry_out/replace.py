@@ -180,9 +180,12 @@ def _admit_urgent(
     work: Work, seen: Seen, plan: Plan, snapshot: Snapshot, keys: list[str]
 ) -> PassOutcome | None:
     """As ``_admit``, for a change of nothing but these keys of programs."""
-    if work.prober is not None:
-        seen.warnings = work.prober.admit_urgent(work.prober.compare(plan, snapshot), keys, snapshot)
-    return urgent.await_turn(work, plan, keys)
+    if work.prober is None:
+        return urgent.await_turn(work, plan, keys, moves_readers=False)
+    comparison = work.prober.compare(plan, snapshot)
+    seen.warnings = work.prober.admit_urgent(comparison, keys, snapshot)
+    roles = {comparison.new[name].target.settings.get("role") for name in comparison.changed}
+    return urgent.await_turn(work, plan, keys, moves_readers=roles == {"any"})
 
 
 def _is_old_value_broken(work: Work, plan: Plan) -> bool:

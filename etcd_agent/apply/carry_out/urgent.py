@@ -20,12 +20,14 @@ from etcd_fleet.protocol.subtrees import is_urgent
 _WORD = re.compile(rb"[\w.-]+")
 
 
-def await_turn(work: Work, plan: Plan, changed_keys: Sequence[str]) -> PassOutcome | None:
+def await_turn(
+    work: Work, plan: Plan, changed_keys: Sequence[str], *, moves_readers: bool
+) -> PassOutcome | None:
     """Take a slot for a restart while the old value works. Returns the pass's outcome if none is free."""
     urgent, listed = work.urgent, listed_patterns(work.resource)
     if urgent is None or urgent.take_turn is None or all(is_urgent(key, listed) for key in changed_keys):
         return None
-    if not _needs_restart(work) or not _does_old_value_work(work, plan):
+    if not _needs_restart(work) or not _does_old_value_work(work, plan, moves_readers=moves_readers):
         return None
     return take_turn(work, plan.target.revision)
 
@@ -50,10 +52,10 @@ def _needs_restart(work: Work) -> bool:
     return not all(state.can_reload for state in work.inspector.states(work.state.manifest().current))
 
 
-def _does_old_value_work(work: Work, plan: Plan) -> bool:
-    """Whether the plan only extends or shortens a list, and the service works without that.
+def _does_old_value_work(work: Work, plan: Plan, *, moves_readers: bool) -> bool:
+    """Whether the plan only extends or shortens a list, or moves readers, and the service works without that.
 
-    A replaced value is not tried: a former primary may still answer, or keep a probe waiting. A health check
+    A writer's server is not tried: a former primary may still answer, or keep a probe waiting. A health check
     may not notice a lost server, so without a probe, neither a loss nor the change after it waits.
     """
     pairs = [(_words(action.before), _words(action.after)) for action in plan.actions]
@@ -64,7 +66,9 @@ def _does_old_value_work(work: Work, plan: Plan) -> bool:
     if work.prober is None:
         may_wait = only_adds and not follows_loss
     else:
-        may_wait = (only_adds or only_removes) and work.prober.does_work(current, instead_of=plan.target)
+        may_wait = any((only_adds, only_removes, moves_readers)) and work.prober.does_work(
+            current, instead_of=plan.target
+        )
     is_running = may_wait and all(state.is_running for state in work.inspector.states(current))
     return is_running and not work.inspector.failing(current)
 

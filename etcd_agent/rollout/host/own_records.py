@@ -424,6 +424,10 @@ class OwnRecords:
         """Say which parts have waiting writes that pass their tests now."""
         self._note(released=tuple(sorted(names)))
 
+    def note_health(self, promotion: int, error: str) -> None:
+        """Answer the request for a promotion."""
+        self._note(promotion=promotion, health_error=error)
+
     def note_left_out(self, keys: Collection[str]) -> None:
         """Say which keys only this host holds."""
         self._note(left_out=tuple(sorted(keys))[:MOST_NAMES])

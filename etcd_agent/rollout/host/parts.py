@@ -12,7 +12,7 @@ from etcd_agent.rollout.host.blame import changed_parts, names_in, rolled_back
 from etcd_agent.rollout.host.dry_runs import PartTester
 from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.known_versions import KnownVersions
-from etcd_agent.rollout.host.outcomes import is_refusal, is_rolled_back
+from etcd_agent.rollout.host.outcomes import failure_text, is_refusal, is_rolled_back
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.steps import Steps
 from etcd_fleet.protocol.codes import Along, ApplyKind, HostState
@@ -80,6 +80,10 @@ class HostParts:
             yield from self._tester.test_held(guidance.tests)
             records.note_released(holds.released)
         yield from self._survey(guidance.tests)
+        if guidance.promotion not in (0, records.status.promotion):
+            resource = self._versions.present.resource
+            health = yield ApplyStep(resource, None, ApplyKind.CHANGE, only_checks_health=True)
+            records.note_health(guidance.promotion, failure_text(health, resource))
         dry_run_at = self._tester.next_test_at(guidance.tests) if is_at_rest else math.inf
         self.tests_at = min(dry_run_at, self._survey_at)
         own = self._versions.files.held

@@ -81,7 +81,8 @@ class TrackedResource:
             self.wake()
         # A host that refuses the change shows its own error, and a pass would only repeat its probe.
         shows_blame = guidance.blamed != previous.blamed and not self.records.status.waits_for
-        if shows_blame or (guidance.tests and guidance.tests != previous.tests):
+        is_asked = guidance.promotion not in (0, previous.promotion)
+        if shows_blame or is_asked or (guidance.tests and guidance.tests != previous.tests):
             self.wake()
 
     def plan_status(self, *, repeats: bool) -> None:

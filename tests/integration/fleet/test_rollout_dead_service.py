@@ -73,3 +73,35 @@ def test_the_group_is_halted_until_the_service_works_again(tmp_path, end):
         (tmp_path / first / "alive").touch()
         assert run_ctl(server.url, "put", "/app/value", "second", "--wait").returncode == 0
         assert all(fleet.content(name).startswith("second") for name in fleet.names)
+
+
+def test_promote_asks_the_canary_whether_it_is_still_healthy(tmp_path):
+    with start_server("etcd-py", tmp_path) as server, AgentFleet(tmp_path, 2, [server.url]) as fleet:
+
+        def rollout(*words):
+            return run_ctl(server.url, "rollout", *words, "web")
+
+        for name in fleet.names:
+            configure(tmp_path / name, "the old files do not revive it")
+        run_ctl(
+            server.url, "group", "set", "web", "--canary", "none", "--waves", "1:0s:pause", "--bake", "0s"
+        )
+        run_ctl(server.url, "put", "/app/value", "first")
+        fleet.start(*fleet.names)
+        wait_until(lambda: any(map(fleet.content, fleet.names)), "the first files")
+        wait_until(
+            lambda: rollout("promote").returncode and all(map(fleet.content, fleet.names)), "all hosts"
+        )
+        assert rollout("status", "--wait").returncode == 0
+
+        run_ctl(server.url, "put", "/app/value", "second")
+        wait_until(lambda: "PAUSED" in rollout("status").stdout, "the pause")
+        (canary,) = (name for name in fleet.names if fleet.content(name).startswith("second"))
+        (tmp_path / canary / "alive").unlink()
+        refused = rollout("promote")
+        assert refused.returncode != 0 and f"stays paused: {canary} is unhealthy" in refused.stderr
+        assert "PAUSED" in rollout("status").stdout
+
+        (tmp_path / canary / "alive").touch()
+        assert rollout("promote").returncode == 0
+        wait_until(lambda: all(fleet.content(name).startswith("second") for name in fleet.names), "all hosts")

@@ -22,6 +22,7 @@ from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.obstacles import Obstacle, find_obstacle
 from etcd_agent.rollout.coordinator.rules.stage import PresentStage
 from etcd_agent.rollout.coordinator.rules.tally import Tally, count_members, with_counts
+from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import (
     HostState,
     Reason,
@@ -74,7 +75,7 @@ def advance(decision: Decision) -> None:
         return
     if failures.await_service(decision):
         return
-    if request := _valid_promotion(decision):
+    if (request := _valid_promotion(decision)) and _are_hosts_healthy(decision, tally, request):
         _promote(decision, tally, request)
     if decision.progress.is_open:
         _run_stage(decision, _enter_due_stage(decision, tally))
@@ -105,6 +106,19 @@ def _valid_promotion(decision: Decision) -> RolloutRequest | None:
     if request is None or request.rollout != progress.number:
         return None
     return request if request.to_all or request.stage == progress.stage else None
+
+
+def _are_hosts_healthy(decision: Decision, tally: Tally, request: RolloutRequest) -> bool:
+    """Whether the hosts with a paused change have passed their health checks again. Asks them otherwise."""
+    if decision.progress.state != RolloutPhase.PAUSED or request.is_now:
+        return True
+    statuses, members = decision.observed.statuses, decision.group.members
+    asked = decision.group.revision_of(decision.paths.promotion(decision.resource))
+    if any(each.promotion == asked and each.health_error for each in statuses.values()):
+        return False
+    able = (member for member in tally.tested if not legacy.is_superseded(members[member]))
+    decision.asked_for_health = {member: asked for member in able if statuses[member].promotion != asked}
+    return not decision.asked_for_health
 
 
 def _promote(decision: Decision, tally: Tally, request: RolloutRequest) -> None:

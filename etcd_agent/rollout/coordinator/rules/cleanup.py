@@ -70,10 +70,10 @@ def _is_out_of_rollout(decision: Decision, member: str) -> bool:
 def delete_outdated_records(decision: Decision) -> None:
     """Delete the requests that are used or outdated, and what absent members have left behind.
 
-    A request for a promotion lasts for one decision, whether that has carried it out or not.
+    A request for a promotion lasts only while health checks are awaited, whether it is carried out or not.
     """
     stored, paths, resource = decision.stored, decision.paths, decision.resource
-    if stored.promotion is not None:
+    if stored.promotion is not None and not decision.asked_for_health:
         decision.delete(paths.promotion(resource), is_guarded=True)
     is_undo_requested_anew = paths.undo(resource) in decision.writes
     if stored.undo is not None and not decision.progress.is_undo_in_force and not is_undo_requested_anew:

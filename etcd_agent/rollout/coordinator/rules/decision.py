@@ -89,6 +89,8 @@ class Decision:
         """Those of them that have no bake time."""
         self.sent_back: set[str] = set()
         """The members that must return to the last good state, even if they are exposed."""
+        self.asked_for_health: dict[str, int] = {}
+        """The members whose health checks a promotion waits for, each with the revision of its request."""
 
         # Results for the coordinator.
         self.writes: dict[str, RecordWrite] = {}

@@ -52,9 +52,10 @@ def guide_members(decision: Decision) -> None:
     for member in decision.group.members:  # Also a starting member, whose status may be on its way.
         refresh, status = refreshes.get(member, 0), observed.statuses.get(member)
         held = 0 if status is None or observed.has_read_held_parts(status) else decision.stored.held_revision
-        if refresh or held or member in tests or for_all.up_to or for_all.blamed:
+        promotion = decision.asked_for_health.get(member, 0)
+        if any((refresh, held, promotion, member in tests, for_all.up_to, for_all.blamed)):
             decision.guidance[member] = replace(
-                for_all, refresh=refresh, held=held, tests=tests.get(member, ())
+                for_all, refresh=refresh, held=held, tests=tests.get(member, ()), promotion=promotion
             )
 
 
