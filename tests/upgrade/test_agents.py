@@ -18,7 +18,7 @@ from tests.stored import holds
 from tests.stored.agent import Agent
 from tests.stored.content import Api
 from tests.stored.packing import unpack
-from tests.stored.stops import Stops
+from tests.stored.stops import MEMBERS, Stops
 from tests.upgrade.__main__ import checkout_of
 from tests.waiting import WAIT_S, wait_until
 
@@ -106,3 +106,22 @@ def test_no_stopped_value_returns_after_the_cures_that_downgrade_names(tmp_path)
             assert older.move("parts", "blog", "newest", "--wait") == 0
             assert older.ctl("rollout", "status", "web", "--wait") == 0
         assert not older.stopped_values_in_use()
+
+
+@pytest.mark.parametrize("older", MEMBERS)
+def test_a_group_with_an_agent_of_0_6_0_keeps_what_that_release_holds(tmp_path, older):
+    unpack("82167240", tmp_path)
+    with LiveServer(tmp_path, name="stops") as server:
+        stops = Stops(Path(sys.executable).parent, tmp_path, server.url)
+        stops.hosts[older] = Stops(checkout_of("82167240") / ".venv/bin", tmp_path, server.url).hosts[older]
+        with stops.with_program(), stops.running():
+            assert stops.move("parts", "blog", "newest", "--wait") == 0
+            assert stops.move("parts", "shop", "better", "--wait") == 0
+            assert [stops.servers(host) for host in MEMBERS] == [["newest", "better", "good"]] * 2
+            assert not stops.stopped_values_in_use()
+
+            assert stops.move("parts", "shop", "sick", "--wait") != 0
+            assert stops.move("parts", "blog", "last", "--wait") == 0
+            assert [stops.servers(host) for host in MEMBERS] == [["last", "better", "good"]] * 2
+            assert "sick" not in (stops.hosts["b"].folder / "loaded").read_text()
+            assert stops.ctl("put", "/undone/value", "corrected", "--wait") == 0
