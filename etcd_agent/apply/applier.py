@@ -504,9 +504,7 @@ class ResourceApplier:
             return self._run_step(gate, wanted, step)
         holds = self._part_holds(step.version, step.resource)
         if step.is_present and (step.is_retry or wanted.override is Override.ALL):
-            holds.parts = tuple(
-                part for part in holds.parts if not (part.is_urgent or wanted.override.is_forced)
-            )
+            holds.release(only_urgent=not wanted.override.is_forced)
             holds.save(self._find_writes)
         result = self._run_step(gate, wanted, self._without_own_holds(step, holds))
         if isinstance(result, PassOutcome) and result.kind is ROLLED_BACK:

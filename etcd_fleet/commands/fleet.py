@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 import click
@@ -68,6 +68,15 @@ def read_reports(client: Client, prefix: str) -> list[HostReports]:
         return read_hosts(client, prefix)
 
 
+def _shared_ids(groups: Iterable[Group], reporting: set[str]) -> list[str]:
+    """Return a warning for each id that several agents have."""
+    return [
+        f"two agents have the id {name}, and only one shows here; give each its own [host] id"
+        for group in groups
+        for name in shared_names(group, reporting)
+    ]
+
+
 def _groups_of(client: Client, caller: Caller, hosts: Sequence[HostReports]) -> list[Group]:
     """Read the groups that these hosts are in, as far as the user may."""
     names = {host.group for host in hosts} - {""}
@@ -81,13 +90,9 @@ def _show(client: Client, caller: Caller, as_json: bool, *, compact: bool = Fals
     """Print the fleet, and return the exit status."""
     prefix = caller.report_prefix
     hosts = read_reports(client, prefix)
-    groups, reporting = _groups_of(client, caller, hosts), {host.name for host in hosts}
-    shared = [name for group in groups for name in shared_names(group, reporting)]
-    warnings = [
-        f"two agents have the id {name}, and only one shows here; give each its own [host] id"
-        for name in shared
-    ]
-    warnings += [remark for group in groups for remark in template_remarks(group)]
+    groups = _groups_of(client, caller, hosts)
+    shared = _shared_ids(groups, {host.name for host in hosts})
+    warnings = shared + [remark for group in groups for remark in template_remarks(group)]
     if as_json:
         document = fleet_document(hosts) | ({"warnings": warnings} if warnings else {})
         click.echo(json.dumps(document, separators=(",", ":")) if compact else json.dumps(document, indent=1))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from etcd_fleet.protocol.codes import HostState, State
@@ -56,17 +56,12 @@ def reach_of(
     The ``lagging`` hosts have not seen the write, whatever state they have last reported.
     """
     changed, behind, living, absent = set[str](), set(lagging), set[str](), set[str]()
-    for group in groups:
-        for resource in group.resources:
-            for member, status in group.living(resource).items():
-                host = group.members[member].host
-                if not is_in_scope(subtree_of(subtree_id).root for subtree_id in status.subtrees):
-                    continue
-                living.add(host)
-                if status.state != HostState.DONE or status.error:
-                    behind.add(host)
-                elif _has_changed(status, keys, revision, has_report=(host, resource) in before):
-                    changed.add(host)
+    for host, resource, status in _statuses(groups, is_in_scope):
+        living.add(host)
+        if status.state != HostState.DONE or status.error:
+            behind.add(host)
+        elif _has_changed(status, keys, revision, has_report=(host, resource) in before):
+            changed.add(host)
     members = set(living)
     for reports in hosts:
         for resource, report in reports.resources.items():
@@ -105,6 +100,17 @@ def hosts_by_warning(
                 for warning in warnings_of(report) + (omitted_tests(report) if is_applied else []):
                     found.setdefault(f"{resource}: {warning}", []).append(host.name)
     return found
+
+
+def _statuses(
+    groups: Iterable[Group], is_in_scope: Callable[[Iterable[str]], bool]
+) -> Iterator[tuple[str, str, HostStatus]]:
+    """Yield the host, the resource and the status of each living member that reads keys in the scope."""
+    for group in groups:
+        for resource in group.resources:
+            for member, status in group.living(resource).items():
+                if is_in_scope(subtree_of(subtree_id).root for subtree_id in status.subtrees):
+                    yield group.members[member].host, resource, status
 
 
 def _has_changed(status: HostStatus, keys: Collection[str], revision: int, *, has_report: bool) -> bool:

@@ -19,6 +19,7 @@ from etcd_fleet.protocol.entries import (
     keys_with_other_values,
     revisions_of,
 )
+from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES, Version
 from etcd_fleet.protocol.subtrees import root_of, subtree_of
@@ -101,15 +102,12 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     history = read_history(client, group.paths)
     undone = rollouts_after(history, resource, to)
 
-    keys = [key for key in keys_with_other_values(good, present) if not is_leased(key, good, present)]
-    held = {key for part in group.resources[resource].held.parts if part.rollout <= to for key in part.keys}
-    rolled_out = _rolled_out_keys(undone, good, read, revision)
-    if rolled_out is not None:
-        rolled_out -= keys_of_other_changes(history, undone)
-        keys = [key for key in keys if key in rolled_out]
-
+    changed = {key for key in keys_with_other_values(good, present) if not is_leased(key, good, present)}
+    if (rolled_out := _rolled_out_keys(undone, good, read, revision)) is not None:
+        changed &= rolled_out - keys_of_other_changes(history, undone)
     if keys_changed_by(undone) is None:
-        keys = [key for key in keys if key not in held]
+        changed -= keys_of(part for part in group.resources[resource].held.parts if part.rollout <= to)
+    keys = sorted(changed)
     if undone and undone[-1].ended_revision:
         covered_revision = undone[-1].ended_revision
     else:

@@ -160,8 +160,7 @@ class LonePass:
 
     def _refused(self, writes: Holds, error: AgentError) -> Holds:
         """Return the writes whose targets have failed, or else those that fail a dry run."""
-        names = [name for name, _, _ in error.failures] if isinstance(error, ProbeError) else []
-        named = _named([part for part in writes if not part.is_urgent], names) or _named(writes, names)
+        named = _with_failed_targets(writes, error)
         if not named and (not writes or (self.holds.has_new_settings and self._refusal_without(writes))):
             return ()
         refused = [(part, error) for part in named] or list(self._search(list(writes), writes, error))
@@ -309,6 +308,12 @@ def _is_stopped(result: PassResult) -> bool:
 def _is_verdict(result: PassResult) -> bool:
     """Whether a failure is one of the keys, and not of the disk, say."""
     return not isinstance(result, AgentError) or isinstance(result, (*_OF_PARTS, GuardError))
+
+
+def _with_failed_targets(writes: Holds, error: AgentError) -> list[HeldPart]:
+    """Return the writes to the parts whose probes have failed; urgent writes only if there is no other."""
+    names = [name for name, _, _ in error.failures] if isinstance(error, ProbeError) else []
+    return _named([part for part in writes if not part.is_urgent], names) or _named(writes, names)
 
 
 def _named(parts: Sequence[HeldPart], names: Collection[str]) -> list[HeldPart]:

@@ -159,6 +159,10 @@ class PartHolds:
         self.parts = tuple(replace(part, along=Along.NOW) if is_due(part) else part for part in parts)
         return is_edited
 
+    def release(self, *, only_urgent: bool) -> None:
+        """End the holds, because a person has asked for a retry."""
+        self.parts = tuple(part for part in self.parts if only_urgent and not part.is_urgent)
+
     def stopped(self, part: HeldPart, outcome: PassOutcome, *, is_final: bool = False) -> HeldPart:
         """Return the hold of writes that were rolled back. Urgent writes never go along."""
         only_urgent = self._newest.staged.keys().isdisjoint(part.keys) and (

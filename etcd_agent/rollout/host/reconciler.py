@@ -116,7 +116,13 @@ class Reconciler:
         self._update_manual_hold(is_overruled=is_forced or is_sent_back)
         if versions.saved.held and not versions.files.is_held_by_hand:
             return (yield from self._keep_manual_hold(needs_stage))
+        return (yield from self._go_to_present(base, earlier, needs_stage=needs_stage, force=force))
 
+    def _go_to_present(
+        self, base: BaseVersion, earlier: list[PassResult], *, needs_stage: bool, force: bool
+    ) -> Steps:
+        """Go to the base, and try the present version. ``earlier``: the results of the pass so far."""
+        records, versions, is_forced = self._records, self._versions, self._forced is not None
         self._withdraw_premature_request()
         had_grant = self._has_grant_for_present
         # Only the ordered pass skips the base. A force that waits must not keep the host from an undo.
