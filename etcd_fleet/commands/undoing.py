@@ -31,7 +31,7 @@ from etcd_fleet.protocol.entries import key_text
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.state.group import Group
-from etcd_fleet.state.undo_scope import UndoTargets, undoable_rollouts
+from etcd_fleet.state.undo_scope import UndoTargets, is_of_steady_writer, undoable_rollouts
 from etcd_fleet.views.rollouts import (
     change_line,
 )
@@ -83,7 +83,12 @@ class Undo:
 
     def _undo_without_rollout(self, group: Group) -> bool:
         """Take back the latest change if that is a leased or a stopped write. Returns whether it is."""
-        rollouts, stops = undoable_rollouts(group), latest_stops(group)
+        history, stops = undoable_rollouts(group), latest_stops(group)
+        rollouts = [
+            each
+            for each in history
+            if not is_of_steady_writer(each, group.resources[each.resource].rollouts())
+        ]
         latest = max((*rollouts, *stops.values()), key=lambda each: each.revision, default=Progress())
         if changes := plan_override_restore(self.client, group, latest.revision):
             if not (self._wants_keys and put_back(self.client, group, {}, changes, is_sure=bool(self.keys))):

@@ -24,6 +24,7 @@ from etcd_fleet.protocol.records import Force, HeldPart, RolloutRequest
 from etcd_fleet.protocol.subtrees import LEASED, is_urgent, subtree_of, within
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.last_good import LastGoodStore
+from etcd_fleet.state.undo_scope import is_of_steady_writer
 
 _MOST_LEASED_WRITES = 50
 """An undo looks at so many of the newest leased writes. Each costs a request."""
@@ -35,11 +36,15 @@ def held_by(group: Group, resource: str, number: int) -> list[HeldPart]:
 
 
 def latest_stops(group: Group) -> dict[str, Progress]:
-    """Return by resource the rollout of the newest stopped writes, unless a later change has followed it."""
+    """Return by resource the rollout of the newest stopped writes, unless a person's change has followed."""
     found = {}
     for resource, state in group.resources.items():
         numbers = {part.rollout for part in state.held.parts if part.is_stopped}
-        rollouts = [each for each in state.rollouts() if each.is_open_or_completed or each.number in numbers]
+        history = state.rollouts()
+        changes = [
+            each for each in history if each.is_open_or_completed and not is_of_steady_writer(each, history)
+        ]
+        rollouts = [each for each in history if each in changes or each.number in numbers]
         if rollouts and rollouts[-1].number in numbers and not rollouts[-1].is_open:
             found[resource] = rollouts[-1]
     return found

@@ -21,6 +21,7 @@ from etcd_fleet.state.group import Group
 from etcd_fleet.state.undo_scope import (
     UndoTargets,
     can_return_to,
+    is_of_steady_writer,
     is_undoable,
     undo_request,
     undo_targets,
@@ -90,7 +91,7 @@ def _without_steady_writes(group: Group, history: Sequence[Progress]) -> list[Pr
 
     Raises NotApplicable if these rollouts have pushed the last other change out of reach.
     """
-    steady = [rollout for rollout in history if _repeats_keys(rollout, history)]
+    steady = [rollout for rollout in history if is_of_steady_writer(rollout, history)]
     others = [rollout for rollout in history if rollout not in steady]
     if not any(rollout.is_open for rollout in steady):
         return list(history)
@@ -104,16 +105,6 @@ def _without_steady_writes(group: Group, history: Sequence[Progress]) -> list[Pr
             "Find it with `etcd-pyctl log PREFIX`, and run `etcd-pyctl revert PREFIX --change REVISION`"
         )
     return others
-
-
-def _repeats_keys(rollout: Progress, history: Sequence[Progress]) -> bool:
-    """Whether a rollout among pinned rollouts goes well, and has only keys of the two rollouts before it."""
-    goes_well = (rollout.is_running or not rollout.is_open) and not rollout.is_undone
-    own = (each for each in history if each.resource == rollout.resource and each.is_open_or_completed)
-    # A person's burst of writes pins a rollout too, but not three in a row.
-    last = [*(each for each in own if each.number < rollout.number), rollout][-3:]
-    repeats = [each.is_pinned and set() < set(rollout.keys) <= set(each.keys) for each in last]
-    return goes_well and not rollout.templates and repeats == [True] * 3
 
 
 def _choose_latest(group: Group, history: Sequence[Progress]) -> list[Progress]:

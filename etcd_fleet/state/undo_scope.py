@@ -43,6 +43,16 @@ def undoable_rollouts(group: Group) -> list[Progress]:
     ]
 
 
+def is_of_steady_writer(rollout: Progress, history: Sequence[Progress]) -> bool:
+    """Whether a rollout among pinned rollouts goes well, and has only keys of the two rollouts before it."""
+    goes_well = (rollout.is_running or not rollout.is_open) and not rollout.is_undone
+    own = (each for each in history if each.resource == rollout.resource and each.is_open_or_completed)
+    # A person's burst of writes pins a rollout too, but not three in a row.
+    last = [*(each for each in own if each.number < rollout.number), rollout][-3:]
+    repeats = [each.is_pinned and set() < set(rollout.keys) <= set(each.keys) for each in last]
+    return goes_well and not rollout.templates and repeats == [True] * 3
+
+
 def undo_targets(group: Group, chosen: Sequence[Progress]) -> UndoTargets:
     """Return the targets that undo the chosen rollouts, and leave no half of a change in any resource.
 

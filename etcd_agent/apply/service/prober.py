@@ -132,7 +132,7 @@ class Prober:
         """Probe, and return the warnings of a plan that may be applied. Raises ProbeError if it must wait."""
         if override.is_forced:
             self.memory.allow_logins()
-        probed = self._probe(comparison, self._open(comparison), dead, override is Override.GUARDS)
+        probed = self._probe(comparison, self._open(comparison), dead, override)
         self.state.save_record(self.state.record().with_proven_targets(probed.worked))
         if override is not Override.NONE:  # Keys that a group has accepted are no mistake.
             comparison = replace(comparison, loss_of_keys=None)
@@ -271,15 +271,20 @@ class Prober:
         ]
 
     def _probe(
-        self, comparison: Comparison, due: Sequence[str], dead: _DeadTargets = dict, is_accepted: bool = False
+        self,
+        comparison: Comparison,
+        due: Sequence[str],
+        dead: _DeadTargets = dict,
+        override: Override = Override.NONE,
     ) -> probes.Probed:
         """Try the ``due`` targets, and judge the changed targets by the values in force.
 
-        ``is_accepted``: the rollout group has accepted the plan's values, and the host only catches up.
+        Values that the group has accepted before, also in an undo, wait only while the values in force work.
         """
+        is_accepted = override in (Override.GUARDS, Override.UNDO)
         old, new = comparison.old, {name: self._to_send(comparison, name) for name in comparison.new}
-        # What a group has accepted, and returns to in an undo, may have a server that has died since.
-        is_compared = self._compares and not is_accepted
+        # What a host catches up with may have a server that has died since.
+        is_compared = self._compares and override is not Override.GUARDS
         sides = (_bare(old), _bare(new)) if is_compared else _UNCOMPARED
         plan, proven = comparison.plan, self.state.record().proven_targets.intersection([*old, *new])
         try_new = partial(self._try, partial(_contents_of, plan), plan.target.revision, sides=sides)

@@ -334,7 +334,7 @@ def test_changes_have_their_results_while_a_program_keeps_changing_the_file(depl
         assert waited.returncode == 0, waited.stdout
         assert all(" two" in world.fleet.content(name) for name in world.fleet.names)
         world.client.put("/app/password", "typo")
-        world.show("all hosts are in the last good state")
+        world.show("all hosts are in the last good state" if has_lease else "is held (/app/password)")
         assert world.ctl("rollout", "undo", "web", "--keys").returncode == 0
         assert world.client.get("/app/password").value == b"two"
         assert world.ctl("put", "/app/password", "three", "--wait").returncode == 0

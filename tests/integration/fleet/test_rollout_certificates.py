@@ -40,8 +40,9 @@ def test_an_undo_does_not_return_to_an_expired_certificate(tmp_path):
         assert ctl("rollout", "status", "web", "--wait").returncode == 0
 
         assert put(valid).returncode == 0
-        assert ctl("rollout", "undo", "web", "--keys").returncode == 0
-        wait_until(lambda: "WAITING_PROBE" in ctl("fleet").stdout, lambda: fleet.log("h00"))
+        refused = ctl("rollout", "undo", "web", "--keys")
+        assert refused.returncode == 1 and "it expired on" in refused.stderr
+        assert ctl("rollout", "status", "web", "--wait").returncode == 0
         assert fleet.content("h00").strip() == valid.strip()
         done = put(later)
         assert done.returncode == 0, done.stdout + done.stderr
