@@ -100,8 +100,10 @@ def remove(load_config: LoadConfig, key_pair: str) -> None:
         raise ConfigError(f"{folder} has no key pair {key_pair}; `etcd-py-agent secret list` shows the IDs")
     try:
         for path, keys in found.items():
-            add_keys(folder, (key for key in keys if key.public.id != key_pair), config.state_dir)
-            path.unlink()
+            others = {key.public.id: key for key in keys if key.public.id != key_pair}
+            add_keys(folder, others.values(), config.state_dir, without=key_pair)
+            if path.stem not in others:  # Otherwise the file has just been written anew.
+                path.unlink()
     except OSError as error:
         raise FilesError(f"{folder}: cannot be written: {error.strerror}") from None
     echo(f"Removed the key pair {key_pair}.")

@@ -23,21 +23,25 @@ def key_files(folder: Path) -> dict[Path, list[PrivateKey]]:
     return found
 
 
-def add_keys(folder: Path, keys: Iterable[PrivateKey], state_dir: str) -> list[str]:
+def add_keys(folder: Path, keys: Iterable[PrivateKey], state_dir: str, *, without: str = "") -> list[str]:
     """Save each key in a private file, and return the IDs of the new keys. Raises OSError.
 
     If root does that for an agent of another user, the files get the owner of the state directory.
+    ``without``: the ID of a key pair that the written files must not keep.
     """
     owner = None
     if os.geteuid() == 0 and os.path.isdir(state_dir) and (status := os.stat(state_dir)).st_uid:
         owner = status.st_uid, status.st_gid
         folder.mkdir(mode=0o700, exist_ok=True)
         os.chown(folder, *owner, follow_symlinks=False)
-    return [
-        key.public.id
-        for key in keys
-        if files.write(folder / f"{key.public.id}.key", key.file_text(), owner=owner)
-    ]
+    present, added = key_files(folder), []
+    for key in keys:
+        path = folder / f"{key.public.id}.key"
+        # Someone may have appended further keys to this file.
+        kept = {each.public.id: each for each in (key, *present.get(path, ())) if each.public.id != without}
+        if files.write(path, "".join(each.file_text() for each in kept.values()), owner=owner):
+            added.append(key.public.id)
+    return added
 
 
 class HostKeyring(Keyring):

@@ -233,3 +233,12 @@ def test_keys_are_added_listed_and_removed(host: Host) -> None:
     listed = host.run("secret", "list")
     assert OTHER.public.id in listed and OURS.public.id not in listed
     host.run("secret", "remove", OURS.public.id, status=1)
+
+
+def test_a_key_file_with_several_pairs_loses_no_other_pair(host: Host) -> None:
+    (host.folder / "agent.keys" / f"{OURS.public.id}.key").write_text(OURS.file_text() + OTHER.file_text())
+    host.add(OURS)
+    assert OTHER.public.id in host.run("secret", "list")
+    host.run("secret", "remove", OTHER.public.id)
+    listed = host.run("secret", "list")
+    assert OURS.public.id in listed and OTHER.public.id not in listed
