@@ -4,6 +4,9 @@ The value of the key ``/_schemas/app/ports`` (below the agent's ``schema.prefix`
 values of ``/app/ports`` and of every key below it; the longest matching prefix applies. A value is checked as
 JSON if it is valid JSON, otherwise as a string. Valid JSON may also match as a string, so ``{"type":
 "string"}`` accepts ``8080`` too. Messages name key and schema, never the value.
+
+Whoever writes a schema sees whether a value matches it. So the schema of a sealed value may ask only for type
+and length. Any other is refused, and not skipped, or a writer could avoid a schema by sealing the value.
 """
 
 from __future__ import annotations
@@ -13,12 +16,16 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from etcd_agent.errors import SchemaError
+from etcd_agent.errors import SchemaError, SealedValueError
 from etcd_agent.model.results import Entry, Snapshot
 
 if TYPE_CHECKING:
     import jsonschema
     from jsonschema.protocols import Validator
+
+_FIT_FOR_SECRETS = frozenset(
+    ("type", "minLength", "maxLength", "$schema", "$id", "$comment", "title", "description", "examples")
+)
 
 
 def schemas_of(prefix: str, entries: Mapping[str, Entry]) -> dict[str, Entry]:
@@ -27,12 +34,17 @@ def schemas_of(prefix: str, entries: Mapping[str, Entry]) -> dict[str, Entry]:
 
 
 def check(snapshot: Snapshot) -> None:
-    """Raises SchemaError for the first key (sorted) whose value does not match its schema."""
+    """Raises SchemaError for the first key (sorted) whose value does not match its schema.
+
+    Raises SealedValueError for a schema that could tell an opened value.
+    """
     if not snapshot.schemas:
         return
     for key, entry in sorted(snapshot.entries.items()):
         prefix = _nearest(key, snapshot.schemas)
         if prefix is not None:
+            if key in snapshot.opened:
+                _refuse_questions(key, prefix, snapshot.schemas[prefix].value)
             _check_value(key, entry.value, prefix, snapshot.schemas[prefix].value)
 
 
@@ -42,6 +54,20 @@ def _nearest(key: str, schemas: Mapping[str, Entry]) -> str | None:
             return key
         key = key.rpartition("/")[0]
     return None
+
+
+def _refuse_questions(key: str, prefix: str, schema: bytes) -> None:
+    """Raise SealedValueError if the schema asks for more than type and length. It does not read the value."""
+    document = _validator(prefix, schema).schema
+    if not isinstance(document, Mapping):
+        return
+    types = document.get("type", [])  # In draft 3, a type may be a schema.
+    has_inner = isinstance(types, list) and not all(isinstance(each, str) for each in types)
+    if has_inner or document.keys() - _FIT_FOR_SECRETS:
+        raise SealedValueError(
+            f"{key} is sealed, and the schema of {prefix} could spell out the secret: "
+            "give the key a schema with only type, minLength and maxLength"
+        )
 
 
 def _check_value(key: str, value: bytes, prefix: str, schema: bytes) -> None:

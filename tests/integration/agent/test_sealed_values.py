@@ -242,3 +242,19 @@ def test_a_key_file_with_several_pairs_loses_no_other_pair(host: Host) -> None:
     host.run("secret", "remove", OTHER.public.id)
     listed = host.run("secret", "list")
     assert OURS.public.id in listed and OTHER.public.id not in listed
+
+
+def test_a_schema_cannot_spell_out_a_secret(host: Host) -> None:
+    text = (path := host.folder / "agent.toml").read_text()
+    path.write_text(f'{text}\n[schema]\nprefix = "/_schemas"\n')
+    draft_3 = "http://json-schema.org/draft-03/schema#"
+    for schema in (
+        {"pattern": f"^{OLD[0]}"},
+        {"pattern": "^x"},
+        {"not": {"const": "x"}},
+        {"$schema": draft_3, "type": [{"pattern": f"^{OLD[0]}"}]},
+    ):
+        host.client.put("/_schemas/app/password", json.dumps(schema))
+        assert "could spell out the secret" in host.run("once", status=3)
+    host.client.put("/_schemas/app/password", json.dumps({"title": "a", "type": "string", "minLength": 8}))
+    host.run("once")
