@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial
 
@@ -94,9 +95,11 @@ class Planner:
 
     def _files_and_values(
         self, resource: Resource, snapshot: Snapshot
-    ) -> tuple[tuple[RenderedFile, ...], Mapping[str, str]]:
-        """Return the rendered files, and the last known values of the entries in them."""
-        snapshot = self.opener.opened(snapshot)
+    ) -> tuple[tuple[RenderedFile, ...], Mapping[str, str], list[str]]:
+        """Return the rendered files, the last known values of the entries in them, and warnings."""
+        snapshot, left_out = self.opener.for_templates(
+            snapshot, partial(self._named_by_plugins, resource, snapshot)
+        )
         if snapshot.opened:
             resource.secrecy.switch_on()
         in_worker = self._isolated or partial(_render, self._renderers, self._plugins)
@@ -108,7 +111,15 @@ class Planner:
             return list(templates)
 
         files = self._cache.render(resource, snapshot, render)
-        return files, values
+        return files, values, [f"key {key} is left out: a program's key has sealed text" for key in left_out]
+
+    def _named_by_plugins(self, resource: Resource, snapshot: Snapshot) -> tuple[str, ...]:
+        """Return the patterns of the keys that programs write; none if a plugin fails."""
+        with suppress(Exception):  # The pass logs it.
+            return resource.urgent_keys or tuple(
+                self._plugins.gather("agent_urgent_keys", resource=resource, keys=View(resource, snapshot))
+            )
+        return ()
 
     def remember(self, resource: Resource, plan: Plan) -> None:
         """Store the plan's last known values. Only a pass may do so: a preview can have made-up keys."""
@@ -134,7 +145,7 @@ class Planner:
         state = self._context.state(resource)
         if override is Override.ALL:
             self._cache.forget(resource)
-        files, values = self._files_and_values(resource, snapshot)
+        files, values, left_out = self._files_and_values(resource, snapshot)
         # A write through mmap, or by another host of a network file system, may not show in a signature.
         # So the periodic passes, for which no change waits, read every file.
         version = (snapshot.data_revision, len(snapshot.entries))
@@ -145,7 +156,7 @@ class Planner:
         manifest = state.manifest()
         files, adapted = self._plugins.adapt(resource, files, disk, snapshot)
         rendered = (each for file in files for each in file.warnings)
-        warnings = tuple(dict.fromkeys(printable(masked(each)) for each in (*rendered, *adapted)))
+        warnings = tuple(dict.fromkeys(printable(masked(each)) for each in (*left_out, *rendered, *adapted)))
         plan = make_plan(
             resource,
             snapshot,

@@ -7,6 +7,7 @@ snapshot; whatever is stored, compared or shared has the sealed text.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
@@ -18,6 +19,7 @@ from etcd_agent.model.settings import AgentConfig
 from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client.errors import SealError
 from etcd_fleet.protocol.entries import Entries
+from etcd_fleet.protocol.subtrees import is_urgent
 
 if TYPE_CHECKING:
     from etcd_agent.render.host_keys import HostKeyring
@@ -65,6 +67,28 @@ class Opener:
         if errors:
             raise errors[min(errors)]
         return opened
+
+    def for_templates(
+        self, snapshot: Snapshot, of_programs: Callable[[], tuple[str, ...]]
+    ) -> tuple[Snapshot, list[str]]:
+        """As ``opened``, but leave out the registrations with sealed text, and return their keys too.
+
+        Any program can register, and must not be able to stop a resource, or to make its files private.
+        ``of_programs`` returns the patterns of the keys that programs write.
+        """
+        opened, errors = self._attempt(snapshot)
+        if not (opened.opened or errors):
+            return opened, []
+        # A lease alone makes no registration: a password may have one too.
+        left_out = {key for key in errors if (it := snapshot.entries[key]).leased and b'"Addr"' in it.value}
+        if patterns := of_programs():
+            left_out.update(key for key in (*opened.opened, *errors) if is_urgent(key, patterns))
+        if failed := errors.keys() - left_out:
+            raise errors[min(failed)]
+        if left_out:
+            entries = {key: entry for key, entry in opened.entries.items() if key not in left_out}
+            opened = replace(opened, entries=entries, opened=opened.opened - left_out)
+        return opened, sorted(left_out)
 
     def partly_opened(self, snapshot: Snapshot) -> Snapshot:
         """As ``opened``, but leave out the keys that do not open."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 import stat
 import subprocess
 import sys
@@ -258,3 +259,41 @@ def test_a_schema_cannot_spell_out_a_secret(host: Host) -> None:
         assert "could spell out the secret" in host.run("once", status=3)
     host.client.put("/_schemas/app/password", json.dumps({"title": "a", "type": "string", "minLength": 8}))
     host.run("once")
+
+
+TARGETS = """
+[resource]
+prefix = "/app"
+keys = ["/targets", "/services"]
+[[template]]
+src = "prometheus:file_sd.json.j2"
+dest = "FOLDER/targets.json"
+mode = "0644"
+[plugins.prometheus]
+services = "/services"
+"""
+
+
+def test_a_registration_with_sealed_text_stops_no_other(host: Host) -> None:
+    def registration(number: int, token: bytes = b"") -> str:
+        return json.dumps({"Op": 0, "Addr": f"10.0.0.{number}:80", "Metadata": {"token": token.decode()}})
+
+    host.configure(TARGETS)
+    lease = host.client.lease(600).lease_id
+    line = OTHER.public.seal("/app/token", NEW)
+    host.client.put("/app/services/web/a", registration(1))
+    host.client.put("/app/services/web/b", registration(2, line))
+    host.client.put("/app/services/web/c", OURS.public.seal("/app/services/web/c", registration(3)))
+    host.client.put("/app/targets/web/d", registration(4, line), lease=lease)
+    said = host.run("once")
+    for key in ("services/web/b", "services/web/c", "targets/web/d"):
+        assert f"key /app/{key} is left out" in said
+    assert re.findall(r"10\.0\.0\.\d", (host.folder / "targets.json").read_text()) == ["10.0.0.1"]
+
+
+def test_a_secret_with_a_lease_is_not_left_out(host: Host) -> None:
+    lease = host.client.lease(600).lease_id
+    for private, status in ((OTHER, 3), (OURS, 0)):
+        host.client.put("/app/password", private.public.seal("/app/password", NEW), lease=lease)
+        host.run("once", status=status)
+    assert NEW in host.login.read_text()
