@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 
 from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.files.plan import Plan, guard_no_keys, make_plan, record_of
@@ -32,13 +32,15 @@ from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Safet
 from etcd_agent.render import last_known
 from etcd_agent.render.isolation import Isolated
 from etcd_agent.render.render_cache import Offer, RenderCache, Rendered
-from etcd_agent.render.renderer import Renderer, owner_ids
+from etcd_agent.render.renderer import Renderer, owner_ids, with_secret
 from etcd_agent.render.sealed import Opener
 from etcd_agent.store import apis, schema
 from etcd_agent.store.keyspace import View
 
 _Renderers = Callable[[tuple[tuple[str, str], ...]], Renderer]
 """Gives the renderer for the templates in ``Resource.sources``."""
+_SHORTEST_SOUGHT = 6
+"""A shorter secret would be found in files by chance."""
 
 
 class Planner:
@@ -154,7 +156,7 @@ class Planner:
         self._versions[resource.name] = version
         disk = self.survey(resource, (file.dest for file in files))
         manifest = state.manifest()
-        files, adapted = self._plugins.adapt(resource, files, disk, snapshot)
+        files, adapted = self._adapted(resource, files, disk, snapshot)
         rendered = (each for file in files for each in file.warnings)
         warnings = tuple(dict.fromkeys(printable(masked(each)) for each in (*left_out, *rendered, *adapted)))
         plan = make_plan(
@@ -181,6 +183,38 @@ class Planner:
         is_pending = state.record().is_reload_pending
         actions = without_old_secrets(resource, plan.actions)
         return replace(plan, actions=actions, warnings=warnings, reload_pending=is_pending, last_known=values)
+
+    def _adapted(
+        self,
+        resource: Resource,
+        rendered: Sequence[RenderedFile],
+        disk: Mapping[str, FileState | None],
+        snapshot: Snapshot,
+    ) -> tuple[tuple[RenderedFile, ...], tuple[str, ...]]:
+        """Return the files after ``agent_adapt``, and its warnings. A file that gets a secret is private.
+
+        The hooks read all keys to find a few, so only a search tells that. It misses an encoded secret.
+        """
+        files, warnings = self._plugins.adapt(resource, rendered, disk, snapshot)
+        if not resource.secrecy.is_on:
+            return files, warnings
+
+        @cache
+        def secrets() -> list[bytes]:
+            keys = self.opener.partly_opened(snapshot)
+            values = (keys.entries[key].value.strip() for key in keys.opened)
+            return [value for value in values if len(value) >= _SHORTEST_SOUGHT]
+
+        def guarded(file: RenderedFile, before: RenderedFile) -> RenderedFile:
+            if file is before or file.sensitive:
+                return file
+            old = disk.get(file.dest)
+            public = old.content if old and not resource.secrecy.may_be_in(old) else b""
+            found = (secret for secret in secrets() if secret in file.content)
+            is_new = any(secret not in before.content and secret not in public for secret in found)
+            return with_secret(file, resource.templates[file.template]) if is_new else file
+
+        return tuple(map(guarded, files, rendered)), warnings
 
     def _patterns_of_programs(
         self, resource: Resource, snapshot: Snapshot, known: Content

@@ -223,7 +223,7 @@ class Renderer:
                 # The function of a plugin may keep what it has read for one file, and use it for the next.
                 may_keep_secret = may_keep_secret or (read.has_secret and read.is_volatile)
                 if read.has_secret or (may_keep_secret and read.is_volatile):
-                    file = _with_secret(file, template)
+                    file = with_secret(file, template)
                 outputs[name] = Output(file, None if read.is_volatile else tuple(read.subtrees))
                 loaded |= read.templates
             rendered.append(Rendered(basis._replace(templates=frozenset(loaded)), names, outputs))
@@ -328,7 +328,7 @@ class Renderer:
             raise RenderError(f"{_position(src, error)}: {described(error)}") from error
 
 
-def _with_secret(file: RenderedFile, template: Template) -> RenderedFile:
+def with_secret(file: RenderedFile, template: Template) -> RenderedFile:
     """Return a file with an opened value as sensitive. Raises SealedValueError if all users could read it."""
     if template.mode is not None and template.mode & stat.S_IROTH:
         raise SealedValueError(

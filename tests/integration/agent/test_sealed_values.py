@@ -297,3 +297,21 @@ def test_a_secret_with_a_lease_is_not_left_out(host: Host) -> None:
         host.client.put("/app/password", private.public.seal("/app/password", NEW), lease=lease)
         host.run("once", status=status)
     assert NEW in host.login.read_text()
+
+
+ADAPTER = """
+from etcd_agent import Adapted, hookimpl
+
+@hookimpl
+def agent_adapt(files, snapshot):
+    return Adapted({dest: text + snapshot.entries["KEY"].value for dest, text in files.items()})
+"""
+
+
+@pytest.mark.parametrize(("key", "wanted"), [("/app/password", 0o600), ("/app/port", 0o644)])
+def test_a_file_is_private_if_a_plugin_adds_a_secret(host: Host, key: str, wanted: int) -> None:
+    write_tree(host.folder, {"plugins.d/adapter.py": ADAPTER.replace("KEY", key)})
+    host.run("plan", status=6)
+    for _ in range(2):
+        host.run("once")
+        assert mode(host.public) == wanted
