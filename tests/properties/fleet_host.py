@@ -94,6 +94,11 @@ class Disk:
         )
 
 
+def newest(content):
+    """With the files, it tells what a host has rolled back, as `Hold.is_of` does."""
+    return max(content.keys.values(), default=0)
+
+
 class Host:
     """`away_until`: the group may take it for dead, or it may not have caught up."""
 
@@ -342,7 +347,7 @@ class Host:
                 disk.current, disk.held = content, ()
             return PassOutcome(UNCHANGED, snapshot.revision).with_findings(service=service)
         if (
-            disk.held == (files, content.keys) or (disk.is_held_by_hand and step.is_present)
+            disk.held == (files, newest(content)) or (disk.is_held_by_hand and step.is_present)
         ) and not step.force:
             return PassOutcome(HELD, snapshot.revision, error="unhealthy")
         if is_gated and disk.old_files_fail and self.world.is_outage(disk.files):
@@ -371,7 +376,7 @@ class Host:
         disk.old_files_fail = self.has_broken_reload or (is_gated and self.world.is_outage(files))
         if disk.old_files_fail or (has(files, "bad") and not service and files["a"] not in self.world.mended):
             disk.current = disk.current and self._with_urgent_keys(step.resource, disk.current)
-            disk.held = () if disk.old_files_fail else (files, content.keys)
+            disk.held = () if disk.old_files_fail else (files, newest(content))
             disk.files = disk.current and disk.current.files
             self.world.went_back(self, name, disk.files)
             if disk.files:
@@ -411,7 +416,7 @@ class Host:
     def _roll_back_late(self, name, revision):
         """The service has crashed after its apply had ended."""
         disk = self.disks[name]
-        disk.held, disk.crashes_at = (disk.files, disk.current.keys), math.inf
+        disk.held, disk.crashes_at = (disk.files, newest(disk.current)), math.inf
         disk.current, disk.before_crash = disk.before_crash[-1], disk.before_crash[:-1]
         disk.files = disk.current.files
         if disk.before_crash:  # The newest change was not the cause.

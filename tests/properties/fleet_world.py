@@ -137,6 +137,7 @@ class World:
             name: StopsOracle(partial(self.part_of, name), DELAY_S, bake_s) for name in self.resources
         }
         self.writes_told, self.numbers, self.has_undone = 0, {}, False
+        self.has_new_resource_file = False
 
     def part_of(self, resource, key):
         name = key[key.find("/app/") :]  # in any layer
@@ -148,7 +149,7 @@ class World:
             values = {each.kv.key.decode(): each.kv.value.decode() or None for each in events}
             is_urgent = all(key.startswith((*URGENT, "/app/leader")) for key in values)
             for oracle in self.stops.values():
-                oracle.has_new_templates = any(
+                oracle.has_new_templates = self.has_new_resource_file or any(
                     disk.files and disk.files["template"] != host.template
                     for host in self.hosts
                     for disk in host.disks.values()
@@ -270,6 +271,7 @@ class World:
             self.operator.retry_held()
         assert not self.lacking(self.keys, self.living), f"a good change does not arrive: {self.operator}"
         assert self.operator.is_applied(), f"the status does not admit success: {self.operator}"
+        self.has_new_resource_file = False
         for oracle in self.oracles.values():
             oracle.settled(self.keys)
 
@@ -332,13 +334,18 @@ class World:
     def edit_urgent(self):
         """An edit of the resource file that changes no file."""
         urgent = (*URGENT, f"/app/{self.unique('later')}")
+        self.tell_writes()
+        self.has_new_resource_file = True
+        for oracle in self.stops.values():
+            oracle.deployed()
         for host in self.living:
             host.configure(urgent)
             self.run(self.random.choice((0, 1)))
 
     def promote(self, to_all=False):
         for name in self.operator.promote(to_all=to_all):
-            self.oracles[name].promoted(self.now, to_all=to_all)
+            if name in self.oracles:
+                self.oracles[name].promoted(self.now, to_all=to_all)
 
     def promote_all(self):
         self.promote(to_all=True)

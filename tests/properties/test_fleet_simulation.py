@@ -33,6 +33,7 @@ from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.restore_keys import plan_restore
 from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.protocol.group_policy import GroupPolicy
+from etcd_fleet.protocol.records import HeldPart
 from etcd_fleet.protocol.subtrees import split_urgent
 from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
@@ -177,12 +178,16 @@ def test_a_slow_coordinator_ends_no_undo_beside_a_steady_writer():
     fleet_programs.a_steady_writer_spreads_no_mistake(160)
 
 
-def test_a_person_who_needs_several_corrections_is_no_steady_writer():
+@pytest.mark.parametrize("goes_along", [False, True])
+def test_a_person_who_needs_several_corrections_is_no_steady_writer(goes_along):
+    """If a write has gone along, a correction may have to wait for the attempt without that write."""
     world = fleet_programs.new_group(0)
-    world.put("/app/b", "good")
+    limit_s = 10 + goes_along * world.policy.bake_s
+    if goes_along:
+        world.put("/app/b", "good")
     for kind in ("bad", "bad", "bad", "bad", "good"):
         world.put("/app/a", kind)
-        assert world.time_until(lambda: world.keys["/app/a"] in world.reached, 10) <= 10
+        assert world.time_until(lambda: world.keys["/app/a"] in world.reached, limit_s) <= limit_s
         world.run(15)
 
 
@@ -253,7 +258,13 @@ def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():
         (definitions, "automatic_patterns", (), "failovers_come_at_any_time", "failover waits"),
         (OwnRecords, "note_old_files_fail", None, "the_primary_dies_during_a_bake", "outage"),
         (Intake, "defers", False, "a_steady_writer_starves_nobody", "starves"),
-        (held_parts, "is_overtaken", False, "a_steady_writer_spreads_no_mistake", "a value that is"),
+        (
+            HeldPart,
+            "may_go_along",
+            True,
+            "a_steady_writer_spreads_no_mistake",
+            "a value that is|has returned|undone",
+        ),
         (StatusPace, "due_at", 0.0, "heartbeats_cause_no_writes", "answer heartbeats"),
     ],
 )
@@ -275,7 +286,7 @@ def test_parts_and_repairs(story, seed):
     [
         (held_parts, "is_overtaken", False, "only_the_wrong_parts_wait", "waits behind|has returned"),
         (guidance, "testers", {}, "only_the_wrong_parts_wait", "hold does not end"),
-        (blame, "of_failed_canary", (), "a_mistake_takes_no_change_along", "harm twice"),
+        (blame, "of_failed_canary", (), "a_mistake_takes_no_change_along", "harm twice|has returned"),
         (advice, "_suspects", (), "the_advice_spares_other_changes", "takes back another"),
         (repairs, "repaired_names", set(), "a_repair_does_not_queue", "repair queues"),
         (repairs, "_next_to_try", [], "the_next_host_tries", "cut off"),

@@ -17,6 +17,7 @@ from etcd_fleet.protocol import holds
 from etcd_fleet.protocol.codes import Along, Reason, RolloutPhase, State
 from etcd_fleet.protocol.holds import NEWEST, Holds, keys_of, without_keys
 from etcd_fleet.protocol.parts import HeldParts, keys_by_part
+from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import ON_FAILURE, HeldPart, PartPattern, RolloutRequest
 from etcd_fleet.protocol.subtrees import within
 from etcd_fleet.state.undo_scope import undo_targets
@@ -164,8 +165,9 @@ def has_failed_along(decision: Decision, blamed: Holds) -> bool:
     """Whether the rollout has failed with rolled-back writes, so that its other writes are due alone."""
     progress = decision.progress
     along = keys_of(holds.failed_along(decision.stored.held.holds, blamed)).intersection(progress.keys)
+    is_stopped = blamed and not progress.is_running  # A running rollout may still blame corrected writes.
     has_failed = any(
-        (blamed, progress.is_undone, progress.reason_code in _FAILED, blame.stopping_failures(decision))
+        (is_stopped, progress.is_undone, progress.reason_code in _FAILED, blame.stopping_failures(decision))
     )
     return has_failed and not along.issubset(progress.overtaken)
 
@@ -203,7 +205,8 @@ def _goes_on_without(part: HeldPart, writes: dict[str, int], patterns: tuple[Par
 
 def hold(decision: Decision, blamed: Iterable[HeldPart]) -> None:
     """Record the writes as held, and drop the failures and the halt that they have caused."""
-    progress, paths, recorded = decision.progress, decision.paths, decision.stored.held.holds
+    progress, paths = decision.progress, decision.paths
+    recorded = tuple(_as_during(progress, part) for part in decision.stored.held.holds)
     blamed = tuple(_with_suspects(part, progress.suspects) for part in blamed)
     revision = max((target.revision for target in progress.targets.values()), default=0)
     parts = holds.after_failure(recorded, blamed, revision)
@@ -222,6 +225,12 @@ def hold(decision: Decision, blamed: Iterable[HeldPart]) -> None:
         cause=progress.cause or next((part.cause for part in blamed), ""),
         has_failed=progress.has_failed or bool(decision.stored.failures),
     )
+
+
+def _as_during(rollout: Progress, part: HeldPart) -> HeldPart:
+    """Return a hold as it was during a rollout. A write after its failure may have taken the hold along."""
+    is_later = part.along == Along.NOW and part.has_verdict and set(part.keys).isdisjoint(rollout.keys)
+    return replace(part, along=Along.WITH_NEXT_WRITE) if is_later and rollout.has_all_keys else part
 
 
 def _with_suspects(part: HeldPart, suspects: tuple[int, ...]) -> HeldPart:
