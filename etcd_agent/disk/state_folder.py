@@ -248,7 +248,7 @@ class StateFolder:
         if not keeps_stage:
             self.stage.remove()
         self._files.remove_directory(f"{self._path}/overlay")
-        for name in (_MANIFEST, _SERVICE, "leased", "acls"):
+        for name in (_MANIFEST, _SERVICE, "leased", "acls", "held.json"):
             self._files.discard(f"{self._path}/{name}")
         self.generations.keep(generations)
 
