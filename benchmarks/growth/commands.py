@@ -23,7 +23,7 @@ WITHOUT_KEYS = {
         downgrade elect endpoint fleet grant group invite join lock member move-leader options profile revoke
         role rollout secret snapshot status top upgrade user version""",
     "agent": """accept-cluster adopt check-config completion convert downgrade fleet init join plugin plugins
-        reload roles rollout schema upgrade""",
+        reload roles rollout schema secret upgrade""",
 }
 """The commands that set something up or only handle the programs' own records. `fleet.py` times those of
 a large fleet."""

@@ -5,9 +5,9 @@ It changes no destination. The caller masks secrets in its errors.
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import cache, lru_cache, partial
 
@@ -36,6 +36,8 @@ from etcd_agent.render.renderer import Renderer, owner_ids, with_secret
 from etcd_agent.render.sealed import Opener
 from etcd_agent.store import apis, schema
 from etcd_agent.store.keyspace import View
+
+logger = logging.getLogger(__name__)
 
 _Renderers = Callable[[tuple[tuple[str, str], ...]], Renderer]
 """Gives the renderer for the templates in ``Resource.sources``."""
@@ -117,11 +119,13 @@ class Planner:
 
     def _named_by_plugins(self, resource: Resource, snapshot: Snapshot) -> tuple[str, ...]:
         """Return the patterns of the keys that programs write; none if a plugin fails."""
-        with suppress(Exception):  # The pass logs it.
+        try:
             return resource.urgent_keys or tuple(
                 self._plugins.gather("agent_urgent_keys", resource=resource, keys=View(resource, snapshot))
             )
-        return ()
+        except Exception as error:  # The pass warns of it.
+            logger.debug("%s: no urgent keys are known: %s", resource.name, type(error).__name__)
+            return ()
 
     def remember(self, resource: Resource, plan: Plan) -> None:
         """Store the plan's last known values. Only a pass may do so: a preview can have made-up keys."""
