@@ -83,12 +83,7 @@ class Undo:
 
     def _undo_without_rollout(self, group: Group) -> bool:
         """Take back the latest change if that is a leased or a stopped write. Returns whether it is."""
-        history, stops = undoable_rollouts(group), latest_stops(group)
-        rollouts = [
-            each
-            for each in history
-            if not is_of_steady_writer(each, group.resources[each.resource].rollouts())
-        ]
+        rollouts, stops = _changes_of_people(group), latest_stops(group)
         latest = max((*rollouts, *stops.values()), key=lambda each: each.revision, default=Progress())
         if changes := plan_override_restore(self.client, group, latest.revision):
             if not (self._wants_keys and put_back(self.client, group, {}, changes, is_sure=bool(self.keys))):
@@ -149,6 +144,8 @@ class Undo:
             name_held(self.caller, group, "undo", "--keys", besides={})
         targets = plan_undo(group, self.to, self.resource)
         changes = changes_to_review(self.client, undone_rollouts(group, targets))
+        if not (self.resource or self.to):
+            self._name_newer_change(group, targets)
         if not (self.number or self.to):
             _refuse_bad_return(self.client, self.caller, group, targets, keys=self.keys)
         if review(self.caller, changes, "Undo", is_sure=self.yes):
@@ -163,6 +160,16 @@ class Undo:
             )
         return targets
 
+    def _name_newer_change(self, group: Group, targets: UndoTargets) -> None:
+        """Say so if the group's last change stays, because an older rollout is still open."""
+        newest = max(_changes_of_people(group), key=lambda each: each.revision, default=None)
+        if newest is not None and newest.resource not in targets:
+            command = self._command(newest.resource, newest.number, "--keys")
+            echo(
+                f"the newer rollout {newest.resource} #{newest.number} stays; to undo that: {command}",
+                err=True,
+            )
+
     def _put_keys_back(self, group: Group, targets: UndoTargets) -> bool:
         """Restore the keys of the undone rollouts. Returns False if the operator declines."""
         try:
@@ -172,6 +179,14 @@ class Undo:
             raise NotApplicable(
                 f"the hosts go back, but no key was put back: {error}. Repeat it with another --user"
             ) from None
+
+
+def _changes_of_people(group: Group) -> list[Progress]:
+    """Return the rollouts that can be undone, without those of steady writers."""
+    histories = {resource: state.rollouts() for resource, state in group.resources.items()}
+    return [
+        each for each in undoable_rollouts(group) if not is_of_steady_writer(each, histories[each.resource])
+    ]
 
 
 def _refuse_bad_return(

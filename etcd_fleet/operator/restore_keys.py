@@ -230,4 +230,4 @@ def write_back(key: str, good: Entries, present: Entries) -> KeyChange:
     """Return the put or deletion that restores a key, on condition that it is still as it was read."""
     value = good[key].value if key in good else None
     expected_revision = present[key].mod_revision if key in present else 0
-    return KeyChange(to_bytes(key), value, expected_revision)
+    return KeyChange(to_bytes(key), value, expected_revision, keeps_lease=key in good and good[key].leased)

@@ -74,3 +74,11 @@ def test_a_second_rollback_restores_nothing():
         host.put_all_again()
         host.run()
     assert host.running[A1] == kept and loads_of(host, wrong) == 1
+
+
+def test_the_expiry_of_a_stopped_write_removes_no_setting():
+    host = LoneHost()
+    old = host.running[A1]
+    host.write({A1: "bad"}, leased=True)
+    del host.entries[A1]
+    assert ({A1: old} | host.write({A2: "good"})).items() <= host.running.items()

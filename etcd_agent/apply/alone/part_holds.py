@@ -130,7 +130,10 @@ class PartHolds:
             for part in self.parts
             for key in self._values.corrected_keys(part, newest.entries, _no_history)
         }
-        keys |= held.difference(keys_with_other_values(base.entries, newest.entries)) if base else set()
+        if base:
+            # The lease of a stopped write has expired. That is no correction of the setting before it.
+            keys -= {key for key in _urgent_keys_of(self.parts) - newest.entries.keys() if key in base.staged}
+            keys |= held.difference(keys_with_other_values(base.entries, newest.entries))
         keys |= held - within(dict.fromkeys(held), newest.resource.ranges).keys()
         urgent = newest.entries.keys() - newest.staged.keys()
         for part in (part for part in self.parts if not part.is_urgent):  # Any put frees a program's key.
@@ -222,6 +225,10 @@ class PartHolds:
         self._values.remember(self.parts, self._newest.entries)
         self._values.keep(keys_of(self.parts))
         self._file.save(Held(self.parts, self._values.digests, self.definition))
+
+
+def _urgent_keys_of(parts: Holds) -> set[str]:
+    return keys_of(part for part in parts if part.is_urgent and part.is_stopped)
 
 
 def _no_history(revision: int) -> Entries:

@@ -339,3 +339,20 @@ def test_changes_have_their_results_while_a_program_keeps_changing_the_file(depl
         assert world.client.get("/app/password").value == b"two"
         assert world.ctl("put", "/app/password", "three", "--wait").returncode == 0
     assert "typo" not in "".join(world.lines(host="h01"))
+
+
+@pytest.mark.parametrize("is_undone", [False, True])
+def test_a_setting_outlasts_the_lease_of_a_stopped_write(deploy, is_undone):
+    world = deploy(size=1)
+    world.fail("down", "typo")
+    lease = world.client.lease(3600)
+    world.client.put("/app/password", "typo", lease=lease.lease_id)
+    world.show("ROLLED_BACK")
+    if is_undone:
+        assert world.ctl("rollout", "undo", "web", "--keys").returncode == 0
+    lease.revoke()
+    world.client.put("/app/more", " and more")
+    world.reach("pg1 one and more")
+    assert (world.client.get("/app/password") is not None) == is_undone
+    assert world.ctl("put", "/app/password", "two", "--wait").returncode == 0
+    world.reach("pg1 two and more")
