@@ -47,15 +47,14 @@ def test_a_host_that_once_could_not_go_back_follows_the_next_undo(shop, tmp_path
     shop.ctl("put /shop/value second --wait")
     shop.await_status("#2: DONE")
     (tmp_path / "refused").write_text("first")
-    shop.ctl("rollout undo web --no-keys")
-    shop.await_status("cannot go back")
+    assert "The hosts keep what they run" in shop.ctl("rollout undo web --no-keys")
     (tmp_path / "refused").write_text("bad")
     shop.ctl("put /shop/value third --wait")
     shop.await_status("#3: DONE")
     assert (tmp_path / "app.conf").read_text() == "third"
     shop.ctl("rollout undo web --no-keys")
     shop.await_status("all hosts are in the last good state")
-    assert (tmp_path / "app.conf").read_text() == "first"
+    assert (tmp_path / "app.conf").read_text() == "second"
 
 
 def test_an_undo_names_templates_and_a_refused_one_leaves_the_exit_status_of_fleet(shop, tmp_path):
@@ -70,12 +69,13 @@ def test_an_undo_names_templates_and_a_refused_one_leaves_the_exit_status_of_fle
     assert "change   the templates or the resource file of app" in shop.ctl("rollout undo web --no-keys")
 
 
-def test_a_second_author_is_told_of_the_failed_value(shop):
+def test_a_second_author_is_told_of_the_failed_value(shop, tmp_path):
     shop.ctl("put /shop/value bad")
     shop.await_status("#2: HALTED")
-    assert "has failed, and this sends its values out again: /shop/value" in shop.ctl("put /shop/more 1")
-    shop.await_status("#3: HALTED")
-    assert "revert" in shop.ctl("rollout undo web --no-keys")
+    said = shop.ctl("put /shop/more 1 --wait")
+    assert "sends its stopped values out again: /shop/value" in said and "applied: " in said
+    assert (tmp_path / "app.conf").read_text() == "first1"
+    assert "stays held (/shop/value)" in shop.ctl("rollout undo web --no-keys")
 
 
 def test_a_failed_change_of_many_keys_is_listed_with_each_note_and_put_back(shop):
@@ -94,7 +94,8 @@ def test_a_failed_change_of_many_keys_is_listed_with_each_note_and_put_back(shop
     warning = shop.ctl("put /shop/00 1")
     assert "/shop/59, /shop/more, /shop/value. " in warning
     shop.ctl("put /shop/more 2 --wait")
-    assert "62 keys put back" in shop.ctl("rollout undo web --keys")
+    command = re.search(r"next +etcd-pyctl (rollout undo .* --keys)", shop.ctl("rollout status web"))
+    assert "60 keys put back" in shop.ctl(command[1])
 
 
 def test_a_renamed_resource_does_not_try_the_failed_value_again_although_its_file_is_lost(shop, tmp_path):
