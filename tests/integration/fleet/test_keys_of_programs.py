@@ -91,6 +91,11 @@ class Deployment:
     def show(self, text):
         self.until(lambda: text in self.ctl("rollout", "status").stdout + self.ctl("fleet").stdout)
 
+    def drop_held_write(self):
+        """Run the command that the status prints for a held write. Returns whether that has succeeded."""
+        found = re.search(r"(?m)^held .*\nnext +etcd-pyctl (.*)", self.ctl("rollout", "status", "web").stdout)
+        return found and self.ctl(*found[1].split()).returncode == 0
+
     def settle(self):
         self.until(lambda: self.ctl("rollout", "status", "web", "--wait").returncode == 0)
 
@@ -334,8 +339,11 @@ def test_changes_have_their_results_while_a_program_keeps_changing_the_file(depl
         assert waited.returncode == 0, waited.stdout
         assert all(" two" in world.fleet.content(name) for name in world.fleet.names)
         world.client.put("/app/password", "typo")
-        world.show("all hosts are in the last good state" if has_lease else "is held (/app/password)")
-        assert world.ctl("rollout", "undo", "web", "--keys").returncode == 0
+        if has_lease:
+            world.show("all hosts are in the last good state")
+            assert world.ctl("rollout", "undo", "web", "--keys").returncode == 0
+        else:  # The script's writes go on, and one of them takes the typo along for a while.
+            world.until(world.drop_held_write)
         assert world.client.get("/app/password").value == b"two"
         assert world.ctl("put", "/app/password", "three", "--wait").returncode == 0
     assert "typo" not in "".join(world.lines(host="h01"))

@@ -73,6 +73,7 @@ def test_an_agent_has_only_its_prefixes_until_it_is_revoked(site):
     assert "EUR" in host.shell(f"{AS_AGENT} get /shop/currency")
     for request in ("get --prefix /nginx/", "put /shop/currency USD", "put /_agents/status/m1 x"):
         assert "permission denied" in host.refuses(f"{AS_AGENT} {request}")
+    site["m1"].wait_for("etcd-pyctl rollout status shop --wait")  # Its first files may still be baking.
     site["m1"].shell("etcd-pyctl revoke agent app1 && etcd-pyctl put /shop/currency USD")
     assert "authentication failed" in host.refuses(f"{AS_AGENT} get /shop/currency")
     site["m1"].wait_for("etcd-pyctl doctor")
