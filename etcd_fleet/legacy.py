@@ -206,7 +206,7 @@ def is_superseded(record: Member | Assignment) -> bool:
     return record.protocol <= _KNOWS_GUIDANCE
 
 
-def misreads_adapted_statuses(member: Member) -> bool:
+def runs_0_6_0(member: Member) -> bool:
     """Whether the member runs 0.6.0, and could coordinate the group until a newer agent replaces it."""
     return member.protocol == _KNOWS_GUIDANCE
 

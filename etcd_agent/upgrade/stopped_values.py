@@ -7,7 +7,6 @@ also take the keys of programs for such a change. 0.6.0 ends a hold with any wri
 from __future__ import annotations
 
 import contextlib
-import glob
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
@@ -15,6 +14,7 @@ from etcd_agent.apply.alone.held_file import HeldFile
 from etcd_agent.daemon.status import read_status
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.record_file import read_manifest
+from etcd_agent.disk.saved_versions import SavedVersions
 from etcd_agent.errors import AgentError, FilesError
 from etcd_agent.model.results import ResourceStatus, State
 from etcd_agent.model.settings import AgentConfig, Resource
@@ -23,6 +23,7 @@ from etcd_client import EtcdError
 from etcd_fleet.operator.held import advice_about, command_for
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.protocol.advice import revert
+from etcd_fleet.protocol.parts import SINGLE_PART
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.records import MOST_NAMES
 from etcd_fleet.state.group import Group
@@ -60,7 +61,7 @@ def find_stopped_values(
         name, status = resource.name, statuses.get(resource.name, ResourceStatus(resource.name))
         folder = f"{config.state_dir}/resources/{name}"
         if not resource.rollout.group:
-            own = list(_held_on_host(name, folder))
+            own = list(_held_alone(resource, folder))
         elif group is not None:
             own = [*_stopped_in_group(group, name), *_held_on_host(name, folder)]
         else:
@@ -70,7 +71,7 @@ def find_stopped_values(
             cure = own[0].cure if own else _CORRECT
             own = [StoppedValue(name, "a change waits for its probe", cure, resource.source in edited)]
         if not own and (not resource.rollout.group or status.state is State.ROLLED_BACK):
-            own = list(_rolled_back_on_host(name, folder))
+            own = list(_rolled_back_on_host(resource, folder))
         found += own
     return found + unknown
 
@@ -112,6 +113,13 @@ def _stopped_in_group(group: Group, name: str) -> Iterator[StoppedValue]:
         )
 
 
+def _held_alone(resource: Resource, folder: str) -> Iterator[StoppedValue]:
+    """Yield the holds of a host without a group. Each release knows the hold of a whole resource."""
+    whole = list(_rolled_back_on_host(resource, folder))
+    names = {part.name for part in HeldFile(FileSystem(), folder).held.parts}
+    yield from whole if whole and names == {SINGLE_PART} else _held_on_host(resource.name, folder)
+
+
 def _held_on_host(name: str, folder: str) -> Iterator[StoppedValue]:
     """Yield the writes that the host holds by itself."""
     held = HeldFile(FileSystem(), folder).held
@@ -120,11 +128,16 @@ def _held_on_host(name: str, folder: str) -> Iterator[StoppedValue]:
         yield StoppedValue(name, str(part), revert(revisions) or _CORRECT, True)
 
 
-def _rolled_back_on_host(name: str, folder: str) -> Iterator[StoppedValue]:
-    """Yield the hold of the whole resource. Saved versions show that the resource has urgent keys."""
+def _rolled_back_on_host(resource: Resource, folder: str) -> Iterator[StoppedValue]:
+    """Yield the hold of the whole resource. A write of an urgent key would end it."""
     files = FileSystem()
     with contextlib.suppress(FilesError, ValueError):  # A damaged manifest holds nothing.
-        manifest = files.read(f"{folder}/manifest.json")
-        if manifest and (hold := read_manifest(manifest.content)[1].hold):
-            what = f"the keys of revision {hold.data_revision} are held: {hold.error}"
-            yield StoppedValue(name, what, _CORRECT, bool(glob.glob(f"{glob.escape(folder)}/versions/*")))
+        if state := files.read(f"{folder}/manifest.json"):
+            manifest, record = read_manifest(state.content)
+            saved = SavedVersions(files, f"{folder}/versions", resource, most=0, keeps_values=False)
+            version = saved.of(manifest.current)
+            if hold := record.hold:
+                what = f"the keys of revision {hold.data_revision} are held: {hold.error}"
+                yield StoppedValue(
+                    resource.name, what, _CORRECT, bool(version and version.expects_urgent_keys)
+                )

@@ -12,6 +12,7 @@ from etcd_fleet.protocol.codes import Along
 from etcd_fleet.protocol.entries import Entries
 from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
+SINGLE_PART = "the change"
 OTHER_KEYS = "other keys"
 """The part of the keys that no pattern matches."""
 _MOST_HELD_KEYS = 1000
@@ -42,7 +43,7 @@ class HeldParts:
 
 def single_part(roots: Iterable[str]) -> tuple[PartPattern, ...]:
     """Return the patterns of a resource whose plugin names no parts."""
-    return tuple(PartPattern(escape(root), "the change") for root in roots)
+    return tuple(PartPattern(escape(root), SINGLE_PART) for root in roots)
 
 
 @lru_cache(maxsize=1 << 14)

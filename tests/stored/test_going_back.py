@@ -35,10 +35,9 @@ def test_downgrade_names_each_value_that_the_release_could_load(tmp_path, monkey
             file.write(f'[backend]\nrequest_timeout = "{expiring(0.05)}s"\n')
     with server if has_store else nullcontext():
         for host, cure in (("lone", "revert --change"), ("b", "--keys" if has_store else "rollout status")):
-            for release in ("0.4.0", "0.5.0"):
+            for release in ("0.4.0", "0.5.0", "0.6.0"):
                 status, said = downgrade(host, release)
                 assert status == 3 and "database shop is held" in said and cure in said, said
-            assert downgrade(host, "0.6.0")[0] == 0
         assert "database wiki is held" in said
 
         (stops.hosts["b"].folder / "conf.d/parts.toml").unlink()

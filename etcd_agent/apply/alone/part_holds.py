@@ -152,12 +152,15 @@ class PartHolds:
         earlier, self.definition = self.definition, definition()
         is_edited = earlier not in ("", self.definition)
         parts = holds.after_writes(self.parts, pending, corrected, self._newest.patterns, is_edited=is_edited)
-        is_idle = keys_of(parts).issuperset(pending)
+        others = holds.newest_by_part(
+            {key: pending[key] for key in pending.keys() - keys_of(parts)}, self._newest.patterns
+        )
 
         def is_due(part: HeldPart) -> bool:
             if self.base is None and (corrected or not part.is_stopped):
                 return True  # No files can be made without the remaining writes.
-            return (is_idle and part.lacks_verdict) or (is_retried and part.may_go_along)
+            is_awaited = part.name in others and not part.is_stopped and not part.is_urgent
+            return is_awaited or (not others and part.lacks_verdict) or (is_retried and part.may_go_along)
 
         self.parts = tuple(replace(part, along=Along.NOW) if is_due(part) else part for part in parts)
         return is_edited

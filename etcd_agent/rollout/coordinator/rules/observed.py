@@ -57,7 +57,9 @@ class ObservedState:
 
     def has_read_held_parts(self, status: HostStatus) -> bool:
         """Whether a member goes by the newest record of the held parts, or needs no such record."""
-        return not status.patterns or self._stored.held_revision in (0, status.held_revision)
+        if not status.patterns:  # It cannot leave writes out, and so takes no change while any is held.
+            return not self._stored.held.parts or status.state == HostState.STARTING
+        return self._stored.held_revision in (0, status.held_revision)
 
     def _changed_versions(self) -> dict[str, Version]:
         """Return the newest versions whose staged keys are not those of the last good state."""

@@ -57,7 +57,7 @@ def assignments_of(
         for member, each in decision.guidance.items():
             guidance[member][resource] = each
     size = len(group.members).bit_length()
-    may_adapt_statuses = not any(map(legacy.misreads_adapted_statuses, group.members.values()))
+    may_adapt_statuses = not any(map(legacy.runs_0_6_0, group.members.values()))
     return {
         member: Assignment(
             slot=pool.given.get(member, 0),

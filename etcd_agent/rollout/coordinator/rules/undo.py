@@ -332,7 +332,7 @@ def _has_revised_keys(decision: Decision, member: str) -> bool:
     if member in observed.new_templates:
         # Keys that are put back must not release the templates that were undone with them.
         untested_keys &= set(progress.keys)
-    if not untested_keys or not _has_correction(decision, status):
+    if not untested_keys or _is_beside_program(decision, status) or not _has_correction(decision, status):
         return False
     by_root = {root_of(subtree_id): target for subtree_id, target in progress.targets.items()}
     for subtree_id, version in status.subtrees.items():
@@ -344,6 +344,15 @@ def _has_revised_keys(decision: Decision, member: str) -> bool:
         if has_seen_effect or not _has_witness(observed, subtree_id, version.since):
             return True
     return False
+
+
+def _is_beside_program(decision: Decision, status: HostStatus) -> bool:
+    """Whether a pinned undo still has a write that hosts cannot leave out, so that it must last."""
+    progress, request = decision.progress, decision.stored.undo
+    if not (progress.is_pinned and request and request.is_by_person) or blame.can_hold(decision):
+        return False
+    earlier = (change for change in status.changes if 0 < change.revision <= progress.undo_revision)
+    return any(not set(change.keys).isdisjoint(progress.keys) for change in earlier)
 
 
 def _has_correction(decision: Decision, status: HostStatus) -> bool:
