@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 
 import click
@@ -68,6 +68,11 @@ def read_reports(client: Client, prefix: str) -> list[HostReports]:
         return read_hosts(client, prefix)
 
 
+def _print_json(fleet: Mapping[str, object], warnings: list[str], *, compact: bool) -> None:
+    document = {**fleet, "warnings": warnings} if warnings else fleet
+    click.echo(json.dumps(document, separators=(",", ":")) if compact else json.dumps(document, indent=1))
+
+
 def _shared_ids(groups: Iterable[Group], reporting: set[str]) -> list[str]:
     """Return a warning for each id that several agents have."""
     return [
@@ -94,8 +99,7 @@ def _show(client: Client, caller: Caller, as_json: bool, *, compact: bool = Fals
     shared = _shared_ids(groups, {host.name for host in hosts})
     warnings = shared + [remark for group in groups for remark in template_remarks(group)]
     if as_json:
-        document = fleet_document(hosts) | ({"warnings": warnings} if warnings else {})
-        click.echo(json.dumps(document, separators=(",", ":")) if compact else json.dumps(document, indent=1))
+        _print_json(fleet_document(hosts), warnings, compact=compact)
     elif hosts:
         for line in (*table(list(rows(hosts, time.time()))), "", *held_lines(hosts), summary(hosts)):
             echo(line)

@@ -319,7 +319,11 @@ def is_unaware(decision: Decision, member: str) -> bool:
 def _is_revised(decision: Decision) -> bool:
     """Whether the undone keys or templates have been changed to something new since the undo."""
     return any(
-        _has_revised_keys(decision, member) or _has_revised_templates(decision, member)
+        (
+            _has_revised_keys(decision, member)
+            and not _is_beside_program(decision, decision.observed.statuses[member])
+        )
+        or _has_revised_templates(decision, member)
         for member in decision.observed.up_to_date
     )
 
@@ -332,7 +336,7 @@ def _has_revised_keys(decision: Decision, member: str) -> bool:
     if member in observed.new_templates:
         # Keys that are put back must not release the templates that were undone with them.
         untested_keys &= set(progress.keys)
-    if not untested_keys or _is_beside_program(decision, status) or not _has_correction(decision, status):
+    if not untested_keys or not _has_correction(decision, status):
         return False
     by_root = {root_of(subtree_id): target for subtree_id, target in progress.targets.items()}
     for subtree_id, version in status.subtrees.items():
