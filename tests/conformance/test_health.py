@@ -23,6 +23,8 @@ def test_without_a_leader(kind, tmp_path):
     try:
         with ThreadPoolExecutor() as pool:
             list(pool.map(Server.start, members))
+        with Calls(left.address) as calls:  # A member answers only once its start has had a quorum.
+            calls.call("/grpc.health.v1.Health/Check", health_pb2.HealthCheckRequest())
         lost.kill()
         metrics = f"{left.url}/metrics"
         wait_until(lambda: "server_has_leader 0" in requests.get(metrics, timeout=WAIT_S).text, "no leader")
