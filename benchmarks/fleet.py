@@ -256,6 +256,7 @@ def _idle(
     for pipe in pipes:
         if not pipe.poll(LIMIT_S):
             raise BenchError(f"not within {LIMIT_S:g} s: a further endpoint")
+    time.sleep(idle_s)  # A watch asks for heartbeats when it connects, which an idle one does each minute.
     yield "idle, two endpoints: % of a core", percent()
 
 

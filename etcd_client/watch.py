@@ -16,14 +16,16 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 
 from etcd_client._fork import ForkAware, ProcessLock
 from etcd_client.connection.auth import TOKEN_TEXTS
 from etcd_client.connection.history import Position
 from etcd_client.connection.runtime import Scope, With, finish
 from etcd_client.connection.session import Backoff, BaseSession, decode, no_answer, parsed, result_of_frame
+from etcd_client.connection.silence import HEARTBEAT
 from etcd_client.connection.transport import AsyncResponse, IdleTimeout, TransportError
 from etcd_client.errors import (
     BadAnswer,
@@ -54,8 +56,11 @@ class Lines:
         self._complete: deque[bytes] = deque()
         self._parts: list[bytes] = []
 
-    async def next(self) -> bytes:
-        """The next line; empty at the end of the stream. Raises TransportError."""
+    async def next(self, on_heartbeat: Callable[[], None] = lambda: None) -> bytes:
+        """The next line; empty at the end of the stream. Raises TransportError.
+
+        on_heartbeat: is called when nothing but empty lines has arrived.
+        """
         while not self._complete:
             chunk = await self._response.chunk()
             if not chunk:
@@ -66,6 +71,8 @@ class Lines:
                     self._complete.append(line)
                 self._parts.clear()
             self._parts.append(rest)
+            if not (self._complete or rest):
+                on_heartbeat()
         return self._complete.popleft()
 
 
@@ -278,6 +285,9 @@ class BaseWatch(Scope, ForkAware):
         self._endpoint = await self._session.preferred_async()
         self._answers_at_opening = self._session.linearizable_answers
         self._session.silence.add(self, self._endpoint)
+        headers = {"Grpc-Metadata-hasleader": "true"}
+        if self._session.silence.claim_heartbeats(self, self._endpoint):
+            headers[HEARTBEAT] = "true"
         request = dict(self._create_request)
         if self.next_revision:
             request["start_revision"] = str(self.next_revision)
@@ -287,7 +297,7 @@ class BaseWatch(Scope, ForkAware):
             "/v3/watch",
             {"create_request": request},
             token=await self._current_token(self._endpoint),
-            headers={"Grpc-Metadata-hasleader": "true"},
+            headers=headers,
             idle_timeout_s=self._idle_timeout_s,
         )
         with self._lock:
@@ -300,7 +310,7 @@ class BaseWatch(Scope, ForkAware):
             await self._open()
             return None
         try:
-            line = await stream.lines.next()
+            line = await stream.lines.next(partial(self._take_heartbeat, self._session.clock()))
         except TransportError as error:
             raise no_answer(error, endpoint, repeatable=True) from error
         if not line:
@@ -313,6 +323,12 @@ class BaseWatch(Scope, ForkAware):
             raise parsed(lambda document: _cancellation(document, endpoint), result, endpoint)
         await self._check_history(stream.before, header, endpoint, created=bool(result.get("created")))
         return parsed(lambda document: self._take(document, header, endpoint), result, endpoint)
+
+    def _take_heartbeat(self, waits_since_s: float) -> None:
+        """A heartbeat shows that the member lives, but not that its watch does. Raises IdleTimeout."""
+        self._session.silence.heard(self._endpoint)
+        if self._session.clock() - waits_since_s >= self._idle_timeout_s:
+            raise IdleTimeout("no answer within the time allowed")
 
     async def _current_token(self, endpoint: str) -> str:
         """The user's token; another one when the last stream was refused with it."""

@@ -3,6 +3,8 @@
 While a watch is open, a member that has sent nothing for `QUIET_S` is asked for `/version`, which costs etcd
 and etcd-py less than any call. The member is left if it does not answer and another member does. So an outage
 of the network moves nothing, and a client with one endpoint asks nothing.
+
+A heartbeat costs a member still less. One watch asks for those, so a member that sends them is never quiet.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ import logging
 from collections.abc import Callable
 from math import inf
 from typing import Protocol
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from etcd_client._fork import ForkAware, ProcessLock
 from etcd_client.connection.runtime import Flag, Runtime
@@ -21,6 +23,8 @@ logger = logging.getLogger(__name__)
 QUIET_S = 3.0
 ANSWER_S = 1.5
 """Leaves time for TCP to repeat a lost packet."""
+HEARTBEAT = "Grpc-Metadata-etcd-py-heartbeat"
+"""The header that asks etcd-py's gateway for empty lines in a stream. Other servers ignore it."""
 
 
 class Listener(Protocol):
@@ -62,6 +66,7 @@ class SilenceCheck(ForkAware):
         self._lock = ProcessLock(reentrant=True)  # A signal handler can cancel a watch.
         self._heard_s: dict[str, float] = {}
         self._watches: WeakKeyDictionary[Listener, str] = WeakKeyDictionary()
+        self._with_heartbeats: WeakSet[Listener] = WeakSet()
         self._ended: Flag | None = None
 
     def heard(self, endpoint: str) -> None:
@@ -75,10 +80,20 @@ class SilenceCheck(ForkAware):
             self._watches[watch] = endpoint
         self.start()
 
+    def claim_heartbeats(self, watch: Listener, endpoint: str) -> bool:
+        """Return whether an added watch is to ask for heartbeats: no other watch gets this member's."""
+        with self._lock:
+            covered = {self._watches.get(other) for other in self._with_heartbeats if other is not watch}
+            if self._ended is None or endpoint in covered:
+                return False
+            self._with_heartbeats.add(watch)
+            return True
+
     def remove(self, watch: Listener) -> None:
         self._notice_fork()
         with self._lock:
             self._watches.pop(watch, None)
+            self._with_heartbeats.discard(watch)
             self._end_if_unused()
 
     def start(self) -> None:
@@ -95,7 +110,7 @@ class SilenceCheck(ForkAware):
             self._ended = None
 
     def _reset_in_child(self) -> None:
-        self._watches, self._ended = WeakKeyDictionary(), None
+        self._watches, self._with_heartbeats, self._ended = WeakKeyDictionary(), WeakSet(), None
 
     async def _run(self, ended: Flag) -> None:
         session, pause_s = self._session, QUIET_S

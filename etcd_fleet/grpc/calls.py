@@ -16,6 +16,7 @@ from weakref import WeakKeyDictionary
 
 from etcd_client.admin.gateway import methods
 from etcd_client.connection.session import NOTE
+from etcd_client.connection.silence import HEARTBEAT
 from etcd_client.connection.tls import LiveVerifier, Tls
 from etcd_client.connection.transport import (
     Answer,
@@ -31,7 +32,12 @@ from etcd_fleet.grpc.connection import INVALID_ARGUMENT, Connection, Options, wi
 from etcd_fleet.grpc.messages import document, path_of, request_bytes, snapshot_part
 
 _NAMES = {method.path: name for name, method in methods().items()}
-_METADATA = {"Authorization": "token", "Grpc-Metadata-hasleader": "hasleader", NOTE: "etcd-py-note"}
+_METADATA = {
+    "Authorization": "token",
+    "Grpc-Metadata-hasleader": "hasleader",
+    NOTE: "etcd-py-note",
+    HEARTBEAT: "etcd-py-heartbeat",
+}
 _ALL_WATCHES = "-1"
 """The ID in the answer to a request for progress."""
 

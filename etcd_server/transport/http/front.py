@@ -6,6 +6,7 @@ A handler adds the calls that it needs to the engine's batch, and answers when t
 from __future__ import annotations
 
 import time
+from collections import deque
 from collections.abc import Callable, Collection
 from functools import partial
 from math import inf
@@ -47,6 +48,10 @@ NAME_IS_IGNORED = (
 )
 LEAST_TIME_S = 1e-4
 """A call with less time than this left has timed out: at least as much has passed since its arrival."""
+HEARTBEAT = "etcd-py-heartbeat"
+"""Metadata with which a stream of the gateway asks for an empty line at intervals."""
+HEARTBEAT_S = 2.5
+"""Shorter than the time after which the library asks a quiet member (etcd_client/connection/silence.py)."""
 _OK = int(Code.OK)
 
 
@@ -101,6 +106,9 @@ def routes(
 class Front:
     """Plain HTTP of a member or a proxy. Its owner sets `routes`."""
 
+    sends_heartbeats = False
+    """Those of a proxy would not show that a member lives."""
+
     def __init__(
         self,
         transport: Transport,
@@ -126,6 +134,8 @@ class Front:
         self._deadlines: dict[int, tuple[float, Callable[[Batch], None]]] = {}
         # ID of the HTTP exchange -> its unary call, while it is not answered.
         self._calls: dict[int, _Unary] = {}
+        # The streams that get heartbeats, by ID, each with the time of its next one; the earliest first.
+        self._heartbeats: deque[tuple[float, int, _Stream]] = deque()
         # Calls that arrived before the member serves.
         self._held: list[tuple[Exchange, Callable[[Batch, float], None]]] = []
 
@@ -240,6 +250,8 @@ class Front:
             )
             if deadline_s < inf:
                 self._deadlines[exchange.exchange_id] = (deadline_s, stream.time_out)
+            if self.sends_heartbeats and HEARTBEAT in call.metadata:
+                self._heartbeats.append((now + HEARTBEAT_S, exchange.exchange_id, stream))
 
     def resume(self, batch: Batch, now: float) -> None:
         """Cancel the calls whose clients have disconnected, and handle the held ones as soon as the member
@@ -262,7 +274,12 @@ class Front:
                     exchange.fail(error)
 
     def tick(self, batch: Batch, now: float) -> None:
-        """End the calls whose deadline has passed."""
+        """Send the heartbeats that are due, and end the calls whose deadline has passed."""
+        while self._heartbeats and self._heartbeats[0][0] <= now:
+            _, stream_id, stream = self._heartbeats.popleft()
+            if self._transport.is_open(stream_id):
+                stream.send_heartbeat()
+                self._heartbeats.append((now + HEARTBEAT_S, stream_id, stream))
         for call_id, (deadline_s, time_out) in list(self._deadlines.items()):
             if not self._transport.is_open(call_id):
                 del self._deadlines[call_id]
@@ -273,6 +290,8 @@ class Front:
 
 class HttpFront(Front):
     """Plain HTTP of one member."""
+
+    sends_heartbeats = True
 
     def __init__(
         self,
@@ -376,6 +395,10 @@ class _Stream:
             self._begun = True
             self._exchange.begin(gateway.STREAM_STATUS, gateway.STREAM_HEADERS)
         self._exchange.chunk(gateway.frame(self._rpc, response))
+
+    def send_heartbeat(self) -> None:
+        if self._begun:
+            self._exchange.chunk(b"\n")
 
     def end(self, error: EtcdError | None) -> None:
         if not self._begun:

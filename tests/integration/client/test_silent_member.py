@@ -7,6 +7,7 @@ import select
 import socket
 import socketserver
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 
@@ -143,6 +144,39 @@ def test_a_client_with_one_endpoint_checks_nothing_until_it_learns_of_more(stack
     assert client._session.silence._ended is None
     client._session.use_endpoints(tuple(member.url for member in members))
     wait_until(lambda: members[0].count(b"GET /version"), "a check")
+
+
+def test_one_watch_asks_for_heartbeats_and_none_with_one_endpoint(stack, members):
+    def asked():
+        return sum(silence.HEARTBEAT.encode() in each for member in members for each in member.requests)
+
+    stack.enter_context(stack.enter_context(Client(members[0].url)).watch("/alone"))
+    assert asked() == 0
+    client = stack.enter_context(Client([member.url for member in members]))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(silence, "QUIET_S", NEVER_S)
+        with client.watch("/first"):
+            stack.enter_context(client.watch("/second"))
+            assert asked() == 1
+        stack.enter_context(client.watch("/third"))
+    assert asked() == 2
+
+
+def test_heartbeats_are_signs_of_life_and_do_not_end_the_idle_time(stack, tmp_path, monkeypatch):
+    monkeypatch.setattr(silence, "QUIET_S", NEVER_S)
+    members = two_members(stack, stack.enter_context(EtcdPy(tmp_path)).url)
+    client = stack.enter_context(Client([member.url for member in members]))
+    session, skipped_s = client._session, 0.0
+    session.clock = lambda: time.monotonic() + skipped_s
+    watch = stack.enter_context(client.watch("/quiet", idle_timeout_s=NEVER_S))
+    batch = ThreadPoolExecutor(1).submit(next, watch)
+    confirmed_s = session.silence._heard_s[members[0].url]
+    wait_until(lambda: session.silence._heard_s[members[0].url] > confirmed_s, "a heartbeat")
+    skipped_s = NEVER_S
+    wait_until(lambda: sum(member.count(b"POST /v3/watch") for member in members) == 2, "a new stream")
+    client.put("/quiet", "new")
+    assert batch.result(WAIT_S).events[0].kv.value == b"new"
+    assert not any(member.count(b"GET /version") for member in members)
 
 
 @pytest.mark.parametrize("protocol", ["http", "https", "grpc"])
