@@ -61,7 +61,7 @@ Result = TypeVar("Result", bound=AgentError | PassOutcome)
 class Secrets:
     """``values``: values from the store, and files made from them. ``public``: names that may be shown.
 
-    Both are only read when there is a text to mask, which is rare. ``index`` may have seen most values.
+    Both are only split when there is a text to mask, which is rare. ``index`` may have seen most values.
     """
 
     def __init__(
@@ -76,6 +76,9 @@ class Secrets:
 
     def masked(self, text: str) -> str:
         """``text`` with a mask in place of each part of a value."""
+        if not text:
+            self._known.note(self._own_values)  # A later text may quote them.
+            return text
         hidden = [False] * len(text)
         for reading, positions in ((text, range(len(text) + 1)), *readings(text)):
             for first, last in self._places(reading):
@@ -109,7 +112,11 @@ class Secrets:
 
     @cached_property
     def _index(self) -> tuple[set[str], _Words]:
-        return self._known.including(set(self._values()))
+        return self._known.including(self._own_values)
+
+    @cached_property
+    def _own_values(self) -> set[bytes]:
+        return set(self._values())
 
 
 class Index:
@@ -121,19 +128,30 @@ class Index:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._values: set[bytes] = set()
+        self._unsplit: set[bytes] = set()
         self._pieces: set[str] = set()
         self._words: set[str] = set()
+
+    def note(self, values: set[bytes]) -> None:
+        """Add the values, and leave it to ``including`` to find their parts."""
+        with self._lock:
+            self._note(values)
+
+    def _note(self, values: set[bytes]) -> None:
+        if len(self._values) > 2 * len(values) + _EARLIER_VALUES:
+            self._values, self._unsplit, self._pieces, self._words = set(), set(), set(), set()
+        self._unsplit |= values - self._values
+        self._values |= values
 
     def including(self, values: set[bytes]) -> tuple[set[str], _Words]:
         """Add the values, and return the pieces and the shorter parts."""
         with self._lock:
-            if len(self._values) > 2 * len(values) + _EARLIER_VALUES:
-                self._values, self._pieces, self._words = set(), set(), set()
-            new = values - self._values
+            self._note(values)
+            new = self._unsplit
             parts = {part for value in new for part in _parts(value.decode("utf-8", "replace"))}
             for part in parts.union(*map(_decoded, new)):
                 self._add(part)
-            self._values |= new
+            self._unsplit = set()
             return self._pieces, _Words(self._words)
 
     def _add(self, part: str) -> None:
