@@ -4,6 +4,7 @@ An agent follows a server; both are new and on the same disk. Rows:
 
     peer                     one template with 10, 1,000 and 10,000 keys, beside confd (`agent_peer.py`)
     failover                 from the put of Patroni's leader key until pgbouncer runs it, beside confd
+    heartbeat                CPU time for a leased write that changes no file, in a group, beside confd
     latency-1, latency-1000  from the response of a put until the file of its resource has the value, and
                              until its reload has run, with one resource and with a thousand, `wait` 0
     coalesced                reloads of a resource with `wait` 100 ms to 1 s after 100 puts within a second
@@ -64,9 +65,12 @@ PROBE_LIMIT_MIB = 1.0
 """Two agents with the same configuration can differ by that much."""
 FAILOVER_LIMIT_S = 0.05
 """How much longer than confd the agent may take."""
+HEARTBEAT_RATIO = 4.0
+"""How many times the CPU time of confd the agent may take."""
 ROWS = (
     "peer",
     "failover",
+    "heartbeat",
     "latency",
     "coalesced",
     "idle",
@@ -378,6 +382,21 @@ def failover(program: Path, confd: str | None, server: Server, failovers: int) -
             yield Line("failover", f"{name}: more than confd, p50", _ms(added_s), wanted, is_reached)
 
 
+def heartbeat(program: Path, confd: str | None, server: Server, heartbeats: int) -> Iterator[Line]:
+    """The median CPU time of each follower, and each agent's as a multiple of confd's."""
+    postgresql = agent_probes.postgresql_programs()
+    if postgresql is None or not os.path.exists(agent_failover.PGBOUNCER):
+        yield Line("heartbeat", "needs pgbouncer and PostgreSQL", "not measured", reached=False)
+        return
+    found = agent_failover.measure_heartbeats(program, confd, postgresql, server, heartbeats)
+    for name, used_s in found.items():
+        yield Line("heartbeat", f"{name}: CPU, p50", _ms(statistics.median(used_s)))
+        if confd and name != "confd":
+            ratio = statistics.median(used_s) / statistics.median(found["confd"])
+            wanted, is_reached = f"≤ {HEARTBEAT_RATIO:g}", ratio <= HEARTBEAT_RATIO
+            yield Line("heartbeat", f"{name}: times that of confd", f"{ratio:.1f}", wanted, is_reached)
+
+
 def nginx(program: Path, server: Server, changes: int) -> Iterator[Line]:
     """A change of an upstream, as an administrator sees it."""
     if not os.path.exists(agent_probes.NGINX):
@@ -481,6 +500,8 @@ def _rows(options: argparse.Namespace, folder: Path) -> Iterator[Line]:
             yield from peer(program, options.against, server, max(1, options.puts // 10))
         if "failover" in rows:
             yield from failover(program, options.against, server, max(1, options.puts // 10))
+        if "heartbeat" in rows:
+            yield from heartbeat(program, options.against, server, max(1, options.puts // 3))
         if "latency" in rows:
             with _agent(program, server, 1) as agent:
                 yield from latency(agent, options.puts)

@@ -1,4 +1,7 @@
-"""The row `failover` of `make bench-agent`: from the put of Patroni's leader key until pgbouncer runs it.
+"""The rows `failover` and `heartbeat` of `make bench-agent`, in which a pgbouncer follows Patroni.
+
+A failover is timed from the put of the leader's key until pgbouncer runs it. A heartbeat is a member's record
+with another position in the log, which changes no file; its figure is the follower's CPU time.
 
 The benchmark writes Patroni's keys, with a lease, and asks a real pgbouncer every millisecond. The members
 are two addresses of one PostgreSQL, and the pool has no clients. Each follower has a pgbouncer and keys of
@@ -16,12 +19,13 @@ import socket
 import struct
 import tempfile
 import time
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
-from benchmarks.agent_peer import confd_command, seconds_until
+from benchmarks.agent_peer import confd_command, family_cpu_s, seconds_until
 from benchmarks.agent_probes import running_postgresql, running_process
 from benchmarks.servers import BenchError, Server, free_ports
 from etcd_client import Client
@@ -32,6 +36,8 @@ from etcd_fleet.state.policies import write_policy
 PGBOUNCER = shutil.which("pgbouncer") or "/usr/sbin/pgbouncer"
 _REST_S = 1.5
 """After each failover. The agent reloads at most once a second for such keys."""
+_PASS_S = 0.1
+"""After each heartbeat, so that each has a pass of its own."""
 _LOOK_S, _ANSWER_S, _TTL_S = 0.001, 60.0, 86_400
 _MEMBERS = {"pg1": "127.0.0.11", "pg2": "127.0.0.12"}
 _DATABASE = {"patroni": "/main", "database": "postgres", "user": "app", "password": "secret"}
@@ -140,16 +146,24 @@ def _configure(name: str, program: str, pool: _Pool, url: str) -> list[str]:
     return [program, "--config", f"{folder}/agent.toml", "run"]
 
 
-def _start(stack: ExitStack, name: str, program: str, url: str, port: int) -> Callable[[str], float]:
-    """Start a follower of pg1. Returns a function that fails over to a member, and gives the seconds."""
+class _Follower(NamedTuple):
+    """Both functions return seconds: until pgbouncer runs a member, and of CPU time for a position."""
+
+    fail_over: Callable[[str], float]
+    beat: Callable[[int], float]
+
+
+def _start(stack: ExitStack, name: str, program: str, url: str, port: int) -> _Follower:
+    """Start a follower of pg1."""
     pool, client = _Pool(stack), stack.enter_context(Client(url))
     lease, log = client.lease(_TTL_S), pool.folder / "log"
 
-    def publish(member: str, role: str) -> None:
+    def publish(member: str, role: str, position: int = 0) -> None:
         record = {
             "conn_url": f"postgres://{_MEMBERS[member]}:{port}/postgres",
             "state": "running",
             "role": role,
+            "xlog_location": position,
         }
         client.put(f"/{name}/main/members/{member}", json.dumps(record), lease=lease)
 
@@ -165,14 +179,34 @@ def _start(stack: ExitStack, name: str, program: str, url: str, port: int) -> Ca
         time.sleep(_REST_S)
         return took_s
 
+    def beat(position: int) -> float:
+        file = pool.folder / "databases.ini"
+        before_s, written = family_cpu_s(pid), file.stat().st_mtime_ns
+        publish("pg1", "primary", position)
+        time.sleep(_PASS_S)
+        if file.stat().st_mtime_ns != written:
+            raise BenchError(f"{name}: a heartbeat has changed {file}")
+        return family_cpu_s(pid) - before_s
+
     write_policy(client, paths_of(name), DEFAULT_POLICY, replaces=0)
     client.put(f"/{name}/databases/app", json.dumps(_DATABASE))
     client.put(f"/{name}/main/leader", "pg1", lease=lease)
     publish("pg1", "primary")
     publish("pg2", "replica")
-    stack.enter_context(running_process(_configure(name, program, pool, url), log))
+    pid = stack.enter_context(running_process(_configure(name, program, pool, url), log))
     fail_over("pg1")
-    return fail_over
+    return _Follower(fail_over, beat)
+
+
+@contextmanager
+def _followers(
+    programs: Mapping[str, str], postgresql: Path, server: Server
+) -> Iterator[Mapping[str, _Follower]]:
+    """Run PostgreSQL, and each of the programs with its pgbouncer."""
+    with ExitStack() as stack:
+        (port,), hosts = free_ports(1), ",".join(["127.0.0.1", *_MEMBERS.values()])
+        stack.enter_context(running_postgresql(postgresql, port, server.data_dir.with_name("logins"), hosts))
+        yield {name: _start(stack, name, program, server.url, port) for name, program in programs.items()}
 
 
 def measure(
@@ -185,13 +219,21 @@ def measure(
     """
     programs = dict.fromkeys(_RELOADS, str(agent)) | ({"confd": confd} if confd else {})
     times_s: dict[str, list[float]] = {name: [] for name in programs}
-    with ExitStack() as stack:
-        (port,), hosts = free_ports(1), ",".join(["127.0.0.1", *_MEMBERS.values()])
-        stack.enter_context(running_postgresql(postgresql, port, server.data_dir.with_name("logins"), hosts))
-        followers = {
-            name: _start(stack, name, program, server.url, port) for name, program in programs.items()
-        }
+    with _followers(programs, postgresql, server) as followers:
         for number in range(failovers):
-            for name, fail_over in followers.items():
-                times_s[name].append(fail_over("pg1" if number % 2 else "pg2"))
+            for name, follower in followers.items():
+                times_s[name].append(follower.fail_over("pg1" if number % 2 else "pg2"))
     return times_s
+
+
+def measure_heartbeats(
+    agent: Path, confd: str | None, postgresql: Path, server: Server, heartbeats: int
+) -> Mapping[str, list[float]]:
+    """Return the CPU seconds of each heartbeat, for "probe", "signal" and "confd", as in ``measure``."""
+    programs = dict.fromkeys(("probe", "signal"), str(agent)) | ({"confd": confd} if confd else {})
+    used_s: dict[str, list[float]] = {name: [] for name in programs}
+    with _followers(programs, postgresql, server) as followers:
+        for position in range(1, heartbeats + 1):
+            for name, follower in followers.items():
+                used_s[name].append(follower.beat(position))
+    return used_s

@@ -318,12 +318,13 @@ class ResourceApplier:
             Override.ALL if force else Override.NONE,
             self._versions.urgent_keys(resource, version, snapshot),
         )
-        if noop:
-            result = self._announced(one_pass, Pass.dry_run)
-        elif self._gate is not None and resource.rollout.group:
-            result = self._run_in_group(self._gate, one_pass)
-        else:
-            result = self._run_alone(one_pass)
+        with self._context.state(resource).in_pass():
+            if noop:
+                result = self._announced(one_pass, Pass.dry_run)
+            elif self._gate is not None and resource.rollout.group:
+                result = self._run_in_group(self._gate, one_pass)
+            else:
+                result = self._run_alone(one_pass)
         memory = self._context.memory(resource)
         earlier, memory.newest = memory.newest, version
         is_urgent = is_written_by_programs(earlier, version)

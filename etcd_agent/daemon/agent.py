@@ -50,7 +50,7 @@ from etcd_agent.store.expiry import expiries
 from etcd_agent.store.follower import Store
 from etcd_agent.store.layers import with_readable_layers
 from etcd_agent.store.sources import Sources
-from etcd_agent.store.watch_groups import GroupChanged, GroupFailed, GroupListed
+from etcd_agent.store.watch_groups import GroupChanged, GroupEvent, GroupFailed, GroupListed
 from etcd_fleet.protocol.codes import WaitReason
 
 if TYPE_CHECKING:
@@ -328,14 +328,7 @@ class Agent:
         now = time.monotonic()
         match message:
             case GroupListed() | GroupChanged() | GroupFailed():
-                self._file.touch()
-                running = self._scheduler.running
-                for resource in self._watch_groups.take(message):
-                    self._scheduler.changed(resource, now)
-                    if resource.name in running:
-                        self._applier.notice(resource, self._watch_groups.reader(resource, self._store))
-                    if self._services.gate is not None:
-                        self._services.gate.notice(resource)
+                self._take_keys(message, now)
             case Finished():
                 self._finish(message, now)
             case _Wake(name):
@@ -356,6 +349,19 @@ class Agent:
                 logger.info("stopping on %s", message.name)
                 self._stopping.set()
 
+    def _take_keys(self, event: GroupEvent, now: float) -> None:
+        """Update the mirrors, and schedule the passes of the affected resources."""
+        self._file.touch(may_be_routine=isinstance(event, GroupChanged))
+        if isinstance(event, GroupChanged) and all(each.kv.lease for each in event.batch.events):
+            self._file.await_passes(now)
+        running = self._scheduler.running
+        for resource in self._watch_groups.take(event):
+            self._scheduler.changed(resource, now)
+            if resource.name in running:
+                self._applier.notice(resource, self._watch_groups.reader(resource, self._store))
+            if self._services.gate is not None:
+                self._services.gate.notice(resource)
+
     def _finish(self, message: Finished, now: float) -> None:
         resource, result = message.resource, message.result
         self._reloads.dismiss(resource)
@@ -371,9 +377,12 @@ class Agent:
             other_parts=message.other_parts,
             protection=message.protection,
         )
+        outcome = message.other_parts or result
+        is_urgent = isinstance(outcome, PassOutcome) and outcome.is_urgent
+        self._file.touch(may_be_routine=is_urgent)
+        if not self._scheduler.running:
+            self._file.end_wait()
         if message.key_mark is not None:
-            outcome = message.other_parts or result
-            is_urgent = isinstance(outcome, PassOutcome) and outcome.is_urgent
             self._services.saw_keys(resource.name, message.key_mark, is_urgent=is_urgent)
         if message.went_back and resource in self._config.resources:
             self._scheduler.changed(resource, now)  # only a pass with the keys can tell whether they are held
@@ -530,7 +539,7 @@ class Agent:
     # Status, systemd, end.
 
     def _on_status(self, status: ResourceStatus) -> None:
-        self._file.touch()
+        self._file.touch(may_be_routine=True)
         self._metrics.changed(status)
         self._services.changed(status)
 
@@ -658,6 +667,7 @@ class Agent:
             order.refuse("the agent stops")
         self._services.close()
         self._store.close()
+        self._file.touch()
         self._file.write(self.status(), time.monotonic())
         logger.info("stopped")
         return self._exit_status

@@ -12,7 +12,7 @@ import logging
 import os
 import time
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any
 
@@ -31,6 +31,8 @@ _RETRY_S = 5.0
 _OPTIONAL = ("held", "other_parts", "failing_checks")  # Earlier releases refuse a file with these fields.
 _ONLY_WHILE_RUNNING = ("protection", "is_crashing")  # Likewise, and they are of no use without an agent.
 _LEAST_GAP_S = 0.05
+_HEARTBEAT_S = 1.0
+"""The file waits so long for the passes after a leased write, since most of those change nothing."""
 _GAP_FOR_EACH_S = 0.001  # a long file is written less often, because it delays the syncs of passes
 
 
@@ -211,7 +213,10 @@ def _time(seconds: float) -> str:
 
 
 class StatusFile:
-    """Writes the status after changes, but limits the rate: with a thousand resources the file is long."""
+    """Writes the status after changes, but limits the rate: with a thousand resources the file is long.
+
+    Programs write keys all day. The revisions and counts that this changes wait for other news.
+    """
 
     def __init__(self, state_dir: str) -> None:
         self._state_dir = state_dir
@@ -219,27 +224,55 @@ class StatusFile:
         self._written_at = float("-inf")
         self._gap_s = 0.0
         self._is_failing = False
+        self._written: AgentStatus | None = None
+        """The file's status without its counters; None if the next status must be written in any case."""
+        self._waits_until: float | None = None
 
-    def touch(self) -> None:
-        """Note that the status has changed."""
+    def touch(self, *, may_be_routine: bool = False) -> None:
+        """Note that the status has changed. ``may_be_routine``: perhaps only in its counters."""
         self._news = True
+        if not may_be_routine:
+            self._written = self._waits_until = None
+
+    def await_passes(self, now: float) -> None:
+        """Note a leased write. The states through which its passes go are not worth a write."""
+        if self._waits_until is None and self._written is not None:
+            self._waits_until = now + _HEARTBEAT_S
 
     def due_in_s(self, now: float) -> float:
         """Seconds until the next write; infinite without a change. ``now`` is monotonic."""
-        return self._written_at + self._gap_s - now if self._news else float("inf")
+        due_at = max(self._written_at + self._gap_s, self._waits_until or float("-inf"))
+        return due_at - now if self._news else float("inf")
+
+    def end_wait(self) -> None:
+        """Note that no pass is running."""
+        self._waits_until = None
 
     def write(self, status: AgentStatus, now: float) -> None:
-        """Write the file. If that fails, the outdated one is removed, and it is tried again later."""
-        self._written_at = now
+        """Write the file if it has news. If that fails, the old file is removed, and it is tried again."""
+        self._written_at, self._waits_until = now, None
         self._gap_s = max(_LEAST_GAP_S, _GAP_FOR_EACH_S * len(status.resources))
+        written, self._written = self._written, _without_counters(status)
         try:
-            write_status(self._state_dir, status)
+            if written != self._written:
+                write_status(self._state_dir, status)
         except OSError as error:
             if not self._is_failing:
                 logger.warning("status.json cannot be written: %s", error.strerror)
             with contextlib.suppress(OSError):
                 os.unlink(status_path(self._state_dir))
-            self._is_failing, self._gap_s = True, _RETRY_S
+            self._is_failing, self._gap_s, self._written = True, _RETRY_S, None
         else:
             self._is_failing = False
         self._news = self._is_failing
+
+
+def _without_counters(status: AgentStatus) -> AgentStatus:
+    """Return the status without what each pass changes."""
+    return replace(status, written=0.0, revision=0, resources=tuple(map(_at_any_pass, status.resources)))
+
+
+@lru_cache(maxsize=4096)
+def _at_any_pass(status: ResourceStatus) -> ResourceStatus:
+    """Cached like ``_line``."""
+    return replace(status, revision=0, since=0.0, passes=0)

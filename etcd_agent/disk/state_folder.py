@@ -46,6 +46,8 @@ class _Stored:
     side_texts: Mapping[str, bytes]
     manifest: Manifest
     record: ServiceRecord
+    is_ahead: bool = False
+    """The manifest has later revisions of keys than its text."""
 
 
 class StateFolder:
@@ -71,14 +73,16 @@ class StateFolder:
     def in_pass(self) -> Iterator[None]:
         """During the context, read manifest and record again only for a ``save``.
 
-        A pass asks for them at each step, and no other agent writes them (``StateLock``).
+        A pass asks for them at each step, and no other agent writes them (``StateLock``). It may be nested.
         """
-        self._forget_reading()
+        was_in_pass = self._is_in_pass
+        if not was_in_pass:
+            self._forget_reading()
         self._is_in_pass = True
         try:
             yield
         finally:
-            self._is_in_pass = False
+            self._is_in_pass = was_in_pass
 
     def _forget_reading(self) -> None:
         # A new cache, because another thread may still be filling the old one with older texts.
@@ -140,12 +144,21 @@ class StateFolder:
             raise
         self._read_once = lambda: saved
 
+    def save_later(self, manifest: Manifest) -> None:
+        """Use the manifest from now on, but write it only with the next ``save``.
+
+        After a kill the former manifest is back, so both must describe the same files and the same work.
+        """
+        self._stored = noted = replace(self._load(), manifest=manifest, is_ahead=True)
+        self._read_once = lambda: noted
+
     def _save(self, manifest: Manifest, record: ServiceRecord) -> _Stored:
         before = self._read_stored()
         if before.side_texts:
             before = self._migrate(before)
         is_manifest_same = (
             before.manifest_text is not None
+            and not before.is_ahead
             and manifest == before.manifest
             and (record.is_reload_pending, record.hold)
             == (before.record.is_reload_pending, before.record.hold)

@@ -208,6 +208,22 @@ class HostVersion:
             return True
         return self.entries == other.entries or values_of(self.entries) == values_of(other.entries)
 
+    def are_heartbeats(self, before: Revisions, after: Revisions) -> bool:
+        """Whether both have the same keys, and only this version's leased urgent keys were written."""
+        written = (key for key, revision in after.items() if before[key] != revision)
+        return before.keys() == after.keys() and all(
+            key not in self.staged and key in self.entries and self.entries[key].leased for key in written
+        )
+
+    def follows_by_heartbeats(self, earlier: HostVersion) -> bool:
+        """Whether nothing but heartbeats has changed since an earlier version, also in the store."""
+        return (
+            self.has_same_staged_writes(earlier)
+            and self.revision >= earlier.revision
+            and self.are_heartbeats(earlier.seen, self.seen)
+            and self.are_heartbeats(revisions_of(earlier.entries), revisions_of(self.entries))
+        )
+
     def has_same_staged_writes(self, other: HostVersion) -> bool:
         """Whether no staged key was written between the two versions, and their templates are the same."""
         return self.template == other.template and self.staged == other.staged

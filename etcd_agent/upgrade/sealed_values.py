@@ -8,13 +8,17 @@ from dataclasses import replace
 
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.record_file import read_manifest
+from etcd_agent.disk.saved_versions import SavedVersions
 from etcd_agent.errors import AgentError, FilesError, GuardError
 from etcd_agent.masking.sealed_resources import SALT_FILE
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.model.version import HostVersion
 from etcd_agent.render.sealed import key_pairs, sealed_keys
 from etcd_agent.store.follower import Store
 from etcd_agent.store.layers import read_keys
+from etcd_client._tools.sealed_text import has_sealed_text
+from etcd_fleet.protocol.entries import differing_keys
 
 _LOOK_S = 2.0
 """How long a host without a private key waits for the store. Its downgrade does not need the store."""
@@ -54,5 +58,14 @@ def _may_run_sealed_values(config: AgentConfig, resource: Resource, stored: Snap
         return False
     with contextlib.suppress(FilesError, ValueError):
         if manifest := FileSystem().read(f"{folder}/manifest.json"):
-            return read_manifest(manifest.content)[0].current.keys != stored.revisions()
+            current = read_manifest(manifest.content)[0].current
+            saved = SavedVersions(FileSystem(), f"{folder}/versions", resource, most=0, keeps_values=False)
+            written = differing_keys(current.keys, stored.revisions())
+            return not all(_is_plain_heartbeat(key, saved.of(current)) for key in written)
     return True
+
+
+def _is_plain_heartbeat(key: str, running: HostVersion | None) -> bool:
+    """Whether the files have a plain value of this key, with a lease. The manifest may lack its revision."""
+    entry = running.entries.get(key) if running else None
+    return entry is not None and entry.leased and not has_sealed_text(entry.value)

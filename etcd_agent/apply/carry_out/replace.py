@@ -17,7 +17,7 @@ from etcd_agent.apply.rules.steps import Replace
 from etcd_agent.apply.service import certificate_guard
 from etcd_agent.apply.service.evidence import Evidence
 from etcd_agent.apply.service.prober import Comparison
-from etcd_agent.disk.manifest import Manifest, Phase
+from etcd_agent.disk.manifest import Content, Manifest, Phase
 from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.errors import FilesError, ProbeError
 from etcd_agent.model.probe import NO_CONTAINER
@@ -287,6 +287,22 @@ def keep_files(work: Work, plan: Plan, snapshot: Snapshot) -> PassOutcome:
     # The store's own revision also rises with keys of others, which is not worth a write.
     is_known = replace(manifest.current, revision=target.revision, hash=target.hash) == target
     if not is_known or record.hold is not None:
-        state.save(*transitions.files_kept(manifest, record, target))
+        kept, released = transitions.files_kept(manifest, record, target)
+        if released == record and _has_only_heartbeats(work, manifest.current, target):
+            state.save_later(kept)
+        else:
+            state.save(kept, released)
         state.acls.note(target.files)
     return PassOutcome(UNCHANGED, target.revision, hash=target.hash)
+
+
+def _has_only_heartbeats(work: Work, before: Content, after: Content) -> bool:
+    """Whether heartbeats are all that tells two contents apart.
+
+    The first pass of a process does not count, because ``once`` has no later pass. Nor does a trigger's
+    resource: a lost revision would look like a new trigger.
+    """
+    if work.urgent is None or work.memory.newest is None or work.resource.trigger:
+        return False
+    as_before = replace(after, revision=before.revision, data_revision=before.data_revision, keys=before.keys)
+    return as_before == before and work.urgent.version.are_heartbeats(before.keys, after.keys)

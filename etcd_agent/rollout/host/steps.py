@@ -63,8 +63,12 @@ class StepRunner:
         """Yield the step that applies a version, and record its result unless it is postponed."""
         self.kind = ApplyKind.FIRST_FILES if self._restores_stopped_service(kind) else kind
         self._version = version
-        if self.kind in (ApplyKind.FIRST_FILES, ApplyKind.URGENT) or self._records.attempt:
-            self.save_target()  # Any other step does so when it takes its slot.
+        has_urgent_kind = self.kind is ApplyKind.URGENT
+        is_begun = self._records.attempt or (has_urgent_kind and self._versions.files.is_unfinished)
+        if self.kind is ApplyKind.FIRST_FILES or is_begun:
+            self.save_target()  # Any other step does so when it takes its slot, or in ``note_rendered``.
+        elif has_urgent_kind:
+            self._versions.saved.target = version
         resource, snapshot = self._versions.inputs_for(version)
         undo = self._records.grant.undo if self._records.grant and kind is ApplyKind.RESTORE else None
         result = yield ApplyStep(
@@ -118,7 +122,12 @@ class StepRunner:
             self._versions.saved.save()
 
     def note_rendered(self, files_hash: str) -> None:
-        """Tell the records which files the step would write, if it is one of the present version."""
+        """Tell the records which files the step would write, if it is one of the present version.
+
+        Most urgent keys change no file, so their step records its version only now. Raises FilesError.
+        """
+        if self.kind is ApplyKind.URGENT and files_hash not in ("", self._versions.files.hash):
+            self.save_target()
         if self._version is not None and self._version is self._versions.present:
             self._records.note_rendered(self._versions.named, files_hash)
 

@@ -67,6 +67,8 @@ class VersionFile:
         self._file = file
         self._keeps_values = keeps_values
         self._written = file.read()
+        self._at_rest: tuple[dict[str, Any], HostVersion] | None = None
+        """What ``save`` has last written beside ``current``, and that version; None if there was a target."""
         self.is_new = not self._written
         """The agent has found no file."""
         try:
@@ -102,7 +104,10 @@ class VersionFile:
         return with_definition(present, definition) if definition else None
 
     def save(self) -> None:
-        """Write the file if its content has changed. Raises FilesError."""
+        """Write the file if more than heartbeats has changed. Raises FilesError.
+
+        After a restart, the first pass takes those from the store again.
+        """
         document: dict[str, Any] = {"hash": self.files_hash, "held": self.held}
         if self.held_values.digests:
             document["held_values"] = self.held_values.digests
@@ -117,8 +122,18 @@ class VersionFile:
             if self._keeps_values:
                 versions[name] = version
         self._definitions = dict(list(self._definitions.items())[-_KEPT_DEFINITIONS:])
-        document["definitions"] = self._definitions
+        document["definitions"] = dict(self._definitions)
+        if self._lacks_only_heartbeats(document):
+            return
         content = json_with_versions(document, versions)
         if content != self._written:
             self._file.write(content)
             self._written = content
+        self._at_rest = (document, self.current) if self.current and self.target is None else None
+
+    def _lacks_only_heartbeats(self, document: dict[str, Any]) -> bool:
+        """Whether the file has these fields, no target, and the current version of an earlier heartbeat."""
+        if self._at_rest is None or self.current is None or self.target is not None:
+            return False
+        fields, version = self._at_rest
+        return document == fields and self.current.follows_by_heartbeats(version)

@@ -3,7 +3,18 @@
 import sys
 from pathlib import Path
 
-from benchmarks.agent import SETTLE_S, Agent, coalesced, failover, for_each, latency, nginx, probes, sealed
+from benchmarks.agent import (
+    SETTLE_S,
+    Agent,
+    coalesced,
+    failover,
+    for_each,
+    heartbeat,
+    latency,
+    nginx,
+    probes,
+    sealed,
+)
 from benchmarks.servers import Binary, running
 
 PROGRAMS = Path(sys.executable).parent
@@ -39,6 +50,13 @@ def test_the_time_of_a_failover(tmp_path: Path) -> None:
     with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
         lines = list(failover(PROGRAMS / "etcd-py-agent", None, server, 1))
     assert {line.figure.partition(":")[0] for line in lines} == {"probe", "plugin", "signal"}
+
+
+def test_the_cost_of_a_heartbeat(tmp_path: Path) -> None:
+    """The row fails by itself if a heartbeat changes a file."""
+    with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
+        lines = list(heartbeat(PROGRAMS / "etcd-py-agent", None, server, 2))
+    assert [line.figure.partition(":")[0] for line in lines] == ["probe", "signal"]
 
 
 def test_the_cost_of_probes(tmp_path: Path) -> None:

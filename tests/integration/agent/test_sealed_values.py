@@ -222,6 +222,15 @@ def test_a_downgrade_is_refused_until_the_host_runs_plain_values(host: Host) -> 
     assert "You can now install" in host.run("downgrade", "0.6.0", "--yes")
 
 
+def test_a_heartbeat_keeps_no_host_from_its_downgrade(host: Host) -> None:
+    lease = host.client.lease(3600)
+    host.client.put("/app/password", "plain")
+    host.client.put("/app/beat", "one", lease=lease)
+    host.run("once")
+    host.client.put("/app/beat", "two", lease=lease)
+    assert "You can now install" in host.run("downgrade", "0.6.0", "--yes")
+
+
 def test_keys_are_added_listed_and_removed(host: Host) -> None:
     assert "already" in host.add(OURS)
     (host.folder / "given").write_text(str(OURS.public))

@@ -7,9 +7,12 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 import pytest
 
+from etcd_agent.config.agent_file import load
+from etcd_agent.daemon.http import present_status
 from etcd_client import Client
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
@@ -142,6 +145,36 @@ def test_a_rollback_keeps_the_leader_that_came_during_the_bake(deploy, restarts)
     world.reach("pg3 one", "pg3 one")
     leaders = [line.split()[0] for line in world.lines()]
     assert leaders == sorted(leaders)
+
+
+@pytest.mark.parametrize("in_group", [True, False])
+def test_a_heartbeat_writes_no_file_and_a_kill_after_it_loses_nothing(deploy, in_group):
+    world = deploy(size=1, in_group=in_group)
+    state_dir = load(str(world.fleet.config("h00"))).state_dir
+
+    def beat(value):
+        revision = world.client.put("/app/beat", value, lease=world.lease).revision
+        world.until(lambda: present_status(state_dir, WAIT_S)["resources"][0]["revision"] >= revision)
+
+    def files():
+        found = (path for path in Path(state_dir, "resources").rglob("*") if path.is_file())
+        return {path: (path.stat().st_ino, path.stat().st_mtime_ns) for path in found}
+
+    beat("new")
+    before = files()
+    for value in ("one", "two", "two"):
+        beat(value)
+    assert files() == before
+    world.fleet.kill("h00")
+    world.lead("pg2")
+    world.client.put("/app/password", "two")
+    world.fleet.start("h00")
+    world.reach("pg2 two")
+    assert "pg1 two" not in world.lines()
+    beat("three")
+    world.fail("down", "wrong")
+    world.client.put("/app/password", "wrong")
+    world.until(lambda: world.lines()[-2:] == ["pg2 wrong", "pg2 two"])
 
 
 def test_a_failover_ends_the_wait_for_health(deploy):

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from etcd_agent.daemon import logs
-from etcd_agent.daemon.status import AgentStatus, read_status, report, summary, write_status
+from etcd_agent.daemon.status import AgentStatus, StatusFile, read_status, report, summary, write_status
 from etcd_agent.daemon.systemd import Notifier, watchdog_interval_s
 from etcd_agent.disk.locks import is_locked, state_lock
 from etcd_agent.errors import FilesError, LockedError
@@ -65,6 +65,26 @@ def test_status_file(tmp_path: Path) -> None:
     (tmp_path / "status.json").write_text("{}")
     with pytest.raises(FilesError, match="not a status file"):
         read_status(str(tmp_path))
+
+
+def test_the_file_is_not_written_for_a_heartbeat(tmp_path: Path) -> None:
+    file = StatusFile(str(tmp_path))
+    file.write(GOOD, 0)
+    file.touch(may_be_routine=True)
+    file.await_passes(10)
+    assert 0 < file.due_in_s(10) <= 1
+    file.end_wait()
+    assert file.due_in_s(10) <= 0
+    passed = tuple(replace(each, revision=4712, passes=1, since=10.0) for each in GOOD.resources)
+    later = replace(GOOD, written=10.0, revision=4712, resources=passed)
+    file.write(later, 10)
+    assert read_status(str(tmp_path)) == GOOD
+    file.touch()
+    file.write(later, 11)
+    assert read_status(str(tmp_path)) == later
+    file.touch(may_be_routine=True)
+    file.write(FAILED, 12)
+    assert read_status(str(tmp_path)) == FAILED
 
 
 def test_report() -> None:
