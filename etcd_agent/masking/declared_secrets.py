@@ -2,6 +2,7 @@
 
 Private keys and the passwords of URLs count as declared.
 The declarations are read only for a result with an error or a warning, so a good pass costs no request.
+Neither does a leased write that leaves the files and the findings as they were.
 """
 
 from __future__ import annotations
@@ -12,10 +13,11 @@ from dataclasses import replace
 
 from etcd_agent.errors import AgentError, ProbeError, SealedValueError, StoreError
 from etcd_agent.masking import redact
-from etcd_agent.model.results import APPLIED, UNCHANGED, Entry, Snapshot
+from etcd_agent.model.results import APPLIED, UNCHANGED, Entry, Findings, Snapshot
 from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client._tools.secrets import Secrets
 from etcd_client.types import to_bytes
+from etcd_fleet.protocol.entries import differing_keys
 
 
 class DeclaredSecrets:
@@ -26,14 +28,18 @@ class DeclaredSecrets:
         self._declared = Secrets({"/**": ()})  # Until the store has answered, any value may be a secret.
         self._latest: dict[str, Mapping[str, Entry]] = {}
         self._applied: dict[str, Mapping[str, Entry]] = {}
+        self._findings: dict[str, Findings | None] = {}
+        """Those of each resource's latest result, if that was UNCHANGED or APPLIED."""
 
     def cleaned(self, name: str, snapshot: Snapshot | None, result: redact.Result) -> redact.Result:
         """Return the result without the secrets among the resource's newest keys and those of its files."""
+        may_read = snapshot is not None and not self._is_after_heartbeat(name, snapshot, result)
+        self._findings[name] = None
         if snapshot is not None:
             self._latest[name] = snapshot.entries
         tables = [self._latest.get(name, {}), self._applied.get(name, {})]
         secrets = redact.Secrets(
-            lambda: self._parts(tables, is_store_up=snapshot is not None),
+            lambda: self._parts(tables, may_read=may_read),
             lambda: (key for entries in tables for key in entries),
         )
 
@@ -53,7 +59,7 @@ class DeclaredSecrets:
             text = masked(str(result))
             return result if text == str(result) else type(result)(text)
         if result.kind in (APPLIED, UNCHANGED):
-            self._applied[name] = tables[0]
+            self._applied[name], self._findings[name] = tables[0], result.findings
         findings = result.findings
         findings = replace(
             findings,
@@ -63,9 +69,21 @@ class DeclaredSecrets:
         )
         return replace(result, error=masked(result.error), findings=findings)
 
-    def _parts(self, tables: Sequence[Mapping[str, Entry]], *, is_store_up: bool) -> Iterator[bytes]:
+    def _is_after_heartbeat(self, name: str, snapshot: Snapshot, result: redact.Result) -> bool:
+        """Whether only keys with a lease were written since the latest result, which said the same."""
+        if isinstance(result, AgentError) or (result.kind, result.findings) != (
+            UNCHANGED,
+            self._findings.get(name),
+        ):
+            return False
+        written = [
+            snapshot.entries.get(key) for key in differing_keys(self._latest.get(name, {}), snapshot.entries)
+        ]
+        return bool(written) and all(entry is not None and entry.leased for entry in written)
+
+    def _parts(self, tables: Sequence[Mapping[str, Entry]], *, may_read: bool) -> Iterator[bytes]:
         """Yield the secret parts of the values, by the newest declarations that can be had."""
-        if is_store_up:
+        if may_read:
             with suppress(StoreError):
                 self._declared = self._read().for_people()
         for entries in tables:

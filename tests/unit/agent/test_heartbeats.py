@@ -4,9 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_agent.model.results import Entry, Snapshot
+from etcd_agent.masking.declared_secrets import DeclaredSecrets
+from etcd_agent.model.results import UNCHANGED, Entry, PassOutcome, Snapshot
 from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.version_file import VersionFile
+from etcd_client._tools.secrets import Secrets
 from tests.unit.agent.support import KEY, Service, configure, make_applier
 
 BEAT = f"{KEY}/beat"
@@ -38,6 +40,20 @@ def test_other_writes_without_effect_are_stored_at_once(tmp_path, case):
     later = keys(4, has_lease=case != "no lease", setting=Entry(b"one", 4 if case == "a setting too" else 2))
     (make_applier(config, Service())[0] if case == "another process" else applier).run(resource, later)
     assert stored_keys(config) == later.revisions()
+
+
+def test_a_warning_that_stays_costs_a_heartbeat_no_request():
+    reads = []
+    declared = DeclaredSecrets(lambda: reads.append(1) or Secrets())
+
+    def reads_after(revision, warning):
+        outcome = PassOutcome(UNCHANGED, revision).with_findings(warnings=(warning,))
+        assert declared.cleaned("app", keys(revision), outcome).findings.warnings == (warning,)
+        return len(reads)
+
+    assert (reads_after(3, "first"), reads_after(4, "first")) == (1, 1)
+    assert reads_after(5, "second") == 2
+    assert reads_after(5, "second") == 3  # A pass without a write notices a new declaration.
 
 
 class Counting:
