@@ -51,6 +51,7 @@ _URL_WITH_QUERY = re.compile(r"([^?\s]+)\?((?:[\w.-]+=[^&@\s]*+&?)++)")
 _LETTERS = re.compile(r"[^\W\d_]+")
 _OWN_PACKAGES = ("etcd_agent", "etcd_agent_plugins")
 _PHRASE = re.compile(r"\w[^%\n]* [^%\n]*\w")  # "%" begins a placeholder of a log line
+_BEFORE_PHRASE = ": "
 _LIST = re.compile(r"[\w+-]+(?:(?:, | or | and )[\w+-]+)+")
 _LIST_ITEM = re.compile(r"(?!(?:or|and) )(?<![\w+-])[\w+-]+")
 _COMMON = frozenset(("true", "false", "null", "none", "yes", "off"))
@@ -188,7 +189,9 @@ def _fixed_text(text: str, hidden: list[bool]) -> Iterator[tuple[int, int]]:
     modules = frozenset(name for name in list(sys.modules) if name.partition(".")[0] in _OWN_PACKAGES)
     phrases, words = _vocabulary(modules)
     # A phrase that is hidden as a whole may be a secret that happens to be the same.
-    yield from ((start, end) for start, end in phrases.places(text) if not all(hidden[start:end]))
+    for start, end in phrases.places(text):
+        if not all(hidden[start:end]):
+            yield start - len(_BEFORE_PHRASE) * text.endswith(_BEFORE_PHRASE, 0, start), end
     for listed in _LIST.finditer(text):
         items = _LIST_ITEM.finditer(text, *listed.span())
         # In "expected a, b, not c", the list ends before "not".

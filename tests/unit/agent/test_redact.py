@@ -104,6 +104,11 @@ def test_names_stay_readable() -> None:
         ("expected one of", "wrong: 'expected one of'", "{}'***'"),
         ("mysql, redis", "wrong: 'mysql, redis'", "{}'***'"),
         ("postgresql", "cannot use postgresql, not mysql", "cannot use ***, not mysql"),
+        (
+            "# BEGIN agent: the lines",
+            "shop: the files are written, but x",
+            "shop: the files are written, but x",
+        ),
     ],
 )
 def test_a_mask_does_not_garble_the_message(value: str, message: str, shown: str) -> None:
