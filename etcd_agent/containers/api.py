@@ -36,6 +36,8 @@ def call(engine: str, method: str, path: str, body: Any = None) -> bytes:
             with connection.getresponse() as response:
                 answer = response.read()
     except (OSError, http.client.HTTPException) as error:
+        if engine == "docker" and isinstance(error, ConnectionError) and privileged.run((engine, "info")).ok:
+            raise ReloadError(f"{request}: `docker system dial-stdio` does not work") from error
         cure = "; run `systemctl enable --now podman.socket`" if engine == "podman" else ""
         raise BusyError(f"{request}: no answer: {type(error).__name__}{cure}") from error
     if response.status >= http.HTTPStatus.MULTIPLE_CHOICES:

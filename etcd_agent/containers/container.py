@@ -18,6 +18,12 @@ from etcd_agent.systemd.unit_state import SHORTEST_RUN_S
 
 COMPOSE = "com.docker.compose."
 """The beginning of compose's labels."""
+OF_DEPLOYMENT = (
+    *(f"{COMPOSE}project.{name}" for name in ("config_files", "environment_file", "working_dir")),
+    *(f"{COMPOSE}config-hash", "io.podman.compose.config-hash"),
+)
+KEPT = "etcd-py-agent."
+"""When the agent runs compose, the labels ``OF_DEPLOYMENT`` are kept with this beginning."""
 SHARED_NAMESPACES = ("NetworkMode", "IpcMode", "PidMode")
 _AFTER_STOP = (128 + 9, 128 + 15)
 _ONE_OFF = re.compile(r"_tmp\d+$|\.etcd-py-(?:new|old-\w+)$")
@@ -153,7 +159,9 @@ class Container:
         return other.id in (self.get("Dependencies") or ()) or self.shares_a_namespace_of(other)
 
     def label(self, name: str) -> str:
-        return str(self.get("Config", "Labels", name) or "")
+        """Return a label as the deployment has set it; "" if there is none."""
+        labels = self.get("Config", "Labels") or {}
+        return str(labels.get(KEPT + name, labels.get(name)) or "")
 
     def time_s(self, name: str) -> float:
         """Return StartedAt or FinishedAt in seconds since the epoch; 0 for never."""

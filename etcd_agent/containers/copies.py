@@ -59,7 +59,7 @@ class Copy:
         except ReloadError as error:
             privileged.run((original.engine, "rm", name))
             kind = BusyError if isinstance(error, BusyError) else ReloadError
-            reason = environment.masked(str(error), self._variables.values())
+            reason = environment.masked(str(error), self.variables.values())
             raise kind(f"{original.name} cannot be copied: {reason}") from None
         return copy
 
@@ -69,7 +69,8 @@ class Copy:
         privileged.run((copy.engine, "rm", copy.id))
 
     @property
-    def _variables(self) -> dict[str, str]:
+    def variables(self) -> dict[str, str]:
+        """The variables that the copy gets."""
         variables = {**self.original.variables, **self.changes}
         if variables.get("HOSTNAME") == self.original.get("Config", "Hostname"):
             variables.pop("HOSTNAME", None)  # podman sets it at the start.
@@ -97,8 +98,8 @@ class Copy:
         for mount in original.get("Mounts") or ():
             if mount.get("Name") and not any(mount["Name"] in word for word in options):
                 options.append(f"--volume={mount['Name']}:{mount['Destination']}")
-        lines = {variable: value for variable, value in self._variables.items() if value.isprintable()}
-        exported = {variable: value for variable, value in self._variables.items() if variable not in lines}
+        lines = {variable: value for variable, value in self.variables.items() if value.isprintable()}
+        exported = {variable: value for variable, value in self.variables.items() if variable not in lines}
         with privileged.private_folder() as folder:
             path = Path(folder, "variables")
             path.write_bytes(os.fsencode("".join(f"{each}={value}\n" for each, value in lines.items())))
@@ -124,7 +125,7 @@ class Copy:
     def _by_api(self, name: str) -> None:
         program, path = self.original.engine, f"/containers/{self.original.id}"
         described = Container(program, json.loads(api.call(program, "GET", f"{path}/json")))
-        host, endpoints = self._host_config(described), _endpoints(described)
+        host, endpoints = self._host_config(described), endpoints_of(described)
         first = host["NetworkMode"] if host["NetworkMode"] in endpoints else next(iter(endpoints), None)
         if first and described.is_of_podman:
             host["NetworkMode"] = first
@@ -145,7 +146,7 @@ class Copy:
         if str(described.get("HostConfig", "NetworkMode")).startswith("container:"):
             config["ExposedPorts"] = None  # Those of the image are refused in a request.
         return config | {
-            "Env": [f"{name}={value}" for name, value in self._variables.items()],
+            "Env": [f"{name}={value}" for name, value in self.variables.items()],
             "Entrypoint": config.get("Entrypoint") or [],  # Without a list, that of the image would count.
             "Image": engine.image_of(self.original),
             "Labels": self._labels,
@@ -185,7 +186,7 @@ class Copy:
     def _differences(self, copy: Container) -> Iterator[str]:
         old = self.original
         yield from (
-            f"variable {name}" for name, text in self._variables.items() if copy.variables.get(name) != text
+            f"variable {name}" for name, text in self.variables.items() if copy.variables.get(name) != text
         )
         labels = copy.get("Config", "Labels") or {}
         yield from (f"label {name}" for name, text in self._labels.items() if labels.get(name) != text)
@@ -208,7 +209,7 @@ def _summary(container: Container) -> dict[str, Any]:
     }
     for mount in container.get("Mounts") or ():
         found[f"mount {mount['Destination']}"] = mount.get("Source"), mount["RW"]
-    for name, endpoint in _endpoints(container).items():
+    for name, endpoint in endpoints_of(container).items():
         found[f"network {name}"] = sorted(endpoint.get("Aliases", ())), endpoint.get("IPAMConfig")
     if not container.is_of_podman_compose:  # The same command gives the same settings.
         settings = {**container.get("Config"), **container.get("HostConfig")}
@@ -233,7 +234,7 @@ def _has_own_hostname(container: Container) -> bool:
     )
 
 
-def _endpoints(container: Container) -> dict[str, dict[str, Any]]:
+def endpoints_of(container: Container) -> dict[str, dict[str, Any]]:
     """Return the settings of the container in each of its networks."""
     mode = str(container.get("HostConfig", "NetworkMode"))
     if mode in ("host", "none") or mode.startswith(("container:", "ns:")):

@@ -8,6 +8,7 @@ The project's nginx and HAProxy are reloaded if a replica's address has changed.
 from __future__ import annotations
 
 import contextlib
+import logging
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
@@ -19,6 +20,8 @@ from etcd_agent.containers.copies import Copy
 from etcd_agent.errors import AgentError, ReloadError
 from etcd_agent.model.settings import Resource
 
+logger = logging.getLogger(__name__)
+
 _NEW, _OLD = ".etcd-py-new", ".etcd-py-old-"
 _SET_ASIDE = re.compile(rf"(.*){re.escape(_OLD)}\w+")
 # Each is one command, which outlives the agent: a kill must not leave both containers stopped.
@@ -26,6 +29,20 @@ _SWAP = (
     '"$0" stop "$1" && "$0" rename "$1" "$4" && "$0" rename "$2" "$3" && { [ -z "$5" ] || "$0" start "$2"; }'
 )
 _SWAP_BACK = '"$0" stop "$2"; "$0" rm "$2"; "$0" rename "$1" "$3"; [ -z "$4" ] || "$0" start "$1"'
+# podman-compose finds containers by their names, and podman removes none that another requires.
+_WITH_ORIGINALS_ASIDE = """
+for each in $1; do "$0" stop "${each%"$2"*}" && "$0" rename "${each%"$2"*}" "$each"; done >/dev/null
+originals=$1 mark=$2; shift 2; "$@"; status=$?
+first=${originals%%"$mark"*}
+case $("$0" container inspect --format '{{.State.Status}}' "$first") in
+running | exited | stopped) exit $status ;;
+esac
+for each in $originals; do
+    "$0" container exists "$each" && "$0" rm --force --ignore "${each%"$mark"*}"
+    "$0" rename "$each" "${each%"$mark"*}"; "$0" start "${each%"$mark"*}"
+done >/dev/null
+exit 1
+"""
 
 
 def dependents(originals: Collection[Container], others: Sequence[Container]) -> list[Container]:
@@ -57,6 +74,10 @@ def _of_project(replica: Container, found: Sequence[Container]) -> list[Containe
     return own
 
 
+def _name_aside(original: Container) -> str:
+    return f"{original.name}{_OLD}{original.id[:12]}"
+
+
 class Replacement:
     """One reload of a resource's replicas. Its methods raise ReloadError or StoppedError."""
 
@@ -86,6 +107,43 @@ class Replacement:
             if unproven.id not in (each.id for each in originals):
                 health.await_start(unproven, self._resource, partial(self._does_any_work, originals))
         self._replace_replicas(copies, affected)
+        self._replace_dependents(affected, injected)
+
+    def replace_by(
+        self, compose: Callable[[Sequence[str]], None], injected: Callable[[Container], Collection[str]]
+    ) -> None:
+        """Let compose replace all replicas at once. It runs as the arguments of the command that it gets."""
+        lead = self._replicas[0]
+        others = self._without_leftovers(engine.all_of(lead.engine))
+        affected = _of_project(lead, dependents([*self._set_aside, *self._replicas], others))
+        aside = " ".join(map(_name_aside, self._replicas))
+        try:
+            compose(("sh", "-c", _WITH_ORIGINALS_ASIDE, lead.engine, aside, _OLD) * lead.is_of_podman_compose)
+        finally:
+            try:
+                self._follow_compose(affected, injected)
+            except ReloadError as error:  # A rollback would meet the same.
+                logger.warning(
+                    "%s: deploy what is tied to %s again: %s", self._resource.name, lead.name, error
+                )
+
+    def _follow_compose(
+        self, affected: Sequence[Container], injected: Callable[[Container], Collection[str]]
+    ) -> None:
+        now = engine.all_of(self._replicas[0].engine)
+        by_name = {each.name: each for each in now}
+        self._set_aside += (each for each in self._replicas if _name_aside(each) in by_name)
+        for old in self._replicas:
+            if (new := by_name.get(old.name)) and new.id != old.id:
+                self._succeed(old, new)
+                self._tell_of_address(old, new)
+        if self._successors:
+            self._replace_dependents(affected, injected)
+
+    def _replace_dependents(
+        self, affected: Sequence[Container], injected: Callable[[Container], Collection[str]]
+    ) -> None:
+        """Tie these containers to the successors, and remove all originals."""
         for each in affected:
             self._swap(Copy(each, {}, self._successors, injected(each)), starts=each.is_meant_to_run)
         while self._set_aside:
@@ -124,7 +182,7 @@ class Replacement:
         """Put the copy in the place of its original, and return it."""
         old = copy.original
         new = copy.create(old.name + _NEW)
-        aside = f"{old.name}{_OLD}{old.id[:12]}"
+        aside = _name_aside(old)
         try:
             self._run(
                 old, "replace", ("sh", "-c", _SWAP, old.engine, old.id, new.id, old.name, aside, "y" * starts)
@@ -134,9 +192,12 @@ class Replacement:
             raise
         self._set_aside.append(old)
         (new,) = engine.inspect(new.engine, new.id)
+        self._succeed(old, new)
+        return new
+
+    def _succeed(self, old: Container, new: Container) -> None:
         earlier = [number for number, each in self._successors.items() if each.id == old.id]
         self._successors |= dict.fromkeys((old.id, *earlier), new)
-        return new
 
     def _swap_back(self, old: Container, new: Container, *, starts: bool) -> None:
         with contextlib.suppress(ReloadError):  # The first error is the cause, and the rollback tries again.

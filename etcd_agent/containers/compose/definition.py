@@ -1,11 +1,12 @@
 """Reads a service from the compose files that its container names, with its variables left as templates.
 
-The files only say by which way a variable comes. They may have been edited since, so they create nothing.
+The files say by which way a variable comes. They may be edited later, so ``deployment.py`` keeps this.
 """
 
 from __future__ import annotations
 
 import fnmatch
+import json
 import os
 import re
 from collections.abc import Collection, Iterator, Mapping
@@ -16,10 +17,14 @@ from typing import Any
 from etcd_agent.containers.compose import interpolation
 from etcd_agent.containers.container import COMPOSE, Container
 
-PINS = "etcd-py-agent-image.json"
-"""The name of the short-lived file with which the agent tells compose to keep an image."""
+OF_PROJECT = "x-project"
+"""The entry of a service that has the project's networks, volumes, secrets and configs."""
+_DECLARED = ("networks", "volumes", "secrets", "configs", "x-podman")
+_INJECTED = {"secrets": "/run/secrets", "configs": "/"}
 _REPLACED = "!replaced"
-_WIRING = ("build", "depends_on", "develop", "env_file", "environment", "profiles", "pull_policy")
+_BARE = "!bare"
+"""The only key of a mapping that stands for a number or a boolean. Each compose reads those its own way."""
+_WIRING = ("build", "depends_on", "develop", "env_file", "environment", "profiles", "pull_policy", OF_PROJECT)
 _VARIABLE = re.compile(r"\$\{.*\}|\$\w+")
 _ANY_FOLDER = "/-" * 16
 
@@ -45,7 +50,7 @@ class Definition:
                 service = _merged(service, _service_in(path, name, folder))
         except (OSError, yaml.YAMLError, AttributeError, KeyError, TypeError, ValueError, RecursionError):
             service = {}  # An edit that is not deployed may have any fault.
-        return cls(container, service)
+        return cls(container, service if service.keys() - {OF_PROJECT} else {})
 
     @property
     def environment(self) -> Mapping[str, str | None]:
@@ -55,11 +60,35 @@ class Definition:
     @property
     def settings(self) -> dict[str, list[str]]:
         """The templates in each other setting that shapes the container."""
-        return {
-            name: list(_texts(value))
+        found = {
+            name: list(texts_in(value))
             for name, value in self.service.items()
             if name not in _WIRING and not name.startswith("x-")
         }
+        for setting in _INJECTED.keys() & found.keys():
+            for source in self.sources(setting).values():
+                variable = source.get("environment")
+                found[setting] += [f"${{{variable}}}"] if variable else texts_in(source.get("content"))
+        return found
+
+    @property
+    def injected(self) -> list[str]:
+        """The paths of the service's secrets and configs. Compose copies those without a file."""
+        return [
+            os.path.join(
+                folder, each if isinstance(each, str) else each.get("target") or each.get("source", "")
+            )
+            for setting, folder in _INJECTED.items()
+            for each in self.service.get(setting) or ()
+        ]
+
+    def sources(self, setting: str) -> dict[str, dict[str, Any]]:
+        """Return what the project declares about each of the service's ``secrets`` or ``configs``."""
+        declared = self.service.get(OF_PROJECT, {}).get(setting) or {}
+        names = (
+            each if isinstance(each, str) else each.get("source") for each in self.service.get(setting) or ()
+        )
+        return {name: declared[name] for name in names if isinstance(declared.get(name), dict)}
 
     @property
     def references(self) -> set[str]:
@@ -141,8 +170,17 @@ def project_files(container: Container, label: str) -> list[str]:
         names = [
             name if os.path.isabs(name) else os.path.relpath(f"{_ANY_FOLDER}/{name}", start) for name in names
         ]
-    paths = (os.path.normpath(os.path.join(project_folder(container), name)) for name in names)
-    return [path for path in paths if os.path.basename(path) != PINS]
+    return [os.path.normpath(os.path.join(project_folder(container), name)) for name in names]
+
+
+def scalar(value: Any) -> Any:
+    """Return the text of a number or a boolean, and any other value as it is."""
+    return value.get(_BARE, value) if isinstance(value, dict) else value
+
+
+def as_yaml(document: Mapping[str, Any]) -> str:
+    """Return the text of a compose file, with numbers and booleans as their author has written them."""
+    return re.sub(rf'\{{"{_BARE}": "([^"]*)"\}}', r"\1", json.dumps(document, ensure_ascii=False))
 
 
 def _service_in(path: str, name: str, folder: str) -> Service:
@@ -157,13 +195,10 @@ def _service_in(path: str, name: str, folder: str) -> Service:
             if os.path.isfile(included):
                 inherited = _merged(inherited, _service_in(included, name, os.path.dirname(included)))
     service = dict((document.get("services") or {}).get(name) or {})
-    for setting in ("secrets", "configs"):
-        for entry in service.get(setting) or ():
-            source = (document.get(setting) or {}).get(
-                entry if isinstance(entry, str) else entry["source"]
-            ) or {}
-            template = f"${{{source['environment']}}}" if "environment" in source else source.get("content")
-            service[f"{setting}' content"] = [*service.get(f"{setting}' content", ()), template]
+    service[OF_PROJECT] = {setting: dict(document[setting]) for setting in _DECLARED if document.get(setting)}
+    for source in (each for setting in _INJECTED for each in service[OF_PROJECT].get(setting, {}).values()):
+        if source and not source.get("file", "$").startswith(("$", "~")):
+            source["file"] = os.path.join(folder, source["file"])
     if extends := service.pop("extends", None):
         extends = {"service": extends} if isinstance(extends, str) else extends
         other = os.path.join(folder, extends["file"]) if "file" in extends else path
@@ -173,6 +208,8 @@ def _service_in(path: str, name: str, folder: str) -> Service:
     if isinstance(entries := service.get("environment") or [], list) and "environment" in service:
         pairs = (entry.partition("=") for entry in entries)
         service["environment"] = {variable: text if sign else None for variable, sign, text in pairs}
+    elif isinstance(entries, dict):
+        service["environment"] = {variable: scalar(text) for variable, text in entries.items()}
     if "env_file" in service:
         files = ({"path": each} if isinstance(each, str) else each for each in _listed(service["env_file"]))
         service["env_file"] = [{**each, "path": str(each["path"]), "folder": folder} for each in files]
@@ -180,7 +217,14 @@ def _service_in(path: str, name: str, folder: str) -> Service:
         isinstance(text, str | None) for text in _without_marks(service).get("environment", {}).values()
     ):
         raise ValueError("a variable is no text")
-    return _merged(inherited, service) if inherited else service
+    return (
+        _merged(inherited, service) if inherited.keys() - {OF_PROJECT} else _with_project(service, inherited)
+    )
+
+
+def _with_project(service: Service, other: Service) -> Service:
+    """Return the service with the declarations of another file, and with its own marks for a later merge."""
+    return service | {OF_PROJECT: _merged(other.get(OF_PROJECT), service[OF_PROJECT])}
 
 
 def _listed(value: Any) -> list[Any]:
@@ -191,6 +235,8 @@ def _plain(node: Any) -> Any:
     """Return a YAML node as texts, lists and mappings. A mapping names its keys with !reset or !override."""
     if node is None or node.tag.endswith(":null"):
         return None
+    if node.tag.endswith((":bool", ":int", ":float")) and ":" not in node.value:
+        return {_BARE: node.value}
     if node.id != "mapping":
         return node.value if node.id == "scalar" else list(map(_plain, node.value))
     found: dict[str, Any] = {}
@@ -222,11 +268,12 @@ def _without_marks(service: Service) -> Service:
     return dict(_merged({}, service))
 
 
-def _texts(value: Any) -> Iterator[str]:
+def texts_in(value: Any) -> Iterator[str]:
+    """Yield each template in a setting, at any depth."""
     if isinstance(value, str):
         yield value
     for each in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
-        yield from _texts(each)
+        yield from texts_in(each)
 
 
 def _keys(value: Any) -> Iterator[str]:

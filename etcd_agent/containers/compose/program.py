@@ -1,27 +1,46 @@
 """Lets compose itself create a service again, if a copy cannot do: as when a key is a part of ``command``.
 
-compose gets the deployment's circumstances from the running containers, and runs only if the comparison of
-its definition with those containers shows no other change.
+compose does not get the project's files, which may have been edited. The agent writes a file with this one
+service: its definition as it was deployed, and over that all that the running container shows.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 from etcd_agent.containers import api, engine, privileged
-from etcd_agent.containers.compose.definition import PINS, Definition, project_files, project_folder
-from etcd_agent.containers.compose.interpolation import Origin, Part, Value, expanded, has_own, text_of
+from etcd_agent.containers.compose.definition import (
+    OF_PROJECT,
+    Definition,
+    Service,
+    as_yaml,
+    project_folder,
+    scalar,
+    texts_in,
+)
+from etcd_agent.containers.compose.interpolation import (
+    Origin,
+    Part,
+    Value,
+    escaped,
+    expanded,
+    has_own,
+    text_of,
+)
 from etcd_agent.containers.compose.variables import Variables
-from etcd_agent.containers.container import COMPOSE, Container
+from etcd_agent.containers.container import COMPOSE, KEPT, OF_DEPLOYMENT, Container
+from etcd_agent.containers.copies import Copy, endpoints_of
 from etcd_agent.process import commands
 
-_KNOWS_NO_DEPS = (1, 4)
-_PORT = re.compile(r"(?:.*:)?(\d+):(\d+)(/\w+)?")
+_SHOWN = {"command": "Cmd", "user": "User", "working_dir": "WorkingDir"}
+_NAMESPACES = {"network_mode": "NetworkMode", "ipc": "IpcMode", "pid": "PidMode"}
+_OF_THE_PROGRAMS = (COMPOSE, "io.podman.compose.", KEPT)
+_UNNAMED = re.compile(r"[0-9a-f]{64}")
 
 
 class Program:
@@ -30,43 +49,42 @@ class Program:
     def __init__(self, replicas: Sequence[Container], definition: Definition, variables: Variables) -> None:
         self._replicas, self._container = replicas, replicas[0]
         self._definition, self._variables = definition, variables
-        self._of_shell = dict(self._shell_variables())
-        self._scope = variables.scope | {name: [Part(text)] for name, text in self._of_shell.items()}
+        self._scope = variables.scope | {name: [Part(text)] for name, text in self._shell_variables()}
+        self._unknown: list[str] = []
+        self._exported: dict[str, str] = {}
+        self._project: dict[str, dict[str, Any]] = {"networks": {}, "volumes": {}}
+        self._service = self._new_service()
 
-    def difference(self) -> str:
-        """Return what else compose would change, with the cure; or ""."""
-        container, service = self._container, self._definition.service
-        if not service or Definition.of(container).service != service:
-            return "the compose files have changed since the deployment: deploy the edit, or take it back"
-        if other := next(filter(self._is_tied_to, engine.all_of(container.engine)), None):
-            return f"{other.name} is tied to it, and would fail or be restarted: deploy such changes by hand"
-        for setting, templates in self._definition.settings.items():
-            for part in (part for template in templates for part in expanded(template, self._scope)):
-                if part.origin is Origin.UNKNOWN and setting != "image":
-                    where = self._definition.scope_files[0]
-                    return f"{setting} has ${{{part.name}}}, whose value is not known: set it in {where}"
-        if found := next(self._other_changes(), ""):
-            return f"compose would also change {found}: deploy the edit, or take it back"
-        return ""
+    def obstacle(self) -> str:
+        """Return why compose cannot create the same containers, with the cure; or ""."""
+        container = self._container
+        if not self._definition.service:
+            return "its compose files cannot be read: mend them"
+        if container.is_of_podman and not container.is_of_podman_compose:
+            for other in engine.all_of(container.engine):
+                if any(map(other.needs, self._replicas)):
+                    return f"podman does not let compose remove it while {other.name} exists: deploy by hand"
+        return next(iter(self._unknown), "")
 
-    def run(self, timeout_s: float) -> commands.Result:
-        """Create all replicas again. Raises ReloadError."""
+    def run(self, before: Sequence[str], timeout_s: float) -> commands.Result:
+        """Create all replicas again, as the arguments of the command ``before``. Raises ReloadError."""
         container, name = self._container, self._container.label(f"{COMPOSE}service")
-        files = project_files(container, "config_files")
+        project: dict[str, Any] = {**self._project, "services": {name: self._service}}
+        if container.is_of_podman_compose:
+            # If it covers all services, it removes the project's pod and networks.
+            project["services"][f"not-{name}"] = {"image": "none", "network_mode": "none"}
+            project["x-podman"] = self._of_project("x-podman") | {"in_pod": bool(container.get("Pod"))}
         with privileged.private_folder() as folder:
-            if pins := self._pins():
-                files.append(f"{folder}/{PINS}")
-                Path(files[-1]).write_text(json.dumps({"services": {name: pins}}))
+            Path(folder, "compose.yaml").write_bytes(os.fsencode(as_yaml(project)))
+            Path(folder, "empty").touch()
             words = [
-                *("env", f"--chdir={project_folder(container)}", *self._program()),
+                *(*before, "env", f"--chdir={folder}", *self._program()),
                 f"--project-name={container.label(f'{COMPOSE}project')}",
-                *(f"--file={path}" for path in files),
-                *(f"--env-file={path}" for path in self._variables.given_scope_files),
-                *(f"--profile={profile}" for profile in self._definition.service.get("profiles", ())),
+                *(f"--file={folder}/compose.yaml", f"--env-file={folder}/empty"),
                 *("up", "-d", "--no-deps", "--no-build", "--force-recreate"),
-                *(f"--scale={name}={len(self._replicas)}", name),
+                *(f"--scale={name}={self._service['deploy']['replicas']}", name),
             ]
-            return privileged.run_hidden(words, self._of_shell, timeout_s)
+            return privileged.run_hidden(words, self._exported, timeout_s)
 
     def _program(self) -> list[str]:
         container = self._container
@@ -80,16 +98,154 @@ class Program:
             *("--project-directory", project_folder(container)),
         ]
 
-    def _pins(self) -> dict[str, str]:
-        """Return the settings that keep the image, unless a key chooses it or compose would keep it."""
-        service = self._definition.service
-        image = expanded(service.get("image", ""), self._scope)
-        if any(part.origin is Origin.OWN for part in image):
+    # The service
+
+    def _new_service(self) -> Service:
+        """Return each setting with a key from the definition, and the others from the container if it can."""
+        given, shown = self._definition.service, self._shown()
+        names = [name for name in self._definition.settings if name != "networks"]
+        own = {name: self._filled(given[name], name) for name in names if self._has_key(given[name])}
+        service = {name: self._filled(given[name], name) for name in names if name not in shown}
+        service |= _as_templates(shown) | own
+        if "volumes" in own:
+            service["volumes"] = list(map(self._with_whole_source, own["volumes"]))
+        for setting in ("secrets", "configs"):
+            self._project[setting] = dict(self._injected(setting))
+        service["labels"] = _as_mapping(service.get("labels") or {}) | _as_templates(
+            {KEPT + name: self._container.label(name) for name in OF_DEPLOYMENT}
+        )
+        wanted = given.get("scale") or (given.get("deploy") or {}).get("replicas")
+        count = text_of(expanded(scalar(wanted), self._scope)) if self._has_key(wanted) else ""
+        replicas = int(count) if count.isdecimal() else len(self._replicas)
+        service["deploy"] = (service.get("deploy") or {}) | {"mode": "replicated", "replicas": replicas}
+        service |= {"scale": None} | ({} if replicas == 1 else {"container_name": None})
+        return {name: value for name, value in service.items() if value not in (None, "")}
+
+    def _shown(self) -> Service:
+        """Return the settings that the container shows. None stands for a setting that it does not have."""
+        container, given = self._container, self._definition.service
+        variables = Copy(container, self._variables.needs(removes=True).changes).variables
+        config = container.get("Config")
+        labels = config.get("Labels") or {}
+        shown: Service = {name: config[field] for name, field in _SHOWN.items() if field in config} | {
+            "image": engine.image_of(container),
+            "environment": variables,
+            "labels": {name: text for name, text in labels.items() if not name.startswith(_OF_THE_PROGRAMS)},
+        }
+        if self._has_key(given.get("image")):  # The container also shows what its present image has given.
+            named = self._variables.values(self._scope)
+            shown = {"environment": {name: text for name, text in variables.items() if name in named}}
+            shown["pull_policy"] = given.get("pull_policy")
+        shown |= {"container_name": container.name, "volumes": self._volumes(), "volumes_from": None}
+        shown |= self._ports() | self._networks()
+        for name, field in _NAMESPACES.items():
+            if str(given.get(name)).startswith("service:"):
+                shown[name] = container.get("HostConfig", field)
+        return shown | {"label_file": None}
+
+    def _ports(self) -> Service:
+        bindings = [each.get("HostConfig", "PortBindings") or {} for each in self._replicas]
+        if any(each != bindings[0] for each in bindings):  # The engine has chosen them.
             return {}
-        kept = engine.image_of(self._container)
-        if "pull_policy" in service:
-            return {"image": kept, "pull_policy": "never"}
-        return {} if engine.has_image(self._container, text_of(image) or kept) else {"image": kept}
+        ports = [
+            f"{f'[{address}]' if ':' in address else address}:{each['HostPort']}:{port}".lstrip(":")
+            for port, bound in bindings[0].items()
+            for each in bound or ()
+            for address in [each["HostIp"]]
+        ]
+        return {"ports": ports or None}
+
+    def _networks(self) -> Service:
+        """Return the container's networks. They are external, so that compose never creates one again."""
+        container, given = self._container, self._definition.service
+        endpoints = endpoints_of(container)
+        links = [link for each in endpoints.values() for link in each.get("Links", ())]
+        found: Service = {"links": None, "external_links": links or None, "networks": None}
+        if not endpoints or "network_mode" in given:
+            return found | {"network_mode": container.get("HostConfig", "NetworkMode")}
+        options = {
+            self._network_of(name): self._filled(each, "networks")
+            for name, each in _as_mapping(given.get("networks") or {}).items()
+        }
+        self._project["networks"] = {name: {"external": True} for name in endpoints}
+        return found | {"networks": {name: options.get(name) or {} for name in endpoints}}
+
+    def _volumes(self) -> list[Any] | None:
+        """Return the container's mounts, with the options that the definition gives them."""
+        entries = self._filled(self._definition.service.get("volumes") or [])
+        given = {os.path.normpath(_target_of(entry)): entry for entry in entries}
+        found: list[Any] = [
+            each for each in entries if isinstance(each, dict) and each.get("type") == "tmpfs"
+        ]
+        for mount in self._container.get("Mounts") or ():
+            source, target = mount.get("Name") or mount.get("Source"), mount["Destination"]
+            if mount["Type"] not in ("bind", "volume") or target in self._definition.injected:
+                continue
+            if _UNNAMED.fullmatch(source):  # Each replica has its own, which compose passes on.
+                found.append(target)
+                continue
+            self._project["volumes"] |= {source: {"external": True}} if mount.get("Name") else {}
+            entry = given.get(os.path.normpath(target), "")
+            if isinstance(entry, dict):
+                found.append(entry | {"source": source})
+            else:
+                options = entry.split(":")[2:] or ["rw" if mount["RW"] else "ro"]
+                found.append(":".join((source, target, *options)))
+        return found or None
+
+    def _with_whole_source(self, entry: Any) -> Any:
+        """Return an entry of ``volumes`` for a file in another folder, and declare its volume."""
+        source, colon, rest = (
+            entry.partition(":") if isinstance(entry, str) else (entry.get("source"), ":", "")
+        )
+        if not (source and colon):
+            return entry
+        if source.startswith((".", "/", "~")):
+            source = self._whole(source)
+        else:
+            self._project["volumes"][source] = self._filled(
+                self._of_project("volumes").get(source), "volumes"
+            )
+        return f"{source}:{rest}" if isinstance(entry, str) else entry | {"source": source}
+
+    def _injected(self, setting: str) -> Iterator[tuple[str, Any]]:
+        """Yield the declaration of each of the service's secrets or configs."""
+        for name, given in self._definition.sources(setting).items():
+            source = self._filled(given, setting)
+            if variable := source.get("environment"):
+                self._exported[variable] = self._filled(f"${{{variable}}}", setting).replace("$$", "$")
+            yield name, source | ({"file": self._whole(source["file"])} if "file" in source else {})
+
+    def _of_project(self, setting: str) -> dict[str, Any]:
+        return dict(self._definition.service.get(OF_PROJECT, {}).get(setting) or {})
+
+    def _network_of(self, name: str) -> str:
+        """Return the engine's name for a network of the project."""
+        declared = self._filled(self._of_project("networks").get(name) or {})
+        usual = name if declared.get("external") else f"{self._container.label(f'{COMPOSE}project')}_{name}"
+        return str(declared.get("name") or usual)
+
+    def _whole(self, path: str) -> str:
+        return os.path.normpath(os.path.join(project_folder(self._container), os.path.expanduser(path)))
+
+    # Variables
+
+    def _has_key(self, value: Any) -> bool:
+        return any(has_own(expanded(template, self._scope)) for template in texts_in(value))
+
+    def _filled(self, value: Any, setting: str = "") -> Any:
+        """Return a value with its variables filled in. Those of a ``setting`` must be known."""
+        if isinstance(value, dict):
+            return {name: self._filled(each, setting) for name, each in value.items()}
+        if not isinstance(value, str):
+            return [self._filled(each, setting) for each in value] if isinstance(value, list) else value
+        parts, where = expanded(value, self._scope), self._definition.scope_files[0]
+        self._unknown += (
+            f"{setting} has ${{{part.name}}}, whose value is not known: set it in {where}"
+            for part in parts
+            if setting and part.origin is Origin.UNKNOWN
+        )
+        return escaped(text_of(parts))
 
     def _shell_variables(self) -> Iterator[tuple[str, str]]:
         """Yield the values that compose has filled in, as the container shows them."""
@@ -101,6 +257,11 @@ class Program:
         image, name = expanded(self._definition.service.get("image", ""), scope), self._container.image_name
         # podman puts a registry before a short name.
         shown += ((image, name.split("/", number)[-1]) for number in range(name.count("/") + 1))
+        command, words = self._definition.service.get("command"), self._container.get("Config", "Cmd") or []
+        pairs = (
+            zip(command, words, strict=False) if isinstance(command, list) else [(command, " ".join(words))]
+        )
+        shown += ((expanded(template, scope), word) for template, word in pairs if isinstance(template, str))
         for value, text in shown:
             if len(found := self._variables.pieces(value, text)) == 1:
                 for part, piece in zip(value, found[0], strict=True):
@@ -108,31 +269,19 @@ class Program:
                     if part.name and not part.is_own and is_other:
                         yield part.name, piece
 
-    def _other_changes(self) -> Iterator[str]:
-        container, service = self._container, self._definition.service
-        for name, value in self._variables.values(self._scope).items():
-            if not has_own(value) and container.variables.get(name) != text_of(value):
-                yield f"the variable {name}"
-        mounted = {volume.target: volume.source for volume in container.volumes}
-        for source, target, *_ in (each.split(":") for each in self._short("volumes") if ":" in each):
-            path = os.path.realpath(os.path.join(project_folder(container), source))
-            found = mounted.get(os.path.normpath(target))
-            if found is None or (source.startswith((".", "/")) and found != path):
-                yield f"the mount {target}"
-        bindings = container.get("HostConfig", "PortBindings") or {}
-        for port in filter(None, map(_PORT.fullmatch, self._short("ports"))):
-            bound = [each["HostPort"] for each in bindings.get(port[2] + (port[3] or "/tcp")) or ()]
-            if port[1] not in bound and service.get("network_mode") != "host":
-                yield f"the port {port[1]}"
 
-    def _short(self, setting: str) -> list[str]:
-        """Return the entries of a setting that are in the short syntax, and have no key."""
-        entries = (each for each in self._definition.service.get(setting) or () if isinstance(each, str))
-        values = (expanded(entry, self._scope) for entry in entries)
-        return [text_of(value) for value in values if not has_own(value)]
+def _as_templates(value: Any) -> Any:
+    """Return a value in which compose finds no variable."""
+    if isinstance(value, dict):
+        return {name: _as_templates(each) for name, each in value.items()}
+    if isinstance(value, list):
+        return list(map(_as_templates, value))
+    return escaped(value) if isinstance(value, str) else value
 
-    def _is_tied_to(self, other: Container) -> bool:
-        """Whether a container needs a replica, or an old podman-compose would stop it with the replicas."""
-        version = tuple(map(int, re.findall(r"\d+", self._container.label("io.podman.compose.version"))))
-        is_needed = () < version < _KNOWS_NO_DEPS and any(each.needs(other) for each in self._replicas)
-        return any(map(other.needs, self._replicas)) or (is_needed and not other.get("IsInfra"))
+
+def _as_mapping(entries: Mapping[str, Any] | Sequence[str]) -> dict[str, Any]:
+    return dict(entries if isinstance(entries, Mapping) else (each.partition("=")[::2] for each in entries))
+
+
+def _target_of(entry: Any) -> str:
+    return str(entry.get("target") if isinstance(entry, dict) else entry.split(":")[:2][-1])

@@ -7,8 +7,9 @@ import threading
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
-from etcd_agent.containers import environment, replacement
+from etcd_agent.containers import engine, environment, replacement
 from etcd_agent.containers.compose.definition import Definition, text_in
 from etcd_agent.containers.compose.deployment import Deployment, deployments
 from etcd_agent.containers.compose.interpolation import Origin, Value, expanded, text_of
@@ -116,21 +117,25 @@ class ComposeService:
             lock.release()
 
     def _recreate(self, replicas: Sequence[Container], dests: Sequence[str]) -> list[Container]:
-        injected = _injected(self._definition)
+        injected, others = self._definition.injected, replacement.Replacement(self._resource, self._replicas)
         copies = [Copy(each, self._needs(each, dests).changes, injected=injected) for each in replicas]
         copies = [copy for copy in copies if copy.changes]
         if not (copies or self._changed_setting()) or not (reason := self._reason_for_compose()):
-            others = replacement.Replacement(self._resource, self._replicas)
-            others.replace(copies, lambda other: _injected(Definition.of(other)))
+            others.replace(copies, _injected)
             return [copy.original for copy in copies]
-        program, timeout_s = self._program(reason), self._resource.reload.timeout_s
-        self._note_settings({})  # After a failure, nothing is known about them.
-        if not (result := program.run(timeout_s)).ok:
-            # compose quotes the lines that it refuses.
-            result = replace(result, output="") if self._resource.sensitive else result
-            raise ReloadError(f"reload: compose up: {self._without_values(result.ending(timeout_s))}")
-        self._note_settings(self._settings())
+        others.replace_by(partial(self._run, self._program(reason)), _injected)
         return list(self._replicas)
+
+    def _run(self, program: Program, before: Sequence[str]) -> None:
+        timeout_s = self._resource.reload.timeout_s
+        timeout_s += sum(each.get("Config", "StopTimeout") or 0 for each in self._replicas)
+        self._note_settings({})  # After a failure, nothing is known about them.
+        if not (result := program.run(before, timeout_s)).ok:
+            # compose quotes the lines that it refuses.
+            shown = replace(result, output="") if self._resource.sensitive else result
+            message = f"reload: compose up: {self._without_values(shown.ending(timeout_s))}"
+            raise engine.error(message, result.output)
+        self._note_settings(self._settings())
 
     # Which way
 
@@ -155,11 +160,11 @@ class ComposeService:
         return ""
 
     def _program(self, reason: str) -> Program:
-        """Return compose for the service. Raises ReloadError if it would change more than the keys do."""
+        """Return compose for the service. Raises ReloadError if it cannot keep all but the keys."""
         program = Program(self._replicas, self._definition, self._variables(self._replicas[0], self._readers))
-        if difference := program.difference():
+        if obstacle := program.obstacle():
             name = self._replicas[0].name
-            raise ReloadError(f"only compose can create {name} again, because {reason}; but {difference}")
+            raise ReloadError(f"only compose can create {name} again, because {reason}; but {obstacle}")
         return program
 
     def _obstacle_of_settings(self) -> str:
@@ -276,11 +281,5 @@ def _key(container: Container) -> str:
     return " ".join(map(container.label, labels))
 
 
-def _injected(definition: Definition) -> list[str]:
-    """Return the paths of the service's secrets and configs. Compose copies those without a file."""
-    paths = []
-    for setting, folder in (("secrets", "/run/secrets"), ("configs", "/")):
-        for entry in definition.service.get(setting) or ():
-            name = entry if isinstance(entry, str) else entry.get("target") or entry.get("source", "")
-            paths.append(os.path.join(folder, name))
-    return paths
+def _injected(container: Container) -> list[str]:
+    return Definition.of(container).injected

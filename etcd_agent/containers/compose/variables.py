@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
-from etcd_agent.containers.compose.definition import Definition, project_folder, text_in
+from etcd_agent.containers.compose.definition import Definition, text_in
 from etcd_agent.containers.compose.interpolation import (
     Origin,
     Part,
@@ -85,13 +85,6 @@ class Variables:
             if not is_named and not file.is_mounted and any(map(self._is_passed_on, file.names)):
                 self._env_files[path] = "compose"
         self.scope = self._scope(self._scope_files)
-
-    @property
-    def given_scope_files(self) -> list[str]:
-        """The files that compose must get as --env-file."""
-        paths = [path for path in self._scope_files if os.path.exists(path)]
-        usual = os.path.realpath(os.path.join(project_folder(self._definition.container), ".env"))
-        return [] if paths == [usual] else paths
 
     def values(self, scope: Mapping[str, Value]) -> dict[str, Value]:
         """Return the variables that compose would give to a new container."""

@@ -24,7 +24,7 @@ def m1(deployment):
     """Both engines have the images. The database's files are those of the host's PostgreSQL."""
     computer = deployment.site["m1"]
     deployment.ctl("group set web --bake 1s")
-    computer.shell("""set -e; systemctl disable --now postgresql
+    computer.shell("""set -e; systemctl disable --now postgresql; systemctl stop etcd-py-agent
         cd /etc/postgresql/*/main && echo 'host all all all password' >>pg_hba.conf
         systemctl unmask docker.service docker.socket containerd.service
         systemctl enable --now docker.socket podman.socket && systemctl enable docker
@@ -236,22 +236,86 @@ def test_a_copy_has_all_that_compose_gave(deployment, m1, name):
         m1.shell("etcd-py-agent once")
         return m1.shell(f"{shop.engine} exec {shop.app} sh -c '{script}'")
 
+    def assert_one_network():
+        pids = (each["State"]["Pid"] for each in shop.containers().values())
+        assert len({m1.shell(f"readlink /proc/{pid}/ns/net") for pid in pids}) == 1
+
     try:
         assert after_a_pass("echo $URL $POOL; cat /run/secrets/token") == f"db://a@b@db2/shop 5\n{TOKEN}"
         before[shop.app]["variables"] ^= {"URL=db://a@b@db1/shop", "URL=db://a@b@db2/shop"}
         assert shop.all_but_the_keys() == before
-        networks = {
-            m1.shell(f"readlink /proc/{each['State']['Pid']}/ns/net") for each in shop.containers().values()
-        }
-        assert len(networks) == 1
+        assert_one_network()
 
         # Only compose can put a key into the command. It gets the tag and the user from the container.
         deployment.write({f"{prefix}/word": "given"})
-        assert "live-beside-1" in m1.refuses("etcd-py-agent once")
-        m1.shell(f"{shop.engine} rm -f live-beside-1")
+        if shop.engine == "podman":
+            assert "live-beside-1" in m1.refuses("etcd-py-agent once")
+            m1.shell("podman rm -f live-beside-1")
+            del before["live-beside-1"]
         assert "${TOKEN}, whose value is not known" in m1.refuses("etcd-py-agent once")
         deployment.write({f"{prefix}/token": "new"})
         assert after_a_pass("echo $URL; cat /version /run/secrets/token") == "db://a@b@db2/shop\n1.4\nnew"
-        assert shop.containers()[shop.app]["Args"][-1] == "given"
+        before[shop.app]["command"][-1] = "given"
+        assert without_labels(shop.all_but_the_keys()) == without_labels(before)
+        assert_one_network()
+    finally:
+        shop.remove()
+
+
+def without_labels(containers):
+    """Compose labels a container with the file that it has got."""
+    return {name: each | {"labels": None} for name, each in containers.items()}
+
+
+IN_COMMAND = """
+x-common: &common
+  image: localhost/web
+  command: [sh, -c, 'trap exit TERM; sleep 999 & wait']
+  volumes: ["/usr:/usr:ro"]
+  networks: [inner]
+services:
+  db: *common
+  app:
+    <<: *common
+    image: localhost/shop:${TAG}
+    command: [sh, -c, 'trap exit TERM; sleep 999 & wait', "${HOST}"]
+    environment: {TOKEN: "${TOKEN}"}
+    volumes: ["/usr:/usr:ro", "./data:/data:z"]
+    privileged: false
+    cap_drop: [CHOWN]
+    deploy: {mode: replicated, replicas: 2}
+    depends_on: [db]
+  proxy: {<<: *common, depends_on: [app]}
+networks: {inner: {}}
+"""
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_nothing_holds_back_a_key_in_the_command(deployment, m1, name):
+    """Neither a moved tag, nor a broken edit, nor the containers on both sides of `depends_on`."""
+    shop, prefix = Shop(m1, name), f"/app/command-{name}"
+    shop.folder, shop.command = f"/srv/command-{name}", shop.command.replace("prod.env", ".env")
+    m1.write(f"{shop.folder}/compose.yaml", IN_COMMAND)
+    m1.write(f"{shop.folder}/.env", "HOST=db1\n")
+    m1.shell(f"mkdir {shop.folder}/data && {shop.engine} tag localhost/shop:1.4 localhost/shop:live")
+    if shop.is_of_podman_compose:
+        m1.shell(f"ln -sf {PROGRAMS[name][1]} /usr/bin/podman-compose")
+    try:
+        shop.compose("up -d", "live")
+        before, database = without_labels(shop.all_but_the_keys()), shop.starts("db")
+        deployment.write({f"{prefix}/host": "db1"})
+        options = f"--plugin files --container {shop.app} --name command-{name} --prefix {prefix}"
+        assert "warning" not in m1.shell(
+            f"etcd-py-agent init {options} --yes 2>&1 && etcd-py-agent once 2>&1"
+        )
+        m1.shell(f"{shop.engine} tag localhost/shop:latest localhost/shop:live")
+        m1.write(f"{shop.folder}/compose.yaml", "services: [")
+        for host in ("db2", "db1"):
+            deployment.write({f"{prefix}/host": host})
+            m1.shell("etcd-py-agent once")
+            for each in (each for title, each in before.items() if "app" in title):
+                each["command"][-1] = host
+            assert without_labels(shop.all_but_the_keys()) == before
+            assert shop.starts("db") == database
     finally:
         shop.remove()

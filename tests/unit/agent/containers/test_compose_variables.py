@@ -2,17 +2,18 @@
 
 import json
 import os
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+import yaml
 
 from etcd_agent.config.agent_file import load
-from etcd_agent.containers import engine, owners, replacement
+from etcd_agent.containers import engine, owners, privileged, replacement
 from etcd_agent.containers.compose import service as compose
 from etcd_agent.containers.compose.definition import Definition, project_files
 from etcd_agent.containers.compose.deployment import deployments
 from etcd_agent.containers.compose.interpolation import Origin, Part, assignments, expanded, text_of
-from etcd_agent.containers.compose.program import Program
 from etcd_agent.containers.container import COMPOSE, Container
 from etcd_agent.containers.copies import Copy
 from etcd_agent.containers.service import ContainerService, warnings
@@ -41,9 +42,17 @@ def deploy(tmp_path, monkeypatch):
             "Labels": {COMPOSE + label: value for label, value in own.items()} | dict(labels),
             "Env": [f"{variable}={value}" for variable, value in present.items()],
             "Image": "shop:1.4",
+            "User": "",
         }
         document = {"Name": "app", "Config": config, "State": {"Status": "running", "Pid": os.getpid()}}
-        container, made = Container("docker", document), []
+        container, made = Container("docker", {"Id": "1", **document}), []
+
+        def run_compose(words, variables, timeout_s):
+            (path,) = (word.removeprefix("--file=") for word in words if word.startswith("--file="))
+            project = yaml.safe_load(Path(path).read_text())
+            made.append(SimpleNamespace(project=project, app=project["services"]["app"], variables=variables))
+            return Result(0, "")
+
         monkeypatch.setattr(owners, "_known", {})
         monkeypatch.setattr(compose, "_copied", {})
         for function in ("find", "remembered"):
@@ -52,13 +61,15 @@ def deploy(tmp_path, monkeypatch):
         monkeypatch.setattr(engine, "all_of", lambda engine: [container])
         monkeypatch.setattr(Copy, "try_out", lambda self: None)
         monkeypatch.setattr(replacement.Replacement, "replace", lambda _, copies, __: made.extend(copies))
-        monkeypatch.setattr(Program, "run", lambda self, timeout_s: made.append(self) or Result(0, ""))
+        monkeypatch.setattr(engine, "has_image", lambda container, name: True)
+        monkeypatch.setattr(privileged, "run", lambda *_, **__: Result(0, ""))
+        monkeypatch.setattr(privileged, "run_hidden", run_compose)
         deployments.keep_in(str(tmp_path / "state"))
         service, applied = ContainerService.of(resource), Applied(1, (str(dest),), (str(dest),))
         service.observe(applied)
 
         def change(new_text):
-            """Return the refusal, the variables that change, or compose if it runs."""
+            """Return the refusal, the variables that change, or what compose gets if it runs."""
             if refusal := service.obstacle([str(dest)]) or service.overridden(str(dest), new_text.encode()):
                 return refusal
             return reload(new_text)
@@ -67,7 +78,7 @@ def deploy(tmp_path, monkeypatch):
             dest.write_text(new_text)
             made.clear()
             service.reload(applied, "reload")
-            return (made[0] if isinstance(made[0], Program) else dict(made[0].changes)) if made else {}
+            return (dict(made[0].changes) if isinstance(made[0], Copy) else made[0]) if made else {}
 
         return SimpleNamespace(
             change=change, reload=reload, container=container, service=service, applied=applied, dest=dest
@@ -244,34 +255,111 @@ def test_compose_runs_only_for_a_key_in_another_setting_and_gets_the_shells_vari
     shop = deploy(f"{{{COMMAND}}}", {"HOST": "db1", "TOKEN": "t"}, "HOST=db1\nPOOL=5\n", name=".env")
     assert warnings(shop.service.resource) == ()
     assert shop.change("HOST=db2\nPOOL=5\n") == {"HOST": "db2"}
-    assert shop.change("HOST=db1\nPOOL=9\n")._of_shell == {"TAG": "1.4", "TOKEN": "t"}
-    assert isinstance(shop.reload("HOST=db1\nPOOL=5\n"), Program)
+    app = shop.change("HOST=db1\nPOOL=9\n").app
+    assert (app["image"], app["command"]) == ("shop:1.4", ["run", "9"])
+    assert app["environment"] == {"HOST": "db1", "TOKEN": "t"}
+    assert shop.reload("HOST=db1\nPOOL=5\n").app["command"] == ["run", "5"]
     assert shop.reload("HOST=db1\nPOOL=5\n") == {}
 
 
-@pytest.mark.parametrize(
-    ("more", "cause"),
-    [
-        ("user: $WHO", "user has ${WHO}"),
-        ("volumes: ['./a:/a']", "the mount /a"),
-        ("ports: ['80:8000']", "the port 80"),
-        ("env_file: other.env", "the variable OTHER"),
-    ],
-)
-def test_compose_does_not_run_if_it_would_change_more(deploy, more, cause):
-    present, files = {"HOST": "db1", "TOKEN": "t"}, {"other.env": "OTHER=1"}
-    shop = deploy(f"{{{COMMAND}, {more}}}", present, "HOST=db1\nPOOL=5\n", name=".env", files=files)
-    assert cause in warnings(shop.service.resource)[0]
-    assert cause in shop.change("HOST=db1\nPOOL=9\n")
+@pytest.mark.parametrize("command", ["[run, $MODE, '--db=${HOST}']", "'run $MODE --db=${HOST}'"])
+def test_the_rest_of_a_command_stays_as_the_container_has_it(deploy, command):
+    shop = deploy(f"{{command: {command}}}", {}, "HOST=db1\n", name=".env")
+    shop.container.document["Config"]["Cmd"] = ["run", "fast", "--db=db1"]
+    assert shop.change("HOST=db2\n").app["command"] in (["run", "fast", "--db=db2"], "run fast --db=db2")
+
+
+def test_compose_does_not_run_without_a_value_of_the_shell(deploy):
+    present = {"HOST": "db1", "TOKEN": "t"}
+    shop = deploy(f"{{{COMMAND}, mem_limit: $MOST}}", present, "HOST=db1\nPOOL=5\n", name=".env")
+    assert "mem_limit has ${MOST}" in warnings(shop.service.resource)[0]
+    assert "mem_limit has ${MOST}" in shop.change("HOST=db1\nPOOL=9\n")
     assert shop.change("HOST=db2\nPOOL=5\n") == {"HOST": "db2"}
 
 
-def test_compose_takes_the_place_of_a_copy_that_would_differ(deploy, tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    "more",
+    [
+        "user: $WHO",
+        "volumes: ['./a:/a']",
+        "ports: ['80:8000']",
+        "env_file: other.env",
+        "networks: [other]",
+        "depends_on: [db]",
+    ],
+)
+def test_compose_gets_what_runs_and_not_an_edit_from_before_the_agent(deploy, more):
+    present, files = {"HOST": "db1", "TOKEN": "t"}, {"other.env": "OTHER=1"}
+    shop = deploy(f"{{{COMMAND}, {more}}}", present, "HOST=db1\nPOOL=5\n", name=".env", files=files)
+    assert warnings(shop.service.resource) == ()
+    app = shop.change("HOST=db1\nPOOL=9\n").app
+    assert (app["command"], app["environment"]) == (["run", "9"], present)
+    assert not app.get(more.partition(":")[0])
+
+
+@pytest.mark.parametrize("edit", ["services: [", "services: {app: {env_file: app.env, privileged: true}}"])
+@pytest.mark.parametrize("more", ["post_start: [{command: warm}]", "cap_drop: [ALL]"])
+def test_compose_takes_the_place_of_a_copy_and_no_edit_holds_it_back(
+    deploy, tmp_path, monkeypatch, more, edit
+):
     def fail(copy):
         raise ReloadError("it would have another Ulimits")
 
-    shop = deploy("{env_file: app.env}", {"HOST": "db1"}, "HOST=db1\n")
+    shop = deploy(f"{{env_file: app.env, privileged: no, {more}}}", {"HOST": "db1"}, "HOST=db1\n")
     monkeypatch.setattr(Copy, "try_out", fail)
-    assert isinstance(shop.change("HOST=db2\n"), Program)
-    (tmp_path / "compose.yaml").write_text("services: {app: {env_file: app.env, privileged: true}}")
-    assert "another Ulimits; but the compose files have changed" in shop.change("HOST=db3\n")
+    before = shop.change("HOST=db2\n").app
+    assert before.items() >= {"privileged": False, **yaml.safe_load(more)}.items()
+    (tmp_path / "compose.yaml").write_text(edit)
+    restart_the_agent(tmp_path)
+    assert shop.change("HOST=db3\n").app == before | {"environment": {"HOST": "db3"}}
+    assert shop.reload("HOST=db2\n").app == before
+
+
+def test_compose_gets_the_mounts_ports_and_networks_of_the_container(deploy):
+    service = (
+        "{env_file: app.env, mac_address: '02:00:00:00:00:01', volumes: ['${DATA}:/a:z', /unnamed],"
+        " networks: {back: {ipv4_address: 10.1.0.9}}}\nnetworks: {back: {name: shared}}"
+    )
+    shop = deploy(service, {"HOST": "db1", "PRICE": "$5"}, "HOST=db1\n")
+    shop.container.document.update(
+        Mounts=[
+            {"Type": "bind", "Source": "/srv/a", "Destination": "/a", "RW": True},
+            {"Type": "volume", "Name": "shop_b", "Source": "/v/b", "Destination": "/b", "RW": False},
+            {"Type": "volume", "Name": "0" * 64, "Source": "/v/c", "Destination": "/unnamed", "RW": True},
+        ],
+        HostConfig={"PortBindings": {"80/tcp": [{"HostIp": "::1", "HostPort": "81"}]}},
+        NetworkSettings={"Networks": {"shared": {}}},
+    )
+    made = shop.change("HOST=db2\n")
+    assert made.app["volumes"] == ["/srv/a:/a:z", "shop_b:/b:ro", "/unnamed"]
+    assert (made.app["ports"], made.app["environment"]["PRICE"]) == (["[::1]:81:80/tcp"], "$$5")
+    assert made.app["networks"] == {"shared": {"ipv4_address": "10.1.0.9"}}
+    assert made.project["networks"]["shared"] == made.project["volumes"]["shop_b"] == {"external": True}
+
+
+def test_a_container_that_compose_has_made_for_the_agent_is_of_the_same_deployment(deploy):
+    shop = deploy(
+        "{image: 'shop:${TAG}', environment: [A=1]}", {"A": "1", "OF_IMAGE": "1"}, "TAG=1.4\n", name=".env"
+    )
+    app = shop.change("TAG=1.5\n").app
+    assert (app["image"], app["environment"]) == ("shop:1.5", {"A": "1"})
+    labels = {
+        f"{COMPOSE}service": "app",
+        f"{COMPOSE}project.config_files": "/gone",
+        f"{COMPOSE}config-hash": "b",
+    }
+    shop.container.document["Config"]["Labels"] = labels | app["labels"]
+    assert Definition.of(shop.container).references == {"TAG"}
+    assert shop.change("TAG=1.4\n").app["image"] == "shop:1.4"
+
+
+def test_a_tied_container_follows_what_compose_has_made(deploy, monkeypatch):
+    shop, swapped = deploy("{env_file: app.env, pre_stop: [{command: drain}]}", {"A": "1"}, "A=1\n"), []
+    tie = {"Id": "2", "Name": "beside", "HostConfig": {"NetworkMode": "container:1"}}
+    beside, new = Container("docker", tie), Container("docker", shop.container.document | {"Id": "3"})
+    replicas = [shop.container]
+    monkeypatch.setattr(engine, "all_of", lambda engine: [*replicas, beside])
+    monkeypatch.setattr(privileged, "run_hidden", lambda *_: replicas.__setitem__(0, new) or Result(0, ""))
+    monkeypatch.setattr(replacement.Replacement, "_swap", lambda _, copy, starts: swapped.append(copy))
+    assert shop.change("A=2\n") == {}
+    assert [(copy.original, copy.successors) for copy in swapped] == [(beside, {"1": new})]
