@@ -9,6 +9,7 @@ import glob
 import os
 import re
 import tomllib
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -49,6 +50,7 @@ def plan_upgrade(place: AgentPlace, config: AgentConfig, store: Store) -> Edits:
         _add_probe(edits, resource)
         _add_comparison(edits, resource)
         _add_full_bake(edits, resource)
+        _warn_of_second_section(edits, resource)
         _log_in_as_service(edits, place.drop_in_path(config, resource.name), resource)
         if _is_adopted_nginx(config, resource, edits.text_of(resource.source)):
             _check_sites(edits, Draft(place, edits.text_of(place.path)), store, resource)
@@ -102,6 +104,20 @@ def _add_full_bake(edits: Edits, resource: Resource) -> None:
     if resource.rollout.group and is_watched and not is_verified and not has_setting(document, setting):
         reason = "set full_bake: a value that crashes the service after its reload stops at the canary"
         edits.change(path, with_settings(text, {setting: True}, path), reason)
+
+
+def _warn_of_second_section(edits: Edits, resource: Resource) -> None:
+    """Name the header that ``init`` of 0.6.0 has added to pgbouncer.ini."""
+    if not (resource.settings("database") or {}).get("pgbouncer"):
+        return
+    for path in sorted({Path(each.dest).with_name("pgbouncer.ini") for each in resource.templates}):
+        with suppress(OSError):  # pgbouncer's main file may be anywhere.
+            before, header, _ = path.read_bytes().partition(b";; For etcd-py-agent.\n[pgbouncer]\n")
+            if header and re.search(rb"(?m)^\s*(\[pgbouncer]|%include)", before):
+                edits.warnings.append(
+                    f"{path}: its second [pgbouncer] resets your settings, at a restart also listen_addr: "
+                    "move the settings below it into the first, remove that line, and reload pgbouncer"
+                )
 
 
 def _log_in_as_service(edits: Edits, drop_in: str, resource: Resource) -> None:

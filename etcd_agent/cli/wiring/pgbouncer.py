@@ -7,10 +7,11 @@ import pwd
 import re
 import secrets
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
 from etcd_agent.adopt import readers
 from etcd_agent.cli.samples import Sample
@@ -26,6 +27,7 @@ _USER = "etcd_py_agent"
 _LOGIN = re.compile(rf'^"{_USER}"\s+"(\w+)"'.encode(), re.MULTILINE)
 _BY_AUTH_FILE = ("md5", "scram-sha-256", "plain", "trust", "any")
 _MOST_INCLUDES = 10  # pgbouncer's limit of their depth
+_COMMENT = ";; For etcd-py-agent."
 _BY_HAND = "write the resource by hand, from conf.d/pgbouncer.toml.sample"
 
 
@@ -39,17 +41,19 @@ def plan(sample: Sample, passfile: str, unit: str) -> Wiring:
     if (psql := shutil.which("psql", path="/usr/bin") or shutil.which("psql")) is None:
         raise ConfigError("the agent reloads pgbouncer with psql: install PostgreSQL's client programs")
     entries = list(_entries(path, target))
-    settings = {name: value for section, name, value in entries if section == "pgbouncer"}
-    databases = [name for section, name, _ in entries if section == "databases"]
+    settings = {each.name: each.value for each in entries if each.name and each.section == "pgbouncer"}
+    databases = [each.name for each in entries if each.name and each.section in ("databases", "%include")]
     auth_file = settings.get("auth_file") or sample.templates[1]["dest"]
     _refuse_unfit(path, target, auth_file, settings, databases)
 
     private = FileState(b"", 0o640, main.uid, _group(unit, settings, main))
     users = (disk.read(auth_file) or private).content
     password = found[1].decode() if (found := _LOGIN.search(users)) else secrets.token_hex(24)
-    lines = _missing_settings(settings, auth_file)
-    if not any(section == "%include" for section, _, _ in entries):
-        lines.append(f"%include {target}")
+    content = main.content
+    if missing := _missing_settings(settings, auth_file):
+        content = _with_settings(path, content, entries, missing)
+    if not any(each.section == "%include" for each in entries):
+        content = appended(content, "", _COMMENT, f"%include {target}")
     files = {
         # pgbouncer does not start if an included file is missing.
         target: disk.read(target) or private,
@@ -58,8 +62,8 @@ def plan(sample: Sample, passfile: str, unit: str) -> Wiring:
             f"*:*:pgbouncer:{_USER}:{password}\n".encode(), 0o600, os.geteuid(), os.getegid()
         ),
     }
-    if lines:
-        files[path] = replace(main, content=appended(main.content, "", ";; For etcd-py-agent.", *lines))
+    if content != main.content:
+        files[path] = replace(main, content=content)
 
     sample = sample.with_values({sample.templates[1]["dest"]: auth_file}).with_settings(
         {
@@ -79,26 +83,59 @@ def plan(sample: Sample, passfile: str, unit: str) -> Wiring:
     return Wiring(sample, files, command, warnings=[warning] if databases else [])
 
 
-def _entries(path: str, target: str, depth: int = 0, section: str = "") -> Iterator[tuple[str, str, str]]:
-    """Yield section, name and value of each entry, also of the included files other than ``target``.
+class _Entry(NamedTuple):
+    """A setting; without a name, the start of a section. ``line`` counts in the main file, from 1."""
 
-    The line that includes ``target`` is an entry of the section "%include".
+    line: int
+    section: str
+    name: str = ""
+    value: str = ""
+
+
+def _entries(path: str, target: str) -> Iterator[_Entry]:
+    """Yield the entries of a main file, also of the included files other than ``target``.
+
+    The line that includes ``target`` starts the section "%include".
     """
+    section = ""
+    for number, line in _lines(path, target):
+        if line.startswith(("%include", "[")):
+            section = line[1:].partition("]")[0] if line.startswith("[") else "%include"
+            yield _Entry(number, section)
+        elif "=" in line and not line.startswith((";", "#")):
+            name, _, value = line.partition("=")
+            yield _Entry(number, section, name.strip(), value.strip())
+
+
+def _lines(path: str, target: str, depth: int = 0) -> Iterator[tuple[int, str]]:
+    """Yield each line with its number. The lines of an included file have that of their ``%include``."""
     state = FileSystem().read(path) if os.path.isabs(path) and depth < _MOST_INCLUDES else None
     if state is None:
         raise ConfigError(f"pgbouncer's `%include {path}` cannot be followed: expected a file's whole path")
-    for line in map(str.strip, os.fsdecode(state.content).splitlines()):
-        if line.startswith("%include"):
-            included = line.removeprefix("%include").strip()
-            if os.path.realpath(included) == os.path.realpath(target):
-                yield "%include", included, ""
-            else:
-                yield from _entries(included, target, depth + 1, section)
-        elif line.startswith("["):
-            section = line[1:].partition("]")[0]
-        elif "=" in line and not line.startswith((";", "#")):
-            name, _, value = line.partition("=")
-            yield section, name.strip(), value.strip()
+    for number, raw in enumerate(state.content.splitlines(), 1):
+        line = os.fsdecode(raw).strip()
+        included = line.removeprefix("%include").strip()
+        if line.startswith("%include") and os.path.realpath(included) != os.path.realpath(target):
+            yield from ((number, each) for _, each in _lines(included, target, depth + 1))
+        else:
+            yield number, line
+
+
+def _with_settings(path: str, content: bytes, entries: Sequence[_Entry], settings: Sequence[str]) -> bytes:
+    """Return the main file with more lines at the end of [pgbouncer]. Raises ConfigError.
+
+    A second header would not do: at each, pgbouncer resets all settings of the section to their defaults.
+    """
+    end = max((each.line for each in entries if each.section == "pgbouncer"), default=0)
+    if not end:
+        return appended(content, "", "[pgbouncer]", _COMMENT, *settings)
+    if [each.section for each in entries if each.line == end][-1] != "pgbouncer":
+        wanted = "` and `".join(settings)
+        raise ConfigError(
+            f"{path}: [pgbouncer] ends in an included file: set `{wanted}` there, and repeat this"
+        )
+    lines = content.splitlines(keepends=True)
+    return appended(b"".join(lines[:end]), _COMMENT, *settings) + b"".join(lines[end:])
 
 
 def _refuse_unfit(
@@ -125,7 +162,7 @@ def _missing_settings(settings: Mapping[str, str], auth_file: str) -> list[str]:
         lines.append(f"admin_users = {', '.join([*admins, _USER])}")
     if not settings.get("auth_file"):
         lines.append(f"auth_file = {auth_file}")
-    return ["[pgbouncer]", *lines] if lines else []
+    return lines
 
 
 def _group(unit: str, settings: Mapping[str, str], main: FileState) -> int:

@@ -1,5 +1,6 @@
 """``init --patroni``, and what ``init`` changes in the files of pgbouncer and HAProxy."""
 
+import re
 import tomllib
 from contextlib import nullcontext
 
@@ -55,6 +56,25 @@ def test_a_pool_keeps_its_settings_and_users(tmp_path, init, store):
     written = files_in(tmp_path)
     assert init(*PATRONI)[0] == 0
     assert written.items() <= files_in(tmp_path).items()
+
+
+@pytest.mark.parametrize("rest", ["", "[users]\nann = pool_mode=session\n", "%include FOLDER/more.ini\n"])
+def test_a_pool_gets_no_second_section_which_would_reset_its_settings(tmp_path, init, store, rest):
+    store.put(CLUSTER)
+    rest = rest.replace("FOLDER", str(tmp_path))
+    write_tree(tmp_path, {"pgbouncer.ini": MAIN + rest, "more.ini": "[users]\nann = pool_mode=session\n"})
+    assert init(*PATRONI)[0] == 0
+    main = (tmp_path / "pgbouncer.ini").read_text()
+    assert main.count("[pgbouncer]") == 1 and rest in main
+    assert "admin_users = ann, etcd_py_agent\n" in re.split(r"\[users]|%include", main)[0]
+
+
+def test_a_pool_whose_settings_end_in_an_included_file_is_left_alone(tmp_path, init, store):
+    store.put(CLUSTER)
+    write_tree(tmp_path, {"pgbouncer.ini": f"%include {tmp_path}/all.ini\n", "all.ini": f"{MAIN}[users]\n"})
+    before = files_in(tmp_path)
+    status, _, error = init(*PATRONI)
+    assert status and "admin_users = ann, etcd_py_agent" in error and files_in(tmp_path) == before
 
 
 @pytest.mark.parametrize(

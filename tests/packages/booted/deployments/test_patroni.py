@@ -146,19 +146,21 @@ def gather_on(deployment, member):
 
 
 def test_a_member_dies_with_the_primary(deployment, members):
-    """As if one machine had the primary and the store's leader. The member's own host is not judged."""
+    """As if one machine had the primary and the store's leader. Its host is judged after its boot."""
     (old, new), member = members, MEMBERS[-1]
+    lost = [deployment.site[old], deployment.site[member]]
     gather_on(deployment, member)
     with failover(deployment, new):
         deployment.hosts.remove(member)
-        deployment.site[member].host.unplug()  # For the others, that is the same as a loss of power.
-        deployment.site[old].cut_power()
+        at_once(lambda computer: computer.cut_power(), lost)
         try:
             judge_arrival(deployment, new)
         finally:
-            for name in (member, old):
-                deployment.site[name].host.plug_in()
-            deployment.site[old].start()
+            for computer in lost:
+                computer.host.plug_in()
+                computer.start()
+            # These units are not enabled, so the agent finds them stopped, and must notice their start.
+            deployment.site[member].shell("systemctl start nginx pgbouncer haproxy app traffic")
             deployment.hosts.append(member)
 
 

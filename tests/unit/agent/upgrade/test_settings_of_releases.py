@@ -131,6 +131,15 @@ def test_an_upgrade_gives_the_whole_bake_time_unless_a_plugin_verifies_the_reloa
     assert [name for name in texts if host.settings(name)["resource"].get("full_bake")] == ["app", "dsn"]
 
 
+@pytest.mark.parametrize("header", ["[pgbouncer]\n", ""])
+def test_an_upgrade_names_a_section_that_resets_the_settings_of_pgbouncer(tmp_path, header):
+    main = f"[pgbouncer]\nlisten_addr = *\n\n;; For etcd-py-agent.\n{header}admin_users = etcd_py_agent\n"
+    (tmp_path / "pgbouncer.ini").write_text(main)
+    host = Host(tmp_path, pool=f'{SHARING}pgbouncer = "port=6432"\n')
+    assert ("second [pgbouncer]" in host.run("upgrade --yes")[1]) is bool(header)
+    assert (tmp_path / "pgbouncer.ini").read_text() == main
+
+
 def test_an_upgrade_keeps_a_comparison_switched_off(tmp_path):
     host = Host(tmp_path, app=f"{PLAIN}[plugins.haproxy]\n[probe]\ncompare = false\n")
     assert host.run("upgrade") == (0, "There is nothing to change.\n")
