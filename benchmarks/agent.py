@@ -13,6 +13,7 @@ An agent follows a server; both are new and on the same disk. Rows:
                              reload, and from a change of one key, and of all, until the next reload
     sealed                   a change of one of 1,000 sealed values beside plain values, in one file and in a
                              file each: the median time until the reload, and the agent's CPU time
+    files                    from the put of one of 200 and of 2,000 whole files of 4 KiB until the reload
     nginx                    from the start of a put until nginx has new workers, with probe, check and reload
     probes                   what `[probe]` adds to a change of nginx and of a DSN, and to an idle agent
     commands                 the CPU time of frequent commands, most of which goes to imports
@@ -40,7 +41,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from shutil import which
 
-from benchmarks import agent_failover, agent_peer, agent_probes
+from benchmarks import agent_failover, agent_files, agent_peer, agent_probes
 from benchmarks.loads import load
 from benchmarks.servers import MIB, BenchError, Binary, Server, cpu_s, memory, running
 from etcd_client import Client, ops
@@ -57,6 +58,8 @@ BURST = 100
 SETTLE_S = (0.1, 1.0)
 ONE_FILE_LIMIT_S = 0.1
 SEALED_LIMIT_S = 0.02
+WHOLE_FILES = 2000
+WHOLE_FILE_LIMIT_S = 0.5
 START_LIMIT_S = 0.3
 PEER_RATIOS = {"change_s": (1.0, 2.0, 3.0), "cpu_s": (0.5, 2.0, 3.0), "memory_mib": (0.7, 0.7, 0.7)}
 """The targets for confd's figure divided by the agent's, by size."""
@@ -76,6 +79,7 @@ ROWS = (
     "idle",
     "for-each",
     "sealed",
+    "files",
     "nginx",
     "probes",
     "commands",
@@ -397,6 +401,19 @@ def heartbeat(program: Path, confd: str | None, server: Server, heartbeats: int)
             yield Line("heartbeat", f"{name}: times that of confd", f"{ratio:.1f}", wanted, is_reached)
 
 
+def whole_files(program: Path, folder: Path, server: Server, changes: int) -> Iterator[Line]:
+    """A change of one file among many, and among a tenth as many."""
+    few_s, many_s = (
+        agent_files.median_change_s(
+            Agent(program, folder / f"files-{count}", server, 0, (0.0, 0.0)), count, changes
+        )
+        for count in (WHOLE_FILES // 10, WHOLE_FILES)
+    )
+    figure, wanted = f"1 of {WHOLE_FILES} files changed", f"≤ {WHOLE_FILE_LIMIT_S:g} s"
+    yield Line("files", figure, f"{many_s:.2f} s", wanted, many_s <= WHOLE_FILE_LIMIT_S)
+    yield Line("files", "beside a tenth as many", f"{many_s / few_s:.1f} times", "≤ 10", many_s <= 10 * few_s)
+
+
 def nginx(program: Path, server: Server, changes: int) -> Iterator[Line]:
     """A change of an upstream, as an administrator sees it."""
     if not os.path.exists(agent_probes.NGINX):
@@ -516,6 +533,8 @@ def _rows(options: argparse.Namespace, folder: Path) -> Iterator[Line]:
             yield from for_each(Agent(program, (folder / "each").resolve(), server, 0, SETTLE_S), FILES)
         if "sealed" in rows:
             yield from sealed(program, (folder / "sealed").resolve(), server, max(1, options.puts // 10))
+        if "files" in rows:
+            yield from whole_files(program, folder.resolve(), server, max(1, options.puts // 30))
         if "nginx" in rows:
             yield from nginx(program, server, max(1, options.puts // 10))
         if "probes" in rows:

@@ -12,10 +12,11 @@ import os
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 
-from etcd_agent.disk.files import FileSystem
+from etcd_agent.disk.files import FileSystem, temporary_path
 from etcd_agent.errors import FilesError, GuardError
 
 _INDEX = "index.json"
+_LINKS = "links.json"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,14 +36,27 @@ class Backup:
     rendered_files: Mapping[str, str]
     is_complete: bool = False
 
-    def save(self) -> None:
-        """Copy the files as they are now. Raises FilesError."""
+    def save(self, also: Iterable[str] = ()) -> None:
+        """Copy the files as they are now; ``also`` those that only a person restores. Raises FilesError."""
         files = FileSystem()
         files.remove_directory(self.folder)
         files.make_directory(self.folder)
-        for path in (*self.service_files, *self.settings_files):
+        for path in (*self.service_files, *self.settings_files, *also):
             self._keep(path, _content(path))
         self._write_index()
+
+    def save_links(self, paths: Iterable[str]) -> None:
+        """Note the targets of symbolic links that are about to become copies."""
+        links = {path: os.readlink(path) for path in paths}
+        FileSystem().write_private(f"{self.folder}/{_LINKS}", json.dumps(links).encode())
+
+    def restore_links(self) -> None:
+        """Make links again of the copies that are still equal to their targets."""
+        for path, target in json.loads(_content(f"{self.folder}/{_LINKS}") or "{}").items():
+            content = None if os.path.islink(path) else _content(path)
+            if content is not None and content == _content(os.path.join(os.path.dirname(path), target)):
+                os.symlink(target, temporary_path(path))
+                os.replace(temporary_path(path), path)
 
     def complete(self, before: Backup | None) -> None:
         """Mark the ``adopt`` as finished. If the one before was killed, one ``--undo`` takes back both."""

@@ -61,6 +61,7 @@ class Undo:
                 warn(str(error))
             # Without an edit of ours the administrator's files included these before.
             remove_rendered(list(backup.rendered_files) if backup.service_files else [])
+            backup.restore_links()
             backup.remove()
         return outcome
 

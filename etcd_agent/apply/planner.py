@@ -294,13 +294,15 @@ class Planner:
 
     def _safety(self, resource: Resource, snapshot: Snapshot, known: Content, accepts_any: bool) -> Safety:
         """Return the guards for this plan, without those about the store if that was accepted."""
-        accepted = self._accepted.get(resource.name)
+        safety, accepted = self._config.safety, self._accepted.get(resource.name)
+        if resource.has_whole_files:  # No template has lost the content: a person has emptied the file.
+            safety = replace(safety, refuse_empty=False)
         is_accepted = accepts_any or (
             accepted is not None and apis.is_same_cluster(snapshot.cluster_id, accepted)
         )
         if is_accepted or apis.may_change_api(self._config.backend, snapshot, known.cluster_id, known.keys):
-            return replace(self._config.safety, accept_cluster=True)
-        return self._config.safety
+            return replace(safety, accept_cluster=True)
+        return safety
 
     def _folder_groups(self, disk: Mapping[str, FileState | None]) -> dict[str, int]:
         """The group of each destination's set-group-id folder, except for files of the agent's own group."""

@@ -17,8 +17,9 @@ from etcd_agent.adopt import main_file, running_agent, settings_files
 from etcd_agent.adopt.adopter import Adopter, AdoptionPlan, Request
 from etcd_agent.adopt.draft import Draft
 from etcd_agent.adopt.undo import Undo
+from etcd_agent.adopt.whole_files import resource_for
 from etcd_agent.apply.preview import Preview
-from etcd_agent.cli import agent_setup, container_option, group_option, preview
+from etcd_agent.cli import adopt_folder, agent_setup, container_option, group_option, preview
 from etcd_agent.cli.adopt_confd import adopt_confd
 from etcd_agent.cli.agent_setup import checked
 from etcd_agent.cli.selinux import show_denials
@@ -44,6 +45,7 @@ def _setting(text: str) -> tuple[str, str]:
 
 @click.command()
 @click.argument("plugin", type=checked(converters.name))
+@click.argument("path", required=False, type=click.Path())
 @agent_setup.agent_options
 @click.option("--user", metavar="NAME[:PASSWORD]", help="your user in the store, if the agent's cannot write")
 @click.option(
@@ -57,6 +59,14 @@ def _setting(text: str) -> tuple[str, str]:
     multiple=True,
     metavar="NAME=VALUE",
     help='a plugin setting: text, or TOML such as false, 5 or ["a", "b"]',
+)
+@click.option("--reload", "unit", metavar="UNIT", help="for whole files: the unit to reload after a change")
+@click.option("--check-cmd", metavar="COMMAND", help="for whole files: a command that tests PATH")
+@click.option(
+    "--layer",
+    type=checked(agent_setup.key_prefix),
+    metavar="KEY",
+    help="for whole files: above this host's own files, such as /edge-hosts/%H",
 )
 @click.option("--health-url", metavar="URL", help="a further check: must answer 200 after each reload")
 @click.option(
@@ -78,12 +88,16 @@ def _setting(text: str) -> tuple[str, str]:
 @agent_setup.START
 @click.pass_context
 def adopt(context: click.Context, /, **options: Any) -> None:
-    """Let the upstreams of a running nginx follow keys, or replace confd.
+    """Let nginx's upstreams or whole files follow keys, or replace confd.
 
     Moves the servers of each upstream block into keys, and writes the resource file, with a health check for
     each upstream's site. In your files only the server lines change: they become one include. It shows the
     plan and asks; then it checks, reloads and tests health, and restores everything if that fails. On further
     hosts it uses the existing keys. Run it again after you have added an upstream, or with other options.
+
+    `adopt folder PATH` and `adopt file PATH` make each file a key below --prefix, with the same bytes. The
+    first host stores its files. A further host shows how its own differ, and changes them only with
+    --use-keys. nginx and HAProxy are recognised. --undo leaves the files as they are then.
 
     For confd, it takes over the login and the templates, and proves that they give the same files. It then
     stops confd and starts the agent, without a reload. --conf names confd.toml.
@@ -102,11 +116,13 @@ def adopt(context: click.Context, /, **options: Any) -> None:
       etcd-py-agent adopt nginx --start
       etcd-py-agent adopt nginx --container web --start
       etcd-py-agent adopt nginx --undo
+      etcd-py-agent adopt folder /etc/nginx --prefix /edge/ --start
       etcd-py-agent adopt confd --group web
     """
     logs.set_up("critical", "text")  # the command reports each failure itself
     place, name = agent_setup.place_of(context), options["name"] or options["plugin"]
     agent_setup.check_start(place, options)
+    is_of_files = _is_of_files(options)
     if options["conf"] and not options["container"]:
         option = next(each for each in context.command.params if each.name == "conf")
         options["conf"] = agent_setup.EXISTING_FILE(options["conf"], option, context)
@@ -124,20 +140,42 @@ def adopt(context: click.Context, /, **options: Any) -> None:
     draft = Draft(place, agent_text)
     request = _request(name, options)
     if options["undo"]:
-        undo = Undo(draft, name)
+        adopted = resource_for(draft.config, options["path"]) if is_of_files else None
+        undo = Undo(draft, adopted.name if adopted else name)
         main_file.refuse_other(undo.resource, request.plugin, request.settings.get("conf"))
         _undo(undo, options)
         return
-    is_new = all(resource.name != name for resource in draft.config.resources)
-    if (is_new or options["container"]) and (container := container_option.chosen(options)):
-        request = replace(request, of_container=derived.settings(container, request.plugin))
-        if conf := request.settings.get("conf"):
-            request = replace(request, settings={**request.settings, "conf": container.inside(conf) or conf})
     config = _as_user(draft.config, options["user"])
     if config.backend.type == "etcd":
         raise ConfigError('adopt writes keys of v3: expected another backend than "etcd"')
     with store_of(config) as store:
-        _adopt(draft, store, request, options)
+        if is_of_files:
+            of_files = adopt_folder.request_of(draft, options, request.settings)
+            finish = partial(_finish, draft, options, is_first_group=of_group is not None)
+            adopt_folder.adopt_files(draft, store, of_files, options, finish)
+        else:
+            _adopt(draft, store, _with_container(draft, request, options), options)
+
+
+def _is_of_files(options: Mapping[str, Any]) -> bool:
+    """Whether the command line is for whole files. Raises UsageError for a mixture."""
+    is_of_files = options["plugin"] in adopt_folder.KINDS
+    if is_of_files and not options["path"]:
+        raise click.UsageError(f"expected the path of the {options['plugin']}")
+    if not is_of_files and any(options[name] for name in adopt_folder.OWN_OPTIONS):
+        raise click.UsageError(
+            "a path, --reload, --check-cmd and --layer are for `adopt folder` and `adopt file`"
+        )
+    return is_of_files
+
+
+def _with_container(draft: Draft, request: Request, options: Mapping[str, Any]) -> Request:
+    is_new = all(resource.name != request.name for resource in draft.config.resources)
+    if (is_new or options["container"]) and (container := container_option.chosen(options)):
+        request = replace(request, of_container=derived.settings(container, request.plugin))
+        if conf := request.settings.get("conf"):
+            request = replace(request, settings={**request.settings, "conf": container.inside(conf) or conf})
+    return request
 
 
 def _as_user(config: AgentConfig, user: str | None) -> AgentConfig:
@@ -209,15 +247,20 @@ def _adopt(draft: Draft, store: Store, request: Request, options: Mapping[str, A
     with progress("reloading"):
         adopted = adopter.carry_out(plan, found)
     echo("", f"Adopted: {adopted.detail}", *adopted.writes, "")
+    _finish(draft, options, plan.resource, is_first_group=is_first_group)
+    section(
+        "To go back:", [adopter.undo_command(), f"# the old files are below {adopted.backup.folder}/files"]
+    )
+
+
+def _finish(draft: Draft, options: Mapping[str, Any], resource: Resource, *, is_first_group: bool) -> None:
+    """Prepare the host's first group, and start or tell the agent."""
     if is_first_group:
         group_option.prepare(load(draft.place.path, draft.place.instance))
     if options["start"]:
         agent_setup.start(draft.place)
     else:
-        _hand_over(draft, plan.resource)
-    section(
-        "To go back:", [adopter.undo_command(), f"# the old files are below {adopted.backup.folder}/files"]
-    )
+        _hand_over(draft, resource)
 
 
 def _hand_over(draft: Draft, resource: Resource) -> None:

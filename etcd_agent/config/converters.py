@@ -126,6 +126,14 @@ def children(value: Any) -> str:
     return text
 
 
+@tables.accepts(type="string", description="A key; with a slash at its end, a folder of keys.")
+def copied_key(value: Any) -> str:
+    text = tables.string(value)
+    if not text.startswith("/") or "//" in text:
+        raise ValueError(f'expected a key such as "/app.conf", or a folder such as "/", not {text!r}')
+    return text
+
+
 @tables.accepts(type="array", items={"type": "string"}, minItems=2, maxItems=4)
 def delimiters(value: Any) -> tuple[str, ...]:
     """Two or four delimiters; none may start like a comment or the other pair."""

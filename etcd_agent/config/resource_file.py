@@ -22,6 +22,7 @@ from etcd_agent.config.toml_table import Table, read_toml
 from etcd_agent.disk import paths
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import (
+    COPY,
     Check,
     ProbeSettings,
     Reload,
@@ -156,6 +157,8 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
     templates = tuple(_template(table) for table in root.tables("template"))
     if not templates:
         raise root.error("a resource needs at least one [[template]]")
+    if len({bool(template.copied_key) for template in templates}) > 1:
+        raise root.error("expected copy in each [[template]] of a resource, or in none", "template")
     resource = Resource(
         name=name,
         source=path,
@@ -188,6 +191,9 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
     root.finish()
     _check_destinations(root, resource)
     _check_urgent(root.table("rollout"), resource)
+    for key in (template.copied_key for template in templates if template.copied_key):
+        if not resource.covers(key.rstrip("/") or "/"):
+            raise root.error(f"copy: expected a key among resource.keys, not {key!r}", "template")
     return resource
 
 
@@ -280,6 +286,10 @@ def _template(table: Table, *, lenient: bool = False) -> Template:
     group = table.take("group", tables.account, None)
     contents = table.take("contents", tables.string, None)
     src = table.take("src", converters.source, None)
+    copied = None if lenient else table.take("copy", converters.copied_key, None)
+    if copied is not None and (src is not None or contents is not None):
+        raise table.error("a template with copy renders nothing: expected neither src nor contents", "copy")
+    src = COPY + copied if copied else src
     if (src is None) == (contents is None):
         raise table.error("a template has either src or contents: expected one of them", "src")
     dest: str = table.require("dest", tables.absolute_path)
@@ -300,6 +310,21 @@ def _template(table: Table, *, lenient: bool = False) -> Template:
         delimiters=table.take("delimiters", converters.delimiters, ()),
         check_certificates=table.take("check_certificates", tables.boolean, True),
     )
+    table.finish(lenient=lenient)
+    return _as_copy(table, template) if copied else _with_valid_dest(table, template)
+
+
+def _as_copy(table: Table, template: Template) -> Template:
+    """Return a template with ``copy``. For a folder it has ``for_each``, and removes deleted files."""
+    if template.for_each is not None or "prune" in table:
+        raise table.error("with copy, expected neither for_each nor prune", "copy")
+    if not template.copied_key.endswith("/"):
+        return template
+    dest, children = f"{template.dest.rstrip('/')}/*", f"{template.copied_key}*"
+    return replace(template, dest=dest, for_each=children, prune=True, make_directories=True)
+
+
+def _with_valid_dest(table: Table, template: Template) -> Template:
     if template.prune and template.for_each is None:
         raise table.error("prune removes the files of deleted keys and needs for_each", "prune")
     if template.for_each is None and "{{" in template.dest:
@@ -310,7 +335,6 @@ def _template(table: Table, *, lenient: bool = False) -> Template:
         )
     if "{{" in os.path.dirname(template.dest):
         raise table.error("dest may hold {{ item.name }} only in its last part, not in the directory", "dest")
-    table.finish(lenient=lenient)
     return template
 
 

@@ -16,7 +16,7 @@ import os
 import re
 import shutil
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from etcd_agent.errors import FilesError
 
@@ -29,11 +29,13 @@ _PLAIN = re.compile(r"[A-Za-z0-9_.-]+")
 class Tree:
     """A folder that has the staged files among their neighbours.
 
-    ``paths``: the place of each staged file below ``root``, by destination.
+    ``paths``: the place of each staged file below ``root``, by destination. ``folders``: likewise for the
+    folders above them, by real path.
     """
 
     root: str
     paths: Mapping[str, str]
+    folders: Mapping[str, str] = field(default_factory=dict)
 
     def translate(self, text: str) -> str:
         """``text`` with the real paths in place of those in the tree."""
@@ -75,7 +77,7 @@ def _build(root: str, staged: Mapping[str, str], removed: Iterable[str]) -> Tree
         for name in set(_names(real, None if real in own else _MOST_ABOVE)).difference(os.listdir(made)):
             if (path := os.path.join(real, name)) not in gone:
                 os.symlink(path, f"{made}/{name}")
-    return Tree(root, paths)
+    return Tree(root, paths, folders)
 
 
 def _located(dest: str) -> str:

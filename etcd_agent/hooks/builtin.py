@@ -6,6 +6,7 @@ It is registered like any other plugin, so that the settings of a resource file 
 
 from __future__ import annotations
 
+import glob
 import json
 import logging
 from collections.abc import Callable, Mapping, Sequence
@@ -22,10 +23,13 @@ from etcd_agent.model.service import Activity, Owed, ServiceState, are_left_alon
 from etcd_agent.model.settings import Command, Resource
 from etcd_agent.process import commands, daemons, old_workers, procfs, workers
 from etcd_agent.systemd import units
+from etcd_fleet.protocol.records import PartPattern
 
 logger = logging.getLogger("etcd_agent.event")
 
 _MOST_NAMES = 500
+_DEEPEST_FILE = 8
+"""Deeper files share the part of their folder."""
 _NO_FILES = Applied(0, (), ())
 
 
@@ -50,7 +54,18 @@ def environment(
 
 
 class BuiltinPlugin:
-    """Implements ``[reload]`` and ``[health]`` of a resource file."""
+    """Implements ``[reload]`` and ``[health]`` of a resource file, and names the parts of whole files."""
+
+    @hookimpl
+    def agent_parts(self, resource: Resource) -> list[PartPattern] | None:
+        if not resource.has_whole_files:
+            return None
+        depths = range(_DEEPEST_FILE, 0, -1)
+        return [
+            PartPattern(glob.escape(top) + "/*" * each, "file *")
+            for top in resource.prefixes
+            for each in depths
+        ]
 
     @hookimpl
     def agent_observe(self, resource: Resource, applied: Applied = _NO_FILES) -> list[ServiceState]:

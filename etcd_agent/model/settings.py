@@ -22,6 +22,8 @@ from etcd_fleet.protocol.policy import Wave as Wave
 from etcd_fleet.protocol.records import PartPattern
 
 Command = tuple[str, ...] | str
+COPY = "copy:"
+"""Begins the ``src`` of a template with ``copy``. A further field would change the names of all templates."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,10 +77,22 @@ class Template:
     delimiters: tuple[str, ...] = ()
     check_certificates: bool = True
 
+    @property
+    def copied_key(self) -> str:
+        """The setting ``copy``: a key, or with a slash at its end a folder of keys; "" if it renders."""
+        return self.src.removeprefix(COPY) if self.src.startswith(f"{COPY}/") else ""
+
+    @property
+    def top(self) -> str:
+        """The file of the template; with ``for_each`` or a copied folder, the folder of its files."""
+        return self.dest if self.for_each is None else self.dest.rpartition("/")[0]
+
     def may_write(self, dest: str) -> bool:
         """Whether ``dest`` is the template's destination; with ``for_each``, whether it fits the pattern."""
         if self.for_each is None:
             return dest == self.dest
+        if self.copied_key:
+            return dest.startswith(f"{self.top}/")
         start, end = _literal_ends(self.dest)
         return dest.startswith(start) and dest.endswith(end, len(start)) and "/" not in dest[len(start) :]
 
@@ -265,6 +279,11 @@ class Resource:
     def has_sensitive_template(self) -> bool:
         """Whether a template has ``sensitive = true``."""
         return any(template.sensitive for template in self.templates)
+
+    @property
+    def has_whole_files(self) -> bool:
+        """Whether its templates copy keys to files. Either all of them do, or none."""
+        return bool(self.templates and self.templates[0].copied_key)
 
     @property
     def probe_limit_s(self) -> float:

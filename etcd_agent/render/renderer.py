@@ -28,6 +28,7 @@ from etcd_agent.model import omissions
 from etcd_agent.model.results import RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.syntax import PluginTemplates
+from etcd_agent.render import copies
 from etcd_agent.render.render_cache import Basis, ItemName, Offer, Output, Rendered, files_of
 from etcd_agent.render.sandbox import ADDRESS, Item, TemplateSandbox, printed
 from etcd_agent.render.template_check import mistakes
@@ -146,13 +147,13 @@ class Renderer:
 
     def check(self, resource: Resource) -> None:
         """Parse the resource's templates. RenderError names the file and line of the first error."""
-        for template in resource.templates:
+        for template in _rendering(resource):
             self._load(template)
 
     def sources(self, resource: Resource) -> dict[str, str]:
         """The text of each template file that the resource can load, by name. Raises RenderError."""
         found: dict[str, str] = {}
-        for template in resource.templates:
+        for template in _rendering(resource):
             self._load(template)
             found |= self._run(template.src, partial(self._sources_of, template))
         return found
@@ -183,7 +184,7 @@ class Renderer:
         names = {*self._context(view, functions), "labels"}
         return [
             mistake
-            for template in resource.templates
+            for template in _rendering(resource)
             for mistake in mistakes(self._environment_of(template), template, names, view)
         ]
 
@@ -205,6 +206,9 @@ class Renderer:
     ) -> list[Rendered]:
         """As ``render``, by template, without the files that can be taken from its offer."""
         view = reads.RecordingView(resource, snapshot, error_on_missing_key=self._error_on_missing_key)
+        if resource.has_whole_files:
+            pairs = enumerate(zip_longest(resource.templates, offers))
+            return [_copied(index, template, offer, view) for index, (template, offer) in pairs]
         context = self._context(view, functions)
         rendered, may_keep_secret = [], False
         for index, (template, offer) in enumerate(zip_longest(resource.templates, offers)):
@@ -326,6 +330,21 @@ class Renderer:
             raise RenderError(f"{src}: cannot be read: {error.strerror}") from error
         except Exception as error:  # a template may call any method of its values
             raise RenderError(f"{_position(src, error)}: {described(error)}") from error
+
+
+def _rendering(resource: Resource) -> Sequence[Template]:
+    """Return the templates that have a text to render."""
+    return () if resource.has_whole_files else resource.templates
+
+
+def _copied(index: int, template: Template, offer: Offer | None, view: View) -> Rendered:
+    """Return the files of a template with ``copy``, without those that can be taken from its offer."""
+    basis, names = Basis(frozenset(), owner_ids(template), frozenset()), copies.item_names(template, view)
+    known = offer.names if offer is not None and offer.basis == basis else frozenset()
+    new = (name for name in names if name not in known)
+    return Rendered(
+        basis, names, {name: copies.copy_of(index, template, name, view, basis.owner) for name in new}
+    )
 
 
 def with_secret(file: RenderedFile, template: Template) -> RenderedFile:

@@ -113,6 +113,8 @@ def _unknown_to(release: str) -> list[NewerSetting]:
 
 def _harm(resource: Resource, release: str) -> str:
     """Return how the release would damage the resource's files; "" if it would not."""
+    if resource.has_whole_files:
+        return f"{release} lacks copy, and would not start with {_destinations(resource)}"
     for setting in _unknown_to(release):
         if setting.is_vital:
             *_, table, name = setting.name.split(".")

@@ -7,11 +7,11 @@ from typing import Any, TypeVar
 
 import click
 
-from etcd_client.changeset import KeyChange
+from etcd_client.changeset import MAX_CHANGES, KeyChange
 from etcd_client.client import Client
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
-from etcd_ctl.commandline import confirm
+from etcd_ctl.commandline import Failure, confirm
 from etcd_ctl.data.changes import make, transactions
 from etcd_ctl.data.proposing import submit
 from etcd_ctl.data.secrets import secrets_of
@@ -73,12 +73,13 @@ def carry_out(
     propose: bool,
     delivery: Delivery,
     on_made: Callable[[int], object] = lambda revision: None,
+    is_atomic: bool = False,
 ) -> None:
     """Check the changes, ask, and make or propose them. on_made: gets the revision of the write.
 
     Raises Failure. Reviewers often may only read, so in a dry run that is no failure.
 
-    A proposal changes no key, so nobody is asked.
+    A proposal changes no key, so nobody is asked. is_atomic: refuse changes that need several transactions.
     """
     if propose:
         submit(delivery, client, changes, note, dry_run=dry_run)
@@ -88,6 +89,12 @@ def carry_out(
         parts = transactions(client, changes, (lambda: denials.append(True)) if dry_run else None)
     if denials:
         echo("Warning: this user may not make all of these changes", err=True)
+    elif len(parts) > 1 and is_atomic:
+        raise Failure(
+            f"these {len(changes)} changes do not fit into one transaction, and no host may get only some of "
+            f"them; nothing was changed. Apply at most {MAX_CHANGES} files at a time, and no more bytes than "
+            "the store's --max-request-bytes"
+        )
     elif len(parts) > 1:
         echo(
             f"Warning: these changes need {len(parts)} transactions; agents can see a part of them", err=True

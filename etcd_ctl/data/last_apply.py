@@ -7,9 +7,11 @@ hashes of the names of the applied keys, but nothing about their values.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+import os
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from hashlib import sha256
+from pathlib import Path
 
 from etcd_client.changeset import KeyChange
 from etcd_client.client import Client
@@ -17,6 +19,7 @@ from etcd_client.errors import EtcdError, PermissionDenied
 from etcd_client.internal_keys import AGENTS
 from etcd_common.display import printable
 from etcd_common.display.streams import echo
+from etcd_ctl.output import write_json
 
 
 class LastApply:
@@ -62,6 +65,27 @@ class LastApply:
     def _warn(self, reason: str) -> None:
         text = f"plans need the key {printable(self._key)} to mark other people's changes"
         echo(f"Warning: {text}: {reason}", err=True)
+
+
+def write_plan(
+    changes: Sequence[KeyChange],
+    last_apply: LastApply,
+    diffs: Mapping[bytes, Sequence[str]],
+    skipped: Iterable[Path],
+    kept: Iterable[bytes],
+) -> None:
+    """Print the plan of a dry run as JSON."""
+    entries = [
+        {
+            "key": printable(change.key),
+            "action": {"+": "create", "~": "update", "-": "delete"}[change.sign],
+            "changed_since_apply": last_apply.has_changed(change),
+            **({"diff": "\n".join(diffs[change.key])} if diffs else {}),
+        }
+        for change in changes
+    ]
+    paths = [printable(os.fsencode(path)) for path in skipped]
+    write_json({"changes": entries, "skipped": paths, "kept": sorted(map(printable, kept))})
 
 
 def _hash(key: bytes) -> str:

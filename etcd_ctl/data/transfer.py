@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -21,19 +22,21 @@ from etcd_client.errors import InputError, PermissionDenied
 from etcd_client.types import KeyValue
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
+from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 from etcd_common.textfiles import TextError
 from etcd_ctl.commandline import ARGUMENTS, DIFFERENT, Failure
 from etcd_ctl.completion import complete_key
+from etcd_ctl.data.apply_files import FilesApply
 from etcd_ctl.data.confirmation import PATCH, carry_out, plan_options, show_plan, show_values, value_diffs
 from etcd_ctl.data.key_folders import Listing, list_files
-from etcd_ctl.data.last_apply import LastApply
+from etcd_ctl.data.last_apply import LastApply, write_plan
 from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked, secrets_of, split_secrets
 from etcd_ctl.data.selection import Selection, with_selection
+from etcd_ctl.data.whole_files import write_files
 from etcd_ctl.fleet.options import FORCE, Delivery, with_delivery
 from etcd_ctl.formats import write
-from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import AT, chosen
 from etcd_fleet.protocol.entries import key_text
@@ -50,10 +53,13 @@ _NESTED_FORMS = {
     "properties": "properties",
 }
 """By the suffix of the file."""
+_OF_SOPS = re.compile(rb"ENC\[AES256_GCM,data:")
 
 
 @click.command()
 @click.argument("prefix", shell_complete=complete_key)
+@click.argument("folder", required=False, type=click.Path(file_okay=False, path_type=Path))
+@click.option("--files", "as_files", is_flag=True, help="Write each key as a file below FOLDER.")
 @click.option(
     "--as", "form", type=click.Choice(list(dict.fromkeys([*WRITERS, *_NESTED_FORMS.values()]))),
     default="yaml", show_default=True, help="Form; toml and properties need --nested.",
@@ -76,6 +82,8 @@ def export(
     moment: datetime | None,
     nested: bool = False,
     quotes: str | None = None,
+    as_files: bool = False,
+    folder: Path | None = None,
 ) -> None:
     """Print the keys below PREFIX as a file for `apply`.
 
@@ -91,13 +99,16 @@ def export(
       etcd-pyctl export --as env /app/ > app.env
       etcd-pyctl export --at 10m-ago /app/ > before.yaml
       etcd-pyctl export --nested --as toml /shop/default/ > shop.toml
+      etcd-pyctl export --files /edge/ edge/
     """
+    if as_files != (folder is not None) or (as_files and nested):
+        raise Failure("expected --files and a FOLDER together, and without --nested", ARGUMENTS)
     if quotes and not nested:
         raise Failure("--quotes needs --nested", ARGUMENTS)
     if form not in (_NESTED_FORMS if nested else WRITERS):
         raise Failure(f"--as {form} {'cannot be' if nested else 'needs'} --nested", ARGUMENTS)
-    if nested:
-        selection = replace(selection, prefix=as_folder(selection.prefix))
+    if nested or as_files:
+        selection = replace(selection, prefix=_as_folder_of(selection.prefix, as_files=as_files))
     else:  # A copy of the keys needs their schemas, and must keep their secrets masked.
         selection = replace(selection, include_declarations=True)
     with settings.client() as client:
@@ -105,17 +116,30 @@ def export(
             found = selection.values(client, chosen(client, revision, moment, selection.spans))
         selection.tell_left_out(client, "exports them too")
     _warn_of_leases(found.kvs, "a file has no leases, so `apply` would create them as permanent keys")
-    cut = len(selection.prefix) if nested or form == "env" else 0
+    cut = len(selection.prefix) if nested or as_files or form == "env" else 0
     keys = {kv.key[cut:]: kv.value for kv in found.kvs}
+    if folder is not None:
+        _export_files(selection.prefix, keys, folder)
+        return
     if form == "env" and sys.stdout.isatty():
         # Only this form has no escape or indentation for a line break within a value.
         keys = {key: value.replace(b"\n", rb"\n") for key, value in keys.items()}
     write(_nested_text(form, keys, selection.prefix, quotes) if nested else WRITERS[form](keys))
 
 
+def _export_files(prefix: bytes, keys: Mapping[bytes, bytes], folder: Path) -> None:
+    if not keys:
+        raise Failure(f"{printable(prefix)} has no keys, so there is no file to write")
+    for name in write_files(folder, {os.fsdecode(key): value for key, value in keys.items()}):
+        key = printable(prefix + os.fsencode(name))
+        warn(f"{printable(str(folder / name))} has a private key; keep it out of git, or seal it for {key}")
+    echo(f"{counted(len(keys), 'file')} in {printable(str(folder))}")
+
+
 @click.command(short_help="Make keys equal to those in files.")
 @click.argument("path", type=click.Path(exists=True, path_type=Path))
 @click.option("--prefix", default="", help="Is put before the keys of each file, unless they have it.")
+@click.option("--files", "as_files", is_flag=True, help="Each file is one key, with the same bytes.")
 @click.option(
     "--keys", "kind", type=click.Choice(["whole", "relative"]),
     help="Whether the keys of the files have --prefix already, where that is not clear.",
@@ -173,6 +197,7 @@ def apply(
     recursive: bool = False,
     excluded: Sequence[str] = (),
     exit_code: bool = False,
+    as_files: bool = False,
 ) -> None:
     """Make keys equal to those in a file, or in the *.yaml, *.json and *.env files of a folder.
 
@@ -192,6 +217,9 @@ def apply(
     that is not clear, the command asks for --keys. Keys that are in no file stay, except with --prune, which
     also deletes keys with a lease.
 
+    With --files, nothing in a file is interpreted, and subfolders are read. The plan is a diff, and changes
+    that do not fit into one transaction are refused. Hidden files, READMEs and backups are skipped.
+
     Before its first write, it has the server check sizes and permissions, and compares the values with the
     free quota; if that fails, nothing is changed. After a later failure it says how many changes were made.
 
@@ -202,6 +230,7 @@ def apply(
       etcd-pyctl apply app.env --prefix /app/ --prune
       etcd-pyctl apply application.yml --nested --prefix /shop/default/
       etcd-pyctl apply production/ -R --nested --prefix /shop/ --prune --dry-run --exit-code
+      etcd-pyctl apply edge/ --files --prefix /edge/ --prune --check --wait
     """
     if quotes and not nested:
         raise Failure("--quotes needs --nested", ARGUMENTS)
@@ -211,6 +240,22 @@ def apply(
         raise Failure("--exit-code needs --dry-run", ARGUMENTS)
     if not all(excluded):
         raise Failure("--exclude is empty: expected a key or a pattern", ARGUMENTS)
+    if as_files:
+        if not selection.prefix or nested or kind:
+            raise Failure("--files expects a --prefix, and neither --nested nor --keys", ARGUMENTS)
+        selection = replace(selection, prefix=_as_folder_of(selection.prefix, as_files=True))
+        exclusion = Exclusion(key_text(selection.prefix), tuple(excluded))
+        differs = FilesApply(
+            path=path,
+            selection=selection,
+            delivery=replace(delivery, exclusion=exclusion if excluded else None),
+            exclusion=exclusion,
+            prune=prune,
+            dry_run=dry_run,
+            show_secrets=show_secrets,
+            carry_out=partial(carry_out, dry_run=dry_run, yes=yes, note=note, propose=propose),
+        ).run()
+        raise click.exceptions.Exit(DIFFERENT if differs and exit_code else 0)
     if nested:
         if not selection.prefix or kind == "whole":
             raise Failure("--nested expects a --prefix to put before the keys of its files", ARGUMENTS)
@@ -245,6 +290,8 @@ def apply(
     for file, keys in files.items():
         if not keys:
             warn(f"{file}: has no keys")
+        if any(map(_OF_SOPS.match, keys.values())):
+            warn(f"{file}: SOPS has encrypted it, and its ciphertext would be stored; decrypt it first")
     with settings.client() as client:
         with waiting("comparing the keys"):
             wanted = whole_keys(files, selection.prefix, kind, _lookup(client), warn, folders)
@@ -276,7 +323,7 @@ def apply(
         delivery = delivery.covering([*wanted, selection.prefix] if prune else wanted)
         if not changes:
             if as_json:
-                _write_plan([], last_apply, {}, listing, kept)
+                write_plan([], last_apply, {}, listing.skipped, kept)
             else:
                 echo("the keys are as in the files")
             if not dry_run:
@@ -292,7 +339,7 @@ def apply(
             diffs = {}
             if patch:
                 diffs = value_diffs(client, changes, "file", show_secrets=show_secrets, for_program=True)
-            _write_plan(changes, last_apply, diffs, listing, kept)
+            write_plan(changes, last_apply, diffs, listing.skipped, kept)
         else:
             show_plan(changes, {change.key for change in changes if last_apply.has_changed(change)})
         # Files that have such keys mean the prefix as it is, unless it is a directory in the store.
@@ -359,27 +406,6 @@ def _keys_named(file: Path) -> Iterable[bytes]:
     return ()
 
 
-def _write_plan(
-    changes: Sequence[KeyChange],
-    last_apply: LastApply,
-    diffs: Mapping[bytes, Sequence[str]],
-    listing: Listing,
-    kept: Iterable[bytes],
-) -> None:
-    """Print the plan of a dry run as JSON."""
-    entries = [
-        {
-            "key": printable(change.key),
-            "action": {"+": "create", "~": "update", "-": "delete"}[change.sign],
-            "changed_since_apply": last_apply.has_changed(change),
-            **({"diff": "\n".join(diffs[change.key])} if diffs else {}),
-        }
-        for change in changes
-    ]
-    skipped = [printable(os.fsencode(path)) for path in listing.skipped]
-    write_json({"changes": entries, "skipped": skipped, "kept": sorted(map(printable, kept))})
-
-
 def read(file: Path) -> dict[bytes, bytes]:
     """The keys of a file, as they are written. Raises InputError with the name of the file."""
     if form_of(str(file)) in _NESTED_FORMS.keys() - PARSERS.keys():
@@ -393,6 +419,11 @@ def read(file: Path) -> dict[bytes, bytes]:
 def as_folder(prefix: bytes) -> bytes:
     """The prefix with a separator at its end: /env/prod must not include /env/production."""
     return prefix if prefix.endswith((b"/", b".", b":")) else prefix + b"/"
+
+
+def _as_folder_of(prefix: bytes, *, as_files: bool) -> bytes:
+    """As `as_folder`. The agent finds whole files only after a slash."""
+    return prefix.rstrip(b"/") + b"/" if as_files else as_folder(prefix)
 
 
 def _read_nested(

@@ -191,6 +191,7 @@ async def _exchange(connection: socket.socket, question: Question, request: Requ
             answer,
             location=location,
             sets_cookie=b"set-cookie" in headers,
+            is_maintenance=status == 503 and b"retry-after" in headers,
             unusual_path="" if is_plain else request.path,
         )
     finally:
@@ -198,7 +199,7 @@ async def _exchange(connection: socket.socket, question: Question, request: Requ
 
 
 async def _head(reader: asyncio.StreamReader) -> tuple[int, dict[bytes, bytes], bool]:
-    """Read the head of a response. Returns its status, a redirect's headers, and whether it is plain."""
+    """Read the head of a response. Returns its status, some headers, and whether it is plain."""
     lines = [await reader.readline()]
     found = _STATUS.match(lines[0])
     if found is None:
@@ -208,7 +209,7 @@ async def _head(reader: asyncio.StreamReader) -> tuple[int, dict[bytes, bytes], 
         if len(lines) < _MOST_LINES:
             lines.append(line)
         name, _, value = line.strip().partition(b":")
-        if name.lower() in (b"location", b"set-cookie"):
+        if name.lower() in (b"location", b"set-cookie", b"retry-after"):
             headers[name.lower()] = value.strip()
     return int(found[1]), headers, is_plain_head(lines)
 

@@ -25,7 +25,7 @@ def of_proxy(
     resource: Resource, plugin: str, kinds: Mapping[str, str], *, services: str
 ) -> list[PartPattern] | None:
     """As ``of_children``, with extra lines and certificates. ``services``: the kind that instances join."""
-    if (settings := resource.settings(plugin)) is None:
+    if (settings := resource.settings(plugin)) is None or resource.has_whole_files:
         return None
     folders = {**kinds, "/certificates": "certificate"}
     if settings.get("extra_from_keys"):

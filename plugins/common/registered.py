@@ -83,7 +83,7 @@ def urgent_keys(resource: Resource, plugin: str, tops: Iterable[str], names: str
     ``tops`` are patterns of the plugin's own folders of instances, such as "/upstreams/*/servers".
     ``names`` is a pattern of the services' names, if people's keys lie in their folder too.
     """
-    if resource.settings(plugin) is None:
+    if resource.settings(plugin) is None or resource.has_whole_files:
         return None
     # The mark lies beside the last part of the ID, and an ID may be HOST/PORT.
     patterns = [f"{top}{deeper}/{drain.FOLDER}" for top in tops for deeper in ("", "/*")]

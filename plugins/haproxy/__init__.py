@@ -44,7 +44,16 @@ from etcd_agent import (
     templates_beside,
 )
 
-from ..common import certificates, parts, processes, registered, undefined, upstreams, web_service
+from ..common import (
+    certificates,
+    parts,
+    processes,
+    registered,
+    site_health,
+    undefined,
+    upstreams,
+    web_service,
+)
 from ..common.versions import Program
 from . import (
     access,
@@ -60,6 +69,7 @@ from . import (
     references,
     runtime,
     traffic_health,
+    whole_files,
 )
 from .targets import probe, targets_in
 
@@ -150,7 +160,8 @@ def agent_parts(resource: Resource) -> list[PartPattern] | None:
 
 @hookimpl
 def agent_attach(resource: Resource) -> Adoption | None:
-    return adoption.propose_guards(resource) if settings_of(resource) else None
+    settings = settings_of(resource)
+    return adoption.propose_guards(resource, settings.conf) if settings else None
 
 
 @hookimpl
@@ -165,7 +176,7 @@ def agent_adapt(
     Neither a backend without keys nor a host name that does not resolve may stop the other servers.
     """
     settings = settings_of(resource)
-    if settings is None:
+    if settings is None or resource.has_whole_files:
         return None
     view = View(resource, snapshot)
     kept = clusters.with_last_leaders(files, previous)
@@ -189,10 +200,11 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     if settings.runtime and settings.socket and not resource.reload.configured and check.is_failover(staged):
         return None  # HAProxy will read no file, and a mistake in another file must not stop a failover.
     try:
+        data = check.whole_data_files(staged) if resource.has_whole_files else check.data_files(staged)
         with tempfile.TemporaryDirectory(
             prefix="haproxy-check-", dir=os.path.dirname(staged.directory)
         ) as own:
-            files = check.with_staged_data(check.files(settings.conf, staged), staged, own)
+            files = check.with_staged_data(check.files(settings.conf, staged), data, own)
             command = (
                 settings.binary,
                 "-c",
@@ -206,7 +218,7 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     if result.ok:
         return None
     reason = web_service.complaint(control.ALERT, result, command, resource.check.timeout_s)
-    for real, path in {**files, **check.data_files(staged)}.items():
+    for real, path in {**data, **files}.items():
         reason = reason.replace(path, real)
     return Problem(f"haproxy -c: {reason}")
 
@@ -251,6 +263,8 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
     settings = settings_of(resource)
     if settings is not None and (container := surroundings.container()):
         return in_container.observe(container)
+    if settings is not None and (master := _master_without_socket(resource, settings)):
+        return in_container.state_of(master, control.new_errors(settings.master_socket, master))
     if settings is None or not settings.socket:
         return None
     marked = _marked(applied)
@@ -297,6 +311,9 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
 def agent_reload(resource: Resource, applied: Applied) -> str | None:
     """Use the socket if only weights, states and addresses differ; otherwise reload."""
     settings = settings_of(resource)
+    if settings and not resource.reload.configured and _master_without_socket(resource, settings):
+        control.reload(settings.master_socket, settings.pid)
+        return f"haproxy reloaded ({len(applied.changed)} files changed)"
     if settings is None or not settings.socket:
         return None
     marked = _marked(applied)
@@ -323,6 +340,10 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
 def agent_health(resource: Resource, applied: Applied) -> Problem | list[Problem] | None:
     """Check that the process has the files on disk and their servers, and that what worked still works."""
     settings = settings_of(resource)
+    if settings is not None and resource.has_whole_files:
+        requests = whole_files.requests_of(whole_files.text_of(settings.conf))
+        of_sites = site_health.problems(resource, applied, requests)
+        return of_sites or traffic_health.problems(resource, settings.socket, applied) or None
     if settings is None or not (settings.socket or resource.is_confd):
         return None
     for want in _marked(applied):
@@ -335,6 +356,14 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | list[Problem
     if not upstreams.compares(resource):
         return None
     return traffic_health.problems(resource, settings.socket, applied) or None
+
+
+def _master_without_socket(resource: Resource, settings: Settings) -> int:
+    """Return the master, if whole files have no stats socket that answers; a commit may add or remove it."""
+    if not resource.has_whole_files or resource.reload.container or control.look(settings.socket, "NONE"):
+        return 0
+    master = control.master_pid(settings.pid) or 0
+    return master if master and procfs.children(master) else 0
 
 
 def _why_outdated(pid: int, applied: Applied) -> str:

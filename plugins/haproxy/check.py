@@ -82,9 +82,19 @@ def data_files(staged: Staged) -> Mapping[str, str]:
     return certificates.stand_ins(staged, (certificates.SUFFIX, ".map"))
 
 
-def with_staged_data(found: Mapping[str, str], staged: Staged, directory: str) -> dict[str, str]:
+def whole_data_files(staged: Staged) -> Mapping[str, str]:
+    """As ``data_files``, for all files, such as lists and error pages, and for new folders of them."""
+    data = dict(certificates.stand_ins(staged, ("",)))
+    for folder, place in {
+        os.path.dirname(each.dest): os.path.dirname(each.path) for each in staged.files
+    }.items():
+        if not os.path.isdir(folder) or not os.listdir(folder):
+            data |= {folder: place, f"{folder}/": f"{place}/"}
+    return data
+
+
+def with_staged_data(found: Mapping[str, str], data: Mapping[str, str], directory: str) -> dict[str, str]:
     """The result of ``files``, with copies in ``directory`` of those that name one of ``data_files``."""
-    data = data_files(staged)
     result = dict(found)
     for number, (real, path) in enumerate(found.items() if data else ()):
         with open(path, encoding="utf-8", errors="surrogateescape") as file:

@@ -18,11 +18,14 @@ ANY_HOST = ("", "*", "0.0.0.0", "::", "[::]")
 def target_of(section: Section) -> Target:
     """Return a target with the frontend's addresses, and with each route's backend and request."""
     routes = list(section.routes(site_name.of(section)))
+    settings = {route: f"backend {backend}" for route, backend, _ in routes}
+    if section.redirects_all:
+        settings = {DEFAULT_ROUTE: "a redirect"}
     return Target(
         fields.PLUGIN,
         f"frontend {section.name}",
         tuple(sorted(address for words in section.arguments("bind") for address in words[0].split(","))),
-        settings={route: f"backend {backend}" for route, backend, _ in routes},
+        settings=settings,
         requests={route: request.dump() for route, _, request in routes if section.is_http},
     )
 

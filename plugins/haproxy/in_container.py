@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import time
+from collections.abc import Callable
 from functools import partial
 
 from etcd_agent import (
@@ -40,6 +41,11 @@ def validate(container: Container, resource: Resource, staged: Staged) -> Proble
 def observe(container: Container) -> ServiceState | None:
     """Return the master with its newest worker; older workers only finish their connections."""
     master = container.process(PLUGIN)
+    return state_of(master, partial(engine.log_since, container, time.time(), control.ALERT))
+
+
+def state_of(master: int | None, new_errors: Callable[[], str]) -> ServiceState | None:
+    """Return the state that the processes show; None without a master that has a worker."""
     if master is None or not (children := procfs.children(master)):
         return None
     return ServiceState(
@@ -48,5 +54,5 @@ def observe(container: Container) -> ServiceState | None:
         master,
         workers=frozenset({str(max(children, key=procfs.start_ticks))}),
         is_reloading=procfs.is_busy_with(master, signal.SIGUSR2),
-        new_errors=partial(engine.log_since, container, time.time(), control.ALERT),
+        new_errors=new_errors,
     )

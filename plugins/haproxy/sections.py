@@ -40,6 +40,12 @@ class Section:
     def is_http(self) -> bool:
         return self.arguments("mode")[-1:] == [["http"]]
 
+    @property
+    def redirects_all(self) -> bool:
+        """Whether a redirect without a condition leaves no request for a backend."""
+        rules = (*self.arguments("redirect"), *self.arguments("http-request", "redirect"))
+        return any({"if", "unless"}.isdisjoint(rule) for rule in rules)
+
     def routes(self, host: str) -> Iterator[tuple[str, str, Request]]:
         """Yield each route's condition, its backend, and a request that is likely to take it."""
         for backend, *_ in self.arguments("default_backend")[-1:]:

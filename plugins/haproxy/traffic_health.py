@@ -53,9 +53,10 @@ def problems(resource: Resource, socket: str, applied: Applied) -> list[Problem]
     # The files of an interrupted change are still on trial, and must not excuse themselves.
     if not applied.changed and (before is None or before.failed_text != text):
         working = (name for name, found in _results(socket).items() if not _have_all_failed(found))
+        routes = () if resource.has_whole_files else _routes(parts)  # ``site_health`` asks those.
         _baselines[resource.name] = _Baseline(
             {name: _check_settings(parts[name]) for name in working if name in parts},
-            asking.ask([question for *_, question in _routes(parts)], _BEFORE_S),
+            asking.ask([question for *_, question in routes], _BEFORE_S),
         )
         return []
     if before is None:
@@ -151,12 +152,16 @@ def _failed_routes(
 def _routes(parts: Mapping[str, Section]) -> Iterator[tuple[str, str, Question]]:
     """Yield the frontend, the backend and a request for the first routes on each address."""
     for name, section in parts.items():
-        for address, *options in section.arguments("bind") if section.is_http else ():
-            host, _, port = address.rpartition(":")
-            if not port.isdecimal() or _CLOSED_TO_AGENT.intersection(options):
-                continue
-            if host in ANY_HOST:
-                host = "[::1]" if ":" in host else "127.0.0.1"
+        for address, is_tls in addresses_of(section) if section.is_http else ():
             for _, backend, request in list(section.routes(site_name.of(section)))[:_MOST_ROUTES]:
                 same = replace(request, is_whole_site=False)  # A new route must not make it a new question.
-                yield name, f"backend {backend}", Question(f"{host}:{port}", same, "ssl" in options)
+                yield name, f"backend {backend}", Question(address, same, is_tls)
+
+
+def addresses_of(section: Section) -> Iterator[tuple[str, bool]]:
+    """Yield the addresses on which the agent can reach a section, and whether each has TLS."""
+    for addresses, *options in section.arguments("bind"):
+        for host, _, port in (address.rpartition(":") for address in addresses.split(",")):
+            if port.isdecimal() and not _CLOSED_TO_AGENT.intersection(options):
+                loopback = "[::1]" if ":" in host else "127.0.0.1"
+                yield f"{loopback if host in ANY_HOST else host}:{port}", "ssl" in options

@@ -41,7 +41,17 @@ from etcd_agent import (
     templates_beside,
 )
 
-from ..common import certificates, key_reader, parts, processes, registered, undefined, upstreams, web_service
+from ..common import (
+    certificates,
+    key_reader,
+    parts,
+    processes,
+    registered,
+    site_health,
+    undefined,
+    upstreams,
+    web_service,
+)
 from . import (
     access,
     adoption,
@@ -58,6 +68,7 @@ from . import (
     rejections,
     stream,
     upstream_health,
+    whole_files,
 )
 from .configuration import Configuration
 from .invocation import Invocation
@@ -158,7 +169,10 @@ def agent_adopt(
 @hookimpl
 def agent_attach(resource: Resource) -> Adoption | None:
     settings = settings_of(resource)
-    return None if settings is None else adoption.propose_guards(_nginx(settings), resource)
+    if settings is None:
+        return None
+    propose = adoption.propose_for_whole_files if resource.has_whole_files else adoption.propose_guards
+    return propose(_nginx(settings), resource)
 
 
 @hookimpl
@@ -170,7 +184,7 @@ def agent_adapt(
 ) -> Adapted | None:
     """Define the upstreams that only sites name, resolve host names, and leave broken instances out."""
     settings = settings_of(resource)
-    if settings is None:
+    if settings is None or resource.has_whole_files:
         return None
     view = View(resource, snapshot)
     resolved = references.adapt(view, settings.conf, files, previous)
@@ -207,7 +221,10 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
         if container := surroundings.container():
             in_container.check(container, settings.conf, resource, staged)
         elif not resource.reload.container:
-            check.check(settings.conf, _invocation(resource, settings), staged, resource.check.timeout_s)
+            invocation, timeout_s = _invocation(resource, settings), resource.check.timeout_s
+            check.check(settings.conf, invocation, staged, timeout_s, may_be_unread=resource.has_whole_files)
+        if resource.has_whole_files and (container or not resource.reload.container):
+            whole_files.check_sites(settings.conf, resource, staged)
     except CheckError as error:
         return Problem(str(error))
     return None
@@ -271,14 +288,17 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
     if settings is None:
         return None
     # At the end of a pass, so that the other files of the resource have been applied.
-    if settings.check and not applied.changed:
+    if settings.check and not applied.changed and not resource.has_whole_files:
         inclusion.require_loadable(settings.conf, inclusion.on_disk(applied.files))
     # Only a file that the agent would have repaired is known to have the agent's content.
     files = applied.files if resource.drift == "repair" and not applied.changed else ()
     if container := surroundings.container():  # No reload reaches a file whose mount was replaced.
         files = tuple(dest for dest in files if not container.replaced_mount(dest))
     try:
-        state = _nginx(settings).observe(files)
+        # `adopt` replaces links by copies with their targets' time, and these need no reload.
+        state = _nginx(settings).observe(
+            files, os.path.getmtime if resource.has_whole_files else os.path.getctime
+        )
     except process.HiddenError:
         if not settings.marker:
             raise
@@ -329,6 +349,11 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | list[Problem
             return Problem("nginx does not run", settings.pid) if settings.require_running else None
         if all(worker.leaving for worker in process.workers(master)):
             return Problem("nginx has no worker that accepts connections")
+    if resource.has_whole_files:
+        return (
+            site_health.problems(resource, applied, whole_files.requests_of(Configuration(settings.conf)))
+            or None
+        )
     expected = _expected_marker(applied)
     timeout_s = resource.health.timeout_s
     if settings.marker and expected and (problem := _marker_problem(settings.marker, expected, timeout_s)):

@@ -19,7 +19,7 @@ from etcd_agent import Adoption, CheckError, Resource, View, surroundings
 from ..common import processes
 from ..common.directives import Keys, Values, converted, parameters
 from ..common.key_reader import NAME
-from . import fields, grammar, in_container, inclusion, site_requests, upstream_health
+from . import fields, grammar, in_container, inclusion, site_requests, upstream_health, whole_files
 from .addresses import CannotMoveError, Sites, Target, new_block
 from .blocks import NO_SERVER
 from .configuration import Configuration, Directive, File
@@ -176,6 +176,24 @@ def propose_guards(nginx: Nginx, resource: Resource) -> Adoption | None:
         )
         adoption = Adoption(settings=settings, moved=(line,))
         return _with_health_checks(adoption, reader, names, upstreams, resource.health.timeout_s)
+    return None
+
+
+def propose_for_whole_files(nginx: Nginx, resource: Resource) -> Adoption | None:
+    """Return the settings for the nginx that reads a resource's file or folder; None if none does."""
+    is_on_host = not surroundings.is_container()
+    confs = filter(_is_trusted, dict.fromkeys([*nginx.running_confs(), nginx.conf])) if is_on_host else ()
+    for conf in confs if is_on_host else [nginx.conf]:
+        configuration, reader = Configuration(conf), replace(nginx, conf=conf)
+        if whole_files.is_read(configuration, resource):
+            given = resource.settings(fields.PLUGIN) or {}
+            settings = {"conf": conf, **_settings_of_master(reader, given)} if is_on_host else {}
+            lines = (
+                "nginx checks the files, and no two sites may get the same name",
+                "new servers are probed, and the reload is observed",
+                "no site that answers on this host may answer worse afterwards",
+            )
+            return Adoption(settings=settings, moved=lines)
     return None
 
 

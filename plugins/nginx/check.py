@@ -18,7 +18,9 @@ REASON = re.compile(r"\[(?:emerg|crit|error)\] (?:\d+#\d+: )?(.*)")
 _OUTPUT_TO = ("/bin/sh", "-c", 'exec "$@" >"$0"')
 
 
-def check(conf: str, invocation: Invocation, staged: Staged, timeout_s: float) -> None:
+def check(
+    conf: str, invocation: Invocation, staged: Staged, timeout_s: float, *, may_be_unread: bool = False
+) -> None:
     """Raise CheckError if nginx would refuse the staged files, or would not read one of them."""
     user = _other_user(invocation)
     parent = None if user else os.path.dirname(staged.directory)  # only the agent can enter its state folder
@@ -30,7 +32,7 @@ def check(conf: str, invocation: Invocation, staged: Staged, timeout_s: float) -
             dump = _run(copy, invocation, user, timeout_s)
     except OSError as error:
         raise CheckError(f"the configuration cannot be copied for nginx -t: {error}") from error
-    if unread := copy.unread(dump):
+    if not may_be_unread and (unread := copy.unread(dump)):
         why = f"nothing includes it, and no directive names it, starting from {conf}"
         raise CheckError(f"nginx would not read {unread[0]}: {why}; include it, or enable its site again")
 

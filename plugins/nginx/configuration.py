@@ -20,6 +20,7 @@ from .grammar import Statement
 _SERVERS_OF = re.compile(rb"\A.*\n# The servers of /(\w+)/(\S+)\n")
 _STREAM_PASS = re.compile(rb"\bproxy_pass [^/$;]+;")
 _WILDCARDS = frozenset("*?[")
+_parsed: dict[str, tuple[str, list[Statement]]] = {}
 
 
 @dataclass(slots=True, eq=False)
@@ -137,7 +138,7 @@ class Configuration:
         if real in self.files:
             return self.files[real]
         text = self._read(path, real).decode(errors="surrogateescape")
-        file = self.files[real] = File(path, real, text, list(grammar.statements(text)))
+        file = self.files[real] = File(path, real, text, _statements_of(real, text))
         for statement in file.statements:
             if _is_include(statement):
                 matches = self._matches(self.path(statement.arguments[0]))
@@ -174,6 +175,14 @@ class Configuration:
             elif _is_match(self._dests[real], pattern):
                 found.add(self._dests[real])
         return sorted(found, key=os.fsencode)
+
+
+def _statements_of(real: str, text: str) -> list[Statement]:
+    """Return the statements of a file. A pass reads the configuration several times, and few files change."""
+    known = _parsed.get(real)
+    if known is None or known[0] != text:
+        known = _parsed[real] = text, list(grammar.statements(text))
+    return known[1]
 
 
 def _is_include(statement: Statement) -> bool:

@@ -29,6 +29,8 @@ def check(container: Container, conf: str, resource: Resource, staged: Staged) -
     if not result.ok:
         reason = web_service.complaint(REASON, result, command, resource.check.timeout_s)
         raise CheckError(f"nginx -t in the container {container.name}: {reason}")
+    if resource.has_whole_files:
+        return
     contents = {file.dest: Path(file.path).read_bytes() for file in staged.files}
     for dest in inclusion.unread_dests(conf, contents):
         if inclusion.servers_key(contents[dest]) is None:

@@ -63,7 +63,9 @@ class Nginx:
         # A worker has the title of its master for a moment, and an upgrade of the binary has two masters.
         return max(masters, key=lambda pid: (bool(workers(pid)), procfs.start_ticks(pid)), default=None)
 
-    def observe(self, files: Iterable[str]) -> ServiceState:
+    def observe(
+        self, files: Iterable[str], time_of: Callable[[str], float] = os.path.getctime
+    ) -> ServiceState:
         """Return nginx's state. Workers older than one of ``files`` are outdated. Raises HiddenError."""
         master = self.master()
         if master is None:
@@ -78,7 +80,7 @@ class Nginx:
         is_busy = procfs.is_busy_with(master, signal.SIGHUP)  # first: it is busy until the workers exist
         accepting = [worker for worker in workers(master) if not worker.leaving]
         if not procfs.is_alive(master):
-            return self.observe(files)
+            return self.observe(files, time_of)
         if not accepting:
             activity = Activity.STARTING if is_busy else Activity.FAILED
             return ServiceState("nginx", activity, master, detail="no worker accepts connections")
@@ -91,7 +93,7 @@ class Nginx:
             master,
             workers=frozenset(f"{worker.pid}@{worker.start}" for worker in (*accepting, *of_old)),
             detail=f"an upgrade of its binary is unfinished: end the old master, {old}" if of_old else "",
-            outdated=_newer_file(files, min(worker.start for worker in accepting)),
+            outdated=_newer_file(files, min(worker.start for worker in accepting), time_of),
             is_reloading=is_busy,
             new_errors=self._new_errors(master),
         )
@@ -229,7 +231,9 @@ def workers(master: int) -> tuple[Worker, ...]:
     return tuple(found)
 
 
-def _newer_file(files: Iterable[str], start_ticks: int) -> str:
+def _newer_file(
+    files: Iterable[str], start_ticks: int, time_of: Callable[[str], float] = os.path.getctime
+) -> str:
     """Says so if a file was put there after that start of a process. A time in the future proves nothing.
 
     The time of the last write would not do: ``mv`` and ``cp -p`` keep an old one.
@@ -238,7 +242,7 @@ def _newer_file(files: Iterable[str], start_ticks: int) -> str:
     started_s = now_s - time.clock_gettime(time.CLOCK_BOOTTIME) + start_ticks / os.sysconf("SC_CLK_TCK")
     for path in files:
         try:
-            if started_s + _TOLERANCE_S < os.path.getctime(path) <= now_s:
+            if started_s + _TOLERANCE_S < time_of(path) <= now_s:
                 return f"its workers are older than {path}"
         except OSError:
             continue

@@ -15,6 +15,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 from etcd_agent import UpstreamCheck
 
+from ..common import site_health
 from . import access, references
 from .configuration import Configuration, Directive
 
@@ -33,7 +34,7 @@ _NO_FILE = "etcd-py-agent-health"
 
 
 @dataclass(frozen=True, slots=True)
-class _Listener:
+class Listener:
     """A ``listen`` line of a ``server`` block."""
 
     server: Directive
@@ -44,7 +45,7 @@ class _Listener:
 
 def by_upstream(configuration: Configuration) -> dict[str, list[UpstreamCheck]]:
     """Return the requests that reach each upstream, by its name in lower case. Short paths come first."""
-    sites = _Sites(configuration)
+    sites = SiteMap(configuration)
     found: dict[str, list[tuple[str, UpstreamCheck]]] = defaultdict(list)
     for listener in sites.listeners:
         origin, host = sites.origin(listener), sites.host_header(listener)
@@ -66,11 +67,11 @@ def passed_on(
     configuration: Configuration, checks: Iterable[UpstreamCheck]
 ) -> dict[UpstreamCheck, UpstreamCheck]:
     """Return each check with the scheme, path and Host that the servers get, if they speak HTTP."""
-    sites = _Sites(configuration)
+    sites = SiteMap(configuration)
     return {check: request for check in checks if (request := sites.passed_on(check))}
 
 
-class _Sites:
+class SiteMap:
     """The ``server`` blocks in ``http``."""
 
     def __init__(self, configuration: Configuration) -> None:
@@ -80,6 +81,11 @@ class _Sites:
             self._bodies[directive.blocks[-1]].append(directive)
         servers = (found for found in directives if found.name == "server" and found.statement.is_block)
         self.listeners = [listener for server in servers for listener in self._listeners(server)]
+        self._by_address: dict[tuple[str, int], list[Listener]] = {}
+        self._options: dict[tuple[str, int], set[str]] = defaultdict(set)
+        for listener in self.listeners:
+            self._by_address.setdefault((listener.host, listener.port), []).append(listener)
+            self._options[listener.host, listener.port].update(listener.options)
 
     def _lines(self, block: Directive, name: str) -> list[Directive]:
         """Return the directives of this name in the block itself."""
@@ -92,22 +98,22 @@ class _Sites:
 
     # The choice of the server.
 
-    def _listeners(self, server: Directive) -> Iterator[_Listener]:
+    def _listeners(self, server: Directive) -> Iterator[Listener]:
         """Yield the TCP addresses of a server."""
         lines = [line.arguments for line in self._lines(server, "listen") if line.arguments]
         for address, *options in lines or [["80"]]:
             found = _LISTEN.fullmatch(f"*:{address}" if address.isdecimal() else address)
             if found and "quic" not in options and 0 < (port := int(found["port"] or 80)) < 2**16:
-                yield _Listener(server, found["host"].replace("*", _ANY_IPV4), port, options)
+                yield Listener(server, found["host"].replace("*", _ANY_IPV4), port, options)
 
-    def _sharing(self, host: str, port: int) -> list[_Listener]:
+    def _sharing(self, host: str, port: int) -> list[Listener]:
         """Return the listeners on one address, in nginx's order."""
-        return [other for other in self.listeners if (other.host, other.port) == (host, port)]
+        return self._by_address.get((host, port), [])
 
-    def origin(self, listener: _Listener) -> str | None:
+    def origin(self, listener: Listener) -> str | None:
         """Return the scheme, address and port that reach a listener from this host; None if none does."""
         # An option in one server's line holds for all servers on that address.
-        options = {word for other in self._sharing(listener.host, listener.port) for word in other.options}
+        options = self._options[listener.host, listener.port]
         around = (*listener.server.blocks, listener.server)
         is_tls = "ssl" in options or self._words(around, "ssl") == ["on"]
         if "proxy_protocol" in options or (is_tls and self._words(around, "ssl_verify_client") == ["on"]):
@@ -118,16 +124,23 @@ class _Sites:
             hosts = [host for host in loopbacks if not self._sharing(host, listener.port)]
         return f"{'https' if is_tls else 'http'}://{hosts[0]}:{listener.port}" if hosts else None
 
-    def host_header(self, listener: _Listener) -> str | None:
+    def host_header(self, listener: Listener) -> str | None:
         """Return the Host header that selects the server; "" if it needs none, None if none is known."""
-        names = self._words([listener.server], "server_name")
+        return next(iter(self.host_headers(listener)), None)
+
+    def names_of(self, server: Directive) -> list[str]:
+        return self._words([server], "server_name")
+
+    def host_headers(self, listener: Listener) -> list[str]:
+        """Return all Host headers that are known to select the server, as ``host_header`` does."""
+        names = self.names_of(listener.server)
         plain = (name.removeprefix(".") for name in names)
         wildcards = (f"www{name[1:]}" for name in names if name.startswith("*."))
-        if name := next(filter(_HOST_NAME.fullmatch, (*plain, *wildcards)), None):
-            return name
+        if found := list(filter(_HOST_NAME.fullmatch, (*plain, *wildcards))):
+            return found
         sharing = self._sharing(listener.host, listener.port)
         defaults = (other for other in sharing if {"default_server", "default"} & set(other.options))
-        return "" if next(defaults, sharing[0]).server is listener.server else None
+        return [""] if next(defaults, sharing[0]).server is listener.server else []
 
     # The choice of the location.
 
@@ -195,6 +208,24 @@ class _Sites:
             return False
         return has_login or ("all" in self._words(around, "deny") and not is_allowed)
 
+    def stated_statuses(self, server: Directive, path: str) -> set[int]:
+        """Return the statuses with which the files refuse a request on purpose, or may do so."""
+        location = self._location_for(server, path) or server
+        around = (*location.blocks, location)
+        blocks = [*around, *(line for block in (server, location) for line in self._lines(block, "if"))]
+        returned = (
+            word for block in blocks for line in self._lines(block, "return") for word in line.arguments[:1]
+        )
+        stated = site_health.stated_statuses(returned)
+        stated |= (
+            {site_health.CLOSED}
+            if 444 in stated or "on" in self._words(around, "ssl_reject_handshake")
+            else set()
+        )
+        stated |= {401, 403} if self._refuses(location) or self._words(around, "deny") else set()
+        stated |= {404} if self._lines(location, "internal") else set()
+        return stated.union(self._statuses_of_limits(around))
+
     def passed_on(self, check: UpstreamCheck) -> UpstreamCheck | None:
         """Return the request that ``proxy_pass`` makes of a check; None if no such line gets the check."""
         url = urlsplit(check.http)
@@ -224,8 +255,11 @@ class _Sites:
 
     def statuses_of_limits(self, passing: Directive) -> tuple[int, ...]:
         """Return the statuses from 500 with which nginx refuses too many requests here."""
-        limits = (name for name in ("limit_req", "limit_conn") if self._words(passing.blocks, name))
-        words = ((self._words(passing.blocks, f"{name}_status") or ["503"])[0] for name in limits)
+        return self._statuses_of_limits(passing.blocks)
+
+    def _statuses_of_limits(self, blocks: Sequence[Directive]) -> tuple[int, ...]:
+        limits = (name for name in ("limit_req", "limit_conn") if self._words(blocks, name))
+        words = ((self._words(blocks, f"{name}_status") or ["503"])[0] for name in limits)
         return tuple(sorted({int(word) for word in words if re.fullmatch("5[0-9][0-9]", word)}))
 
 

@@ -12,7 +12,7 @@ from dataclasses import replace
 from etcd_agent import CheckError, Target, View
 
 from ..common import comparison, registered, upstreams
-from . import fields
+from . import fields, whole_files
 from .blocks import NO_SERVER
 from .configuration import Configuration, Directive
 from .instance_health import LEFT_OUT
@@ -45,6 +45,8 @@ def targets_in(view: View, conf: str, files: Mapping[str, bytes]) -> Iterator[Ta
                 fields.PLUGIN, title, _servers(bodies[block]), known, is_http=is_http
             )
             yield _with_requests(target, sites, name, bodies[block]) if sites and is_http else target
+    if resource.has_whole_files:
+        yield from whole_files.direct_targets(directives, own)
 
 
 def _configuration(view: View, conf: str, files: Mapping[str, bytes]) -> Configuration:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
@@ -106,10 +107,12 @@ class Checker:
             if commands.uses(command, "src") or commands.uses(command, "dest")
             else staged.files[:1]
         )
+        folder = os.path.realpath(os.path.dirname(resource.templates[0].dest)) if checked else ""
         with self._tree(command, staged) as tree:
             for file in checked:
                 path = tree.paths[file.dest] if tree else file.path
                 variables = {**environment(resource, revision, file.dest), "AGENT_SRC": path}
+                variables["AGENT_FOLDER"] = tree.folders.get(folder, folder) if tree else folder
                 with commands.expanded(command, {"src": path, "dest": file.dest}) as expanded:
                     self._run(resource, staged, expanded, variables, tree)
 
@@ -118,7 +121,7 @@ class Checker:
         """The staged files among their neighbours; None if the command does not name them, or if they are
         the destinations themselves.
         """
-        is_named = commands.uses(command, "src") or "AGENT_SRC" in "".join(command)
+        is_named = commands.uses(command, "src") or re.search("AGENT_(SRC|FOLDER)", "".join(command))
         if not is_named or all(file.path == file.dest for file in staged.files):
             yield None
             return

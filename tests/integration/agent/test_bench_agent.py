@@ -14,6 +14,7 @@ from benchmarks.agent import (
     nginx,
     probes,
     sealed,
+    whole_files,
 )
 from benchmarks.servers import Binary, running
 
@@ -73,3 +74,11 @@ def test_the_cost_of_sealed_values(tmp_path: Path, monkeypatch) -> None:
     with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
         lines = list(sealed(PROGRAMS / "etcd-py-agent", tmp_path / "sealed", server, 1))
     assert [line.figure.partition(":")[0] for line in lines] == ["one file"] * 2 + ["a file each"] * 2
+
+
+def test_the_cost_of_whole_files(tmp_path: Path, monkeypatch) -> None:
+    """The row fails by itself unless each change is reloaded."""
+    monkeypatch.setattr("benchmarks.agent.WHOLE_FILES", 20)
+    with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
+        lines = list(whole_files(PROGRAMS / "etcd-py-agent", tmp_path, server, 1))
+    assert [line.value.split()[1] for line in lines] == ["s", "times"]

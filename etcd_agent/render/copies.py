@@ -1,0 +1,74 @@
+"""Makes the files of a template with ``copy``: each has the bytes of its key, and nothing is rendered."""
+
+from __future__ import annotations
+
+import os
+import stat
+from dataclasses import replace
+
+from etcd_agent.errors import RenderError
+from etcd_agent.model.results import RenderedFile
+from etcd_agent.model.settings import Template
+from etcd_agent.render.render_cache import ItemName, Output
+from etcd_agent.store.keyspace import View
+from etcd_agent.templates import reads
+from etcd_common import whole_files
+
+
+def item_names(template: Template, view: View) -> list[ItemName]:
+    """Return the name of each file below the template's folder, or a single None for a single file."""
+    if template.for_each is None:
+        return [None]
+    return [key.removeprefix(template.copied_key) for key in view.keys(template.copied_key)]
+
+
+def copy_of(
+    index: int, template: Template, name: ItemName, view: View, owner: tuple[int | None, int | None]
+) -> Output:
+    """Return one file of the template. Raises RenderError for a key that names no file of the folder."""
+    key = template.copied_key + (name or "")
+    dest = template.dest if name is None else _destination(template, name, view.absolute(key))
+    with reads.recorded() as read:
+        content = view.get_bytes(key)
+        if (target := whole_files.link_target(content)) is not None:
+            content = _linked_content(template, key, target, view)
+    file = RenderedFile(dest, content, template.mode, *owner, template.sensitive, index)
+    if read.has_secret or whole_files.has_private_key(dest, content):
+        return Output(_private(file), None)  # Its access follows the file on disk, so it is not cached.
+    return Output(file, tuple(read.subtrees))
+
+
+def _destination(template: Template, name: str, key: str) -> str:
+    folder = os.path.dirname(template.dest)
+    if fault := whole_files.name_fault(name):
+        raise RenderError(f"the key {key!r} names no file below {folder}: {fault}")
+    if whole_files.leaves_folder(folder, name):
+        raise RenderError(
+            f"the key {key} would be written through a symbolic link on this host, at or above "
+            f"{folder}/{name}: remove the link, or the key"
+        )
+    return f"{folder}/{name}"
+
+
+def _linked_content(template: Template, key: str, target: str, view: View) -> bytes:
+    """Return the bytes of a link's target: the host gets a copy, which it can check, save and restore."""
+    linked = template.copied_key + target
+    is_file = template.for_each is not None and not whole_files.name_fault(target) and view.exists(linked)
+    if not is_file or whole_files.link_target(content := view.get_bytes(linked)) is not None:
+        raise RenderError(f"the key {view.absolute(key)} is a link to {target!r}, which is no file")
+    return content
+
+
+def _private(file: RenderedFile) -> RenderedFile:
+    """Return the file as sensitive. The file on disk keeps its owner and mode, except for other users."""
+    try:
+        status = os.stat(file.dest)
+    except OSError:
+        return replace(file, sensitive=True, mode=file.mode and file.mode & ~stat.S_IRWXO)
+    return replace(
+        file,
+        sensitive=True,
+        mode=(file.mode or stat.S_IMODE(status.st_mode)) & ~stat.S_IRWXO,
+        uid=status.st_uid if file.uid is None else file.uid,
+        gid=status.st_gid if file.gid is None else file.gid,
+    )

@@ -1,0 +1,90 @@
+"""The plan of `apply --files`, and its write: all changes in one transaction, or none."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from etcd_client.changeset import KeyChange, plan, stored
+from etcd_common.display import printable
+from etcd_common.display.progress import waiting
+from etcd_common.display.streams import echo
+from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.data.confirmation import show_plan
+from etcd_ctl.data.last_apply import LastApply, write_plan
+from etcd_ctl.data.secrets import secrets_of
+from etcd_ctl.data.selection import Selection
+from etcd_ctl.data.value_diff import echo_diff
+from etcd_ctl.data.whole_files import file_diff, read_files
+from etcd_ctl.fleet.options import Delivery
+from etcd_fleet.protocol.entries import key_text
+from etcd_fleet.protocol.exclusion import Exclusion
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FilesApply:
+    """One run of `apply --files`. ``carry_out`` is that of confirmation.py, with the command's options."""
+
+    path: Path
+    selection: Selection
+    delivery: Delivery
+    exclusion: Exclusion
+    prune: bool
+    dry_run: bool
+    show_secrets: bool
+    carry_out: Callable[..., None]
+
+    def run(self) -> bool:
+        """Show the plan and carry it out. Returns whether any key differed. Raises Failure or InputError."""
+        prefix, settings = self.selection.prefix, self.delivery.settings
+        wanted, skipped = self._read()
+        delivery = self.delivery.covering([*wanted, prefix] if self.prune else wanted)
+        with settings.client() as client:
+            with waiting("comparing the keys"):
+                if self.prune:
+                    kvs = self.selection.values(client).kvs
+                    present = {kv.key: kv for kv in kvs if not self.exclusion.covers(key_text(kv.key))}
+                else:
+                    present = stored(client, wanted)
+                changes = plan(present, wanted)
+                last_apply = LastApply(client, prefix, is_kept=self.path.is_dir())
+            secrets = secrets_of(client, self.show_secrets or not changes)
+            diffs = {
+                each.key: list(file_diff(each, secrets, shows_private_keys=self.show_secrets))
+                for each in changes
+            }
+            if self.dry_run and settings.write_out == "json":
+                write_plan(changes, last_apply, diffs, skipped, ())
+            elif changes:
+                show_plan(changes, {each.key for each in changes if last_apply.has_changed(each)})
+                echo_diff(line for lines in diffs.values() for line in lines)
+            else:
+                echo("the keys are as in the files")
+            if changes:
+                on_made = partial(last_apply.save, wanted)
+                self.carry_out(client, changes, delivery=delivery, on_made=on_made, is_atomic=True)
+                return True
+            if not self.dry_run:
+                last_apply.save(wanted, max((kv.mod_revision for kv in present.values()), default=0))
+            delivery.after(client, (KeyChange(key, value) for key, value in wanted.items()))
+            return False
+
+    def _read(self) -> tuple[dict[bytes, bytes], list[Path]]:
+        """Return the values by key, and the skipped paths, which it names."""
+        prefix = self.selection.prefix
+
+        def is_excluded(name: str) -> bool:
+            return self.exclusion.covers(key_text(prefix + os.fsencode(name)))
+
+        files = read_files(self.path, is_excluded)
+        skipped = {self.path / name: reason for name, reason in sorted(files.skipped.items())}
+        for path, reason in skipped.items():
+            echo(f"Warning: {printable(os.fsencode(path))} is not read: {reason}", err=True)
+        if not files.values:
+            remedy = f"; `etcd-pyctl del --prefix {printable(prefix)}` deletes all keys" * self.prune
+            raise Failure(f"{self.path}: has no files{remedy}", ARGUMENTS)
+        wanted = {name: value for name, value in files.values.items() if not is_excluded(name)}
+        return {prefix + os.fsencode(name): value for name, value in wanted.items()}, list(skipped)

@@ -1,0 +1,115 @@
+"""What the plugin derives from nginx's configuration for a resource of whole files. Reads these files."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from pathlib import Path, PurePath
+
+from etcd_agent import CheckError, Resource, Staged, Target
+
+from ..common import site_health, upstreams
+from ..common.answers import Question, Request
+from ..common.registered import Registrations
+from ..common.site_health import SiteRequest
+from . import fields, references
+from .configuration import Configuration, Directive
+from .site_requests import SiteMap
+
+_MOST_NAMES = 3
+_MOST_PATHS = 8
+_NO_NAMES = ("_", "")
+
+
+def is_read(configuration: Configuration, resource: Resource) -> bool:
+    """Whether the resource's file or folder is nginx's: in its folder, or with what nginx includes."""
+    view, directives = configuration.view, configuration.directives()
+    patterns = (
+        configuration.path(each.arguments[-1])
+        for each in directives
+        if each.name == "include" and each.arguments
+    )
+    places = [*configuration.files, *(view.real(os.path.dirname(each)) for each in patterns)]
+    return any(
+        PurePath(place).is_relative_to(top) or PurePath(top).is_relative_to(view.real(configuration.folder))
+        for top in (os.path.realpath(template.top) for template in resource.templates)
+        for place in places
+    )
+
+
+def requests_of(configuration: Configuration) -> dict[Question, SiteRequest]:
+    """Return a request for the first names and locations of each site, on each of its addresses."""
+    sites, found = SiteMap(configuration), dict[Question, SiteRequest]()
+    for listener in sites.listeners:
+        if (origin := sites.origin(listener)) is None:
+            continue
+        (scheme, _, address), server = origin.partition("://"), listener.server
+        paths = sorted({"/", *sites.sample_paths(server)}, key=lambda path: (len(path), path))[:_MOST_PATHS]
+        stated = {path: sites.stated_statuses(server, path) for path in paths}
+        for host in sites.host_headers(listener)[:_MOST_NAMES]:
+            for path in paths:
+                request, is_tls = Request(path, host or Request().host), scheme == "https"
+                site = SiteRequest(f"site {host or address}", server.file.real, stated[path])
+                found.setdefault(Question(address, request, is_tls, host * is_tls), site)
+    return found
+
+
+def check_sites(conf: str, resource: Resource, staged: Staged) -> None:
+    """Raise CheckError if the staged files give a name to two sites. nginx only warns, and ignores one."""
+    changed = {file.dest: Path(file.path).read_bytes() for file in staged.files if file.changed}
+    site_health.note_change(resource, {os.path.realpath(dest) for dest in changed})
+    future = _claims(Configuration(conf, changed, staged.removed))
+    conflicts = {claim: servers for claim, servers in future.items() if len(servers) > 1}
+    if not conflicts:
+        return
+    try:
+        present = Counter({claim: len(servers) for claim, servers in _claims(Configuration(conf)).items()})
+    except CheckError:  # The change may be the repair.
+        return
+    for (name, address), servers in conflicts.items():
+        if len(servers) > present[name, address]:
+            raise CheckError(
+                f"the server name {name} on {address} is in {servers[0].where} and in {servers[1].where}, "
+                "so nginx would ignore the second site"
+            )
+
+
+def _claims(configuration: Configuration) -> dict[tuple[str, str], list[Directive]]:
+    """Return the ``server`` blocks that claim each name on each address."""
+    sites, found = SiteMap(configuration), defaultdict[tuple[str, str], list[Directive]](list)
+    for listener in sites.listeners:
+        for name in {name.lower() for name in sites.names_of(listener.server)}.difference(_NO_NAMES):
+            found[name, f"{listener.host}:{listener.port}"].append(listener.server)
+    return found
+
+
+def direct_targets(directives: Sequence[Directive], own: Collection[str]) -> Iterator[Target]:
+    """Yield a target for each location in the ``own`` files that passes to an address, not to an upstream."""
+    named = {each.arguments[0].lower() for each in directives if each.is_upstream}
+    first_names = {
+        each.blocks[-1]: each.arguments[0]
+        for each in reversed(directives)
+        if each.name == "server_name" and each.blocks and each.arguments
+    }
+    servers: dict[str, dict[str, list[str]]] = defaultdict(dict)
+    for line in (each for each in directives if each.name in references.PASSES and each.file.real in own):
+        address = _address_of(line.arguments[0]) if line.arguments and line.context == "http" else ""
+        if address and line.blocks[1:] and address.partition(":")[0].lower() not in named:
+            place = (word for block in line.blocks if block.name == "location" for word in block.arguments)
+            servers[" ".join(("site", first_names.get(line.blocks[1], "_"), *place))][address] = [address]
+    for name, addresses in servers.items():
+        yield upstreams.target_of(
+            fields.PLUGIN, name, addresses, Registrations({}, frozenset()), is_http=True
+        )
+
+
+def _address_of(target: str) -> str:
+    """Return the address in an argument of ``proxy_pass`` and its like; "" if variables make it."""
+    if socket := re.match(r"(?:\w+://)?(unix:[^:$]+)(?::|\Z)", target):
+        return socket[1]
+    if "$" in target:  # nginx resolves it by itself, for each request.
+        return ""
+    host = references.host_of(target)
+    return host if re.search(r":\d+\Z", host) else f"{host}:{443 if target.startswith('https:') else 80}"

@@ -1,0 +1,299 @@
+"""``adopt folder``, ``export --files`` and ``apply --files`` with a real store, nginx and HAProxy."""
+
+import http.client
+import json
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from etcd_client import Client
+from etcd_client.sealing import PrivateKey
+from tests.ctl import run_ctl
+from tests.plugin_load import NGINX, TEMPORARY
+from tests.plugin_support import AgentProcess, ended
+from tests.servers import free_ports, start_server
+from tests.unit.agent.command import run
+from tests.unit.agent.support import write_tree
+from tests.waiting import WAIT_S, wait_until
+
+HAPROXY = "/usr/sbin/haproxy"
+PREFIX = "/demo/edge/"
+SECRET = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0c2VjcmV0c2VjcmV0\n-----END PRIVATE KEY-----\n"
+
+
+class Host:
+    """A host whose folder ``files`` follows the repository ``git``."""
+
+    def __init__(self, folder, url):
+        self.folder, self.url, self.files, self.git = folder, url, folder / "files", folder / "git"
+        self.port, self.backend, self.dead = free_ports(3)
+        self.files.mkdir(parents=True)
+        self.agent = AgentProcess(folder)
+        self.agent.write(url, {})
+        self.processes = []
+
+    def command(self, *arguments):
+        status, *output = run("--config", f"{self.folder}/etc/agent.toml", *arguments)
+        return status, "".join(output)
+
+    def adopt(self, *options):
+        return self.command("adopt", "folder", str(self.files), "--prefix", "/edge/", "--yes", *options)
+
+    def begin(self, *options):
+        """Adopt and export. The first failure of a health check then counts."""
+        status, said = self.adopt(*options)
+        assert status == 0, said
+        with (self.folder / "etc/conf.d/edge.toml").open("a") as file:
+            file.write("[health]\nretries = 0\n")
+        assert self.command("once")[0] == 0
+        if os.listdir(self.files):
+            assert run_ctl(self.url, "export", "--files", PREFIX, str(self.git)).returncode == 0
+        return said
+
+    def apply(self, *options):
+        return run_ctl(self.url, "apply", str(self.git), "--files", "--prefix", PREFIX, "--prune", *options)
+
+    def merge(self, files):
+        """Commit these contents, of which None deletes, and apply them. Returns the agent's result."""
+        for name, content in files.items():
+            (self.git / name).parent.mkdir(parents=True, exist_ok=True)
+            if content is None:
+                (self.git / name).unlink()
+            else:
+                (self.git / name).write_bytes(os.fsencode(content))
+        done = self.apply("--yes")
+        assert done.returncode == 0, done
+        return self.command("once")
+
+    def status_of(self, site="shop.test"):
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=WAIT_S)
+        try:
+            connection.request("GET", "/", headers={"Host": site})
+            return connection.getresponse().status
+        except OSError:
+            return None
+        finally:
+            connection.close()
+
+    def site(self, body, name="shop.test"):
+        return f"server {{ listen 127.0.0.1:{self.port}; server_name {name}; {body} }}\n"
+
+    def workers(self):
+        pid = self.processes[0].pid
+        return Path(f"/proc/{pid}/task/{pid}/children").read_text()
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory):
+    with start_server("etcd-py", tmp_path_factory.mktemp("store")) as store:
+        yield store.url
+
+
+@pytest.fixture
+def client(url):
+    with Client(url) as connected:
+        connected.delete_prefix("/")
+        yield connected
+
+
+@pytest.fixture
+def host(tmp_path, url, client):
+    made = Host(tmp_path / "a", url)
+    yield made
+    ended(made.processes)
+
+
+@pytest.fixture
+def nginx(host):
+    """Debian's layout, with a static site and a proxy."""
+    if not os.path.exists(NGINX):
+        pytest.skip("nginx is not installed")
+    temporary = " ".join(f"{name}_temp_path {host.folder}/temp;" for name in TEMPORARY)
+    write_tree(host.folder, {"www/index.html": "shop"})
+    write_tree(
+        host.files,
+        {
+            "nginx.conf": f"daemon off; user root; pid {host.folder}/pid; error_log {host.folder}/log;\n"
+            f"events {{}} http {{ access_log off; {temporary}\n"
+            "include sites-enabled/*; include conf.d/*.conf;\n"
+            f"server {{ listen 127.0.0.1:{host.backend}; return 200; }} }}\n",
+            "sites-available/shop": host.site(f"root {host.folder}/www;"),
+            "sites-available/unused": "nonsense",
+            "sites-enabled/.keep": "",
+            "conf.d/api.conf": host.site(
+                f"location / {{ proxy_pass http://127.0.0.1:{host.backend}; }}", "api.test"
+            ),
+        },
+    )
+    (host.files / "sites-enabled/shop").symlink_to(host.files / "sites-available/shop")
+    host.processes.append(subprocess.Popen([NGINX, "-p", host.folder, "-c", f"{host.files}/nginx.conf"]))
+    wait_until(lambda: host.status_of() == 200, "nginx serves")
+    workers = host.workers()
+    said = host.begin("--conf", f"{host.files}/nginx.conf")
+    assert "nginx checks the files" in said and "run code as its user" in said and host.workers() == workers
+    return host
+
+
+def test_mistakes_in_the_files_of_nginx_are_stopped(nginx):
+    good = {name: (nginx.git / name).read_text() for name in ("sites-available/shop", "conf.d/api.conf")}
+    shop, api = good
+    for name, text, status, cause in (
+        (shop, nginx.site("retrun 200;"), 3, 'unknown directive "retrun"'),
+        (shop, nginx.site("", "shop.test API.test"), 3, "the server name api.test"),
+        (api, good[api].replace(str(nginx.backend), str(nginx.dead)), 3, "connection refused"),
+        (shop, nginx.site("return 500;"), 5, "site shop.test: answers 500"),
+        (shop, nginx.site("root /nowhere;"), 5, "answers 404"),
+        (shop, nginx.site("return 301 /;"), 5, "to itself"),
+    ):
+        found, said = nginx.merge({name: text})
+        assert (found, nginx.status_of(), nginx.status_of("api.test")) == (status, 200, 200), said
+        assert cause in said
+        assert nginx.merge(good)[0] == 0
+
+
+def test_sites_come_and_go_on_purpose(nginx):
+    for body, status in (
+        ("return 301 https://shop.test/;", 301),
+        ("return 410;", 410),
+        (f"root {nginx.folder}/www;", 200),
+        ("auth_basic a; auth_basic_user_file /dev/null;", 401),
+        ("add_header Retry-After 60 always; return 503;", 503),
+        ("return 200;", 200),
+    ):
+        found, said = nginx.merge({"sites-available/shop": nginx.site(body)})
+        assert (found, nginx.status_of()) == (0, status), said
+    (nginx.git / "sites-enabled/blog").symlink_to("../sites-available/blog")
+    renamed = {"sites-available/blog": nginx.site("return 204;", "blog.test"), "sites-enabled/shop": None}
+    assert (nginx.merge(renamed)[0], nginx.status_of("blog.test")) == (0, 204)
+    assert sorted(os.listdir(nginx.files / "sites-enabled")) == [".keep", "blog"]
+    assert nginx.merge({"sites-available/blog": nginx.site("return 500;", "blog.test")})[0] == 5
+    nginx.merge({"conf.d/new.conf": nginx.site("return 201;", "new.test")})
+    assert (nginx.status_of("new.test"), nginx.status_of("blog.test")) == (201, 204)
+
+
+def test_undo_releases_the_files_and_restores_the_links(nginx):
+    assert not (nginx.files / "sites-enabled/shop").is_symlink()
+    resource = nginx.folder / "etc/conf.d/edge.toml"
+    resource.write_text(resource.read_text().removesuffix("[health]\nretries = 0\n"))
+    status, said = nginx.command("adopt", "folder", str(nginx.files), "--undo", "--yes")
+    assert status == 0 and not resource.exists(), said
+    assert (nginx.files / "sites-enabled/shop").is_symlink() and nginx.status_of() == 200
+
+
+@pytest.mark.skipif(not os.path.exists(HAPROXY), reason="HAProxy is not installed")
+@pytest.mark.parametrize("has_socket", [True, False])
+def test_a_haproxy_cfg_that_answers_500_is_rolled_back(host, has_socket):
+    head = (
+        f"global\n{f' stats socket {host.folder}/s level admin' * has_socket}\n"
+        "defaults\n mode http\n timeout client 5s\n timeout server 5s\n timeout connect 5s\n"
+        f"frontend app\n bind 127.0.0.1:{host.backend}\n http-request return status 200\n"
+        f"backend app\n server a 127.0.0.1:{host.backend}\nfrontend web\n bind 127.0.0.1:{host.port}\n"
+    )
+    good = f"{head} default_backend app\n"
+    (host.files / "haproxy.cfg").write_text(good)
+    words = ["-W", "-db", "-f", f"{host.files}/haproxy.cfg", "-p", f"{host.folder}/pid"]
+    host.processes.append(subprocess.Popen([HAPROXY, *words]))
+    wait_until(lambda: host.status_of() == 200, "HAProxy serves")
+    assert "HAProxy checks the files" in host.begin()
+    for files, status, answer in (
+        ({"haproxy.cfg": f"{good} http-request return status 500\n"}, 5, 200),
+        ({"haproxy.cfg": f"{good} nonsense\n"}, 3, 200),
+        ({"haproxy.cfg": good.replace(f"a 127.0.0.1:{host.backend}", f"a 127.0.0.1:{host.dead}")}, 3, 200),
+        ({"haproxy.cfg": f"{head} redirect location https://new.test/\n"}, 0, 302),
+        (
+            {
+                "haproxy.cfg": f"{good} http-request deny if {{ src -f {host.files}/new/list }}\n",
+                "new/list": "127.0.0.1\n",
+            },
+            0,
+            403,
+        ),
+    ):
+        found, said = host.merge(files)
+        assert found == status, said
+        wait_until(lambda answer=answer: host.status_of() == answer, said)
+
+
+def test_a_further_host_changes_nothing_unless_it_is_told_to(host, tmp_path, url, client):
+    write_tree(host.files, {"a.conf": "one\n", "b/c.conf": "two\n", "README.md": "", "a.conf~": ""})
+    said = host.begin()
+    assert "name its unit with --reload" in said and "a.conf~: it is a backup" in said
+    other = Host(tmp_path / "b", url)
+    write_tree(other.files, {"a.conf": "mine\n", "own.conf": ""})
+    (other.files / "a.conf").chmod(0o640)
+    status, said = other.adopt()
+    assert status == 3 and "-mine\n+one" in said and "own.conf: it has no key" in said
+    assert sorted(os.listdir(other.files)) == ["a.conf", "own.conf"]
+    client.put("/demo/hosts/a.conf", "mine\n")
+    assert other.adopt("--use-keys", "--layer", "/hosts")[0] == other.command("once")[0] == 0
+    assert "adopted already" in other.adopt("--layer", "/hosts")[1]
+    assert [(other.files / name).read_text() for name in ("a.conf", "b/c.conf")] == ["mine\n", "two\n"]
+    client.delete("/demo/hosts/a.conf")
+    assert host.merge({"b/c.conf": None})[0] == other.command("once")[0] == 0
+    assert {path.name: path.stat().st_mode & 0o777 for path in other.files.rglob("*.conf")} == {
+        "a.conf": 0o640,
+        "own.conf": 0o644,
+    }
+
+
+def test_any_file_arrives_from_an_empty_folder_and_is_checked(host):
+    assert "would test the old files" in host.adopt("--check-cmd", "true")[1]
+    host.begin("--check-cmd", f"! grep -r wrong {host.files}/")
+    files = {"a/b/{{ 1 }} *\n\udcff": "{{ x }}\r\n", "empty": "", "binary": "\0\udcfe", "quoted": "!!str 1"}
+    assert host.merge(files)[0] == 0
+    assert {name: os.fsdecode((host.files / name).read_bytes()) for name in files} == files
+    assert host.merge({"quoted": ""})[0] == 0
+    assert host.merge({"new/file": "wrong", "empty": "half"})[0] == 3
+    assert (host.files / "empty").read_text() == (host.files / "quoted").read_text() == ""
+
+
+@pytest.mark.parametrize("name", ["../outside", "link/outside", "file", ".hidden", "a//b", "a/"])
+def test_no_key_chooses_a_path_outside_of_the_folder(host, client, name):
+    (host.folder / "outside").write_text("root's")
+    (host.files / "link").symlink_to(host.folder)
+    (host.files / "file").symlink_to(host.folder / "outside")
+    assert host.adopt()[0] == 0
+    client.put(PREFIX + name, "theirs")
+    for command in ("plan", "once"):
+        status, said = host.command(command)
+        assert status and name in said and "root's" not in said
+    assert (host.folder / "outside").read_text() == "root's"
+
+
+def test_a_private_key_is_not_readable_by_all_and_in_no_diff(host):
+    write_tree(host.files, {"old.pem": SECRET, "group.pem": SECRET, "a": ""})
+    (host.files / "group.pem").chmod(0o640)
+    said = host.begin()
+    private = PrivateKey()
+    write_tree(host.folder, {"etc/agent.keys/edge.key": private.file_text()})
+    sealed = os.fsdecode(private.public.seal(f"{PREFIX}sealed", "password"))
+    write_tree(host.git, {"new.pem": SECRET, "sealed": f"{sealed}\n"})
+    (host.git / "old.pem").rename(host.git / "moved.pem")
+    said += host.apply("--dry-run", "-w", "json").stdout + host.apply("--yes", "--force").stdout
+    said += host.command("plan")[1] + host.command("once")[1]
+    assert SECRET.split()[3] not in said and (host.files / "sealed").read_text() == "password"
+    modes = {path.name: path.stat().st_mode & 0o777 for path in host.files.iterdir()}
+    assert modes == {"a": 0o644, "group.pem": 0o640, "moved.pem": 0o600, "new.pem": 0o600, "sealed": 0o600}
+
+
+def test_the_plan_is_a_diff_and_a_commit_is_one_transaction(host, client):
+    write_tree(host.git, {"a": "\tone\n", "b": "", "local/c": "", ".env": "", "README": ""})
+    done = host.apply("--dry-run", "--exit-code")
+    assert done.returncode == 11 and "+\tone\n" in done.stdout and "README is not read" in done.stderr
+    assert host.apply("--yes").returncode == host.apply("--dry-run", "--exit-code").returncode == 0
+    shutil.rmtree(host.git / "local")
+    write_tree(host.git, {"a": "\ttwo\x1b\n"})
+    (change,) = json.loads(host.apply("--dry-run", "-w", "json", "--exclude", "local").stdout)["changes"]
+    assert change["diff"].endswith("-\tone\n+\ttwo\\x1b")
+    before = client.get_prefix(PREFIX).kvs
+    write_tree(host.git, dict.fromkeys("xyz", "a" * 700_000))
+    done = host.apply("--yes")
+    assert done.returncode and "one transaction" in done.stderr and client.get_prefix(PREFIX).kvs == before
+
+
+def test_a_file_of_sops_is_not_stored_in_silence(host):
+    write_tree(host.git, {"a.yaml": "/a: ENC[AES256_GCM,data:abc,iv:def,tag:ghi,type:str]\n"})
+    assert "SOPS" in run_ctl(host.url, "apply", str(host.git), "--dry-run").stderr
