@@ -20,8 +20,8 @@ from etcd_agent.disk.files import temporary_path
 from etcd_agent.errors import ConfigError, FilesError, GuardError, StoreError
 from etcd_agent.model.settings import AgentConfig
 from etcd_client import Client, EtcdError, PermissionDenied, Unauthenticated, changeset
-from etcd_client.connection import profiles
 from etcd_client.types import to_bytes
+from etcd_fleet.setup import profiles
 
 _TRANSACTION_BYTES = 1 << 20
 

@@ -11,7 +11,7 @@ from typing import Any
 from etcd_agent.errors import ConfigError
 
 
-def typed_settings(texts: Mapping[str, str], check: Callable[[Mapping[str, Any]], None]) -> dict[str, Any]:
+def typed_settings(texts: Mapping[str, str], check: Callable[[Mapping[str, Any]], object]) -> dict[str, Any]:
     """Return the settings with as few of them read as TOML as ``check`` demands, which raises ConfigError.
 
     Only the plugin knows whether ``8080`` is a number or a name. If it refuses each reading, all values that

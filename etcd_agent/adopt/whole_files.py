@@ -130,7 +130,7 @@ def plan_adoption(draft: Draft, store: Store, request: FilesRequest) -> FilesPla
 
 def _files_of_others(config: AgentConfig, name: str) -> dict[str, str]:
     """Return the resource that writes each real path, except for the resource of this name."""
-    found = {}
+    found: dict[str, str] = {}
     for resource in (each for each in config.resources if each.name != name):
         dests = [*(each.dest for each in resource.templates), *applier_of(config).manifest(resource).owned]
         found |= dict.fromkeys(map(os.path.realpath, dests), resource.name)

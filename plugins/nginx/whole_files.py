@@ -25,7 +25,9 @@ _NO_NAMES = ("_", "")
 
 def is_read(configuration: Configuration, resource: Resource) -> bool:
     """Whether the resource's file or folder is nginx's: in its folder, or with what nginx includes."""
-    view, directives = configuration.view, configuration.directives()
+    view, directives = configuration.view, list(configuration.directives())
+    if all(each.name != "events" for each in directives):  # It is another program's main file.
+        return False
     patterns = (
         configuration.path(each.arguments[-1])
         for each in directives

@@ -60,7 +60,7 @@ def start_services(deployment, host):
     deployment.start(host, "traffic", "pages.py nginx=80 haproxy=81 shop=8080")
 
 
-class Repository:
+class Pipeline:
     """A repository on the disk of m1, where the pipeline runs."""
 
     def __init__(self, deployment):
@@ -85,7 +85,7 @@ class Repository:
 
 
 @pytest.fixture(scope="module")
-def repository(deployment):
+def pipeline(deployment):
     first, before = deployment.site["m1"], [each.shell(PROCESSES) for each in deployment.site.values()]
     for name in ("edge", "lb", "shop"):
         follow(first, GRANT.replace("edge", name))
@@ -98,7 +98,7 @@ def repository(deployment):
     at_once(adopt, [deployment.site[host] for host in MEMBERS[1:]])
     deployment.settle()
     assert [each.shell(PROCESSES) for each in deployment.site.values()] == before, "a service was reloaded"
-    made = Repository(deployment)
+    made = Pipeline(deployment)
     first.shell("mkdir /srv/repository")
     made.git("init", "--quiet")
     made.commit(" && ".join(EXPORT[2:].strip().replace("edge", name) for name in ("edge", "lb", "shop")))
@@ -106,13 +106,13 @@ def repository(deployment):
     return made
 
 
-def merge(deployment, repository, name="edge"):
+def merge(deployment, pipeline, name="edge"):
     for command in (PULL_REQUEST, MERGE):
-        status, said = repository.job(command, name)
+        status, said = pipeline.job(command, name)
         assert status == 0, f"{said}\n{deployment.describe()}"
 
 
-def test_the_pull_request_fails_and_no_host_changes(deployment, repository):
+def test_the_pull_request_fails_and_no_host_changes(deployment, pipeline):
     for host in MEMBERS[:2]:
         deployment.site[host].write("/srv/a.pem", pem(MIDDLE, MIDDLE))
     with deployment.event(SERVICES, most_failed_s=0):
@@ -125,10 +125,10 @@ def test_the_pull_request_fails_and_no_host_changes(deployment, repository):
             ("lb", "echo nonsense >>lb/haproxy.cfg", "nonsense"),
             ("shop", "echo two >shop/shop.conf", "ValueError"),
         ):
-            repository.commit(script)
-            status, said = repository.job(PULL_REQUEST, name)
+            pipeline.commit(script)
+            status, said = pipeline.job(PULL_REQUEST, name)
             deployment.expect(status != 0 and cause in said, f"{script}: {status}: {said}")
-            repository.revert()
+            pipeline.revert()
 
 
 @pytest.mark.parametrize(
@@ -141,18 +141,18 @@ def test_the_pull_request_fails_and_no_host_changes(deployment, repository):
     ],
     ids=["500", "root", "haproxy", "unknown"],
 )
-def test_only_the_canary_gets_a_harmful_commit(deployment, repository, name, script, service):
+def test_only_the_canary_gets_a_harmful_commit(deployment, pipeline, name, script, service):
     with deployment.event(SERVICES, most_failed_s=10):
-        repository.commit(script)
-        status, said = repository.job(MERGE, name)
+        pipeline.commit(script)
+        status, said = pipeline.job(MERGE, name)
         deployment.expect(status != 0 and "answers" in said, f"{status}: {said}")
-        repository.revert()
-        merge(deployment, repository, name)
+        pipeline.revert()
+        merge(deployment, pipeline, name)
         harmed = [host for host in MEMBERS if deployment.failed_s(host, service)]
         deployment.expect(len(harmed) == 1, f"harmed: {harmed}")
 
 
-def test_sites_come_and_go_and_a_host_that_was_off_catches_up(deployment, repository):
+def test_sites_come_and_go_and_a_host_that_was_off_catches_up(deployment, pipeline):
     def statuses(name, hosts=MEMBERS):
         script = f"curl -s -o /dev/null -w '%{{http_code}}' -H 'Host: {name}' 127.0.0.1"
         return {deployment.site[host].shell(script) for host in hosts}
@@ -165,12 +165,12 @@ def test_sites_come_and_go_and_a_host_that_was_off_catches_up(deployment, reposi
             ("sed -i s/blog.test/news.test/ edge/sites-available/blog", "news.test", "204"),
             ("sed -i 's,204,301 https://example.com/,' edge/sites-available/blog", "news.test", "301"),
         ):
-            repository.commit(script)
-            merge(deployment, repository)
+            pipeline.commit(script)
+            merge(deployment, pipeline)
             deployment.expect(statuses(name) == {status}, f"{script}: {statuses(name)}")
         deployment.site["m3"].shell("systemctl stop etcd-py-agent")
-        repository.commit("rm edge/sites-enabled/blog")
-        merge(deployment, repository)
+        pipeline.commit("rm edge/sites-enabled/blog")
+        merge(deployment, pipeline)
         deployment.site["m3"].shell("systemctl start etcd-py-agent")
         deployment.site["m3"].wait_for("! curl -si -H 'Host: news.test' 127.0.0.1 | grep -q 'HTTP/1.1 301'")
         deployment.expect(statuses("news.test") == {"200"}, "Debian's default site does not answer")
