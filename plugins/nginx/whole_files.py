@@ -19,7 +19,7 @@ from .configuration import Configuration, Directive
 from .site_requests import SiteMap
 
 _MOST_NAMES = 3
-_MOST_PATHS = 8
+_MOST_PATHS = 24
 _NO_NAMES = ("_", "")
 
 
