@@ -20,7 +20,7 @@ class Failing(World):
         self.failed_at = {}  # for a value: its latest rollback, unless a person has sent it out again since
         self.written_at = 0.0
         super().__init__(seed, resources=("app",), requires=())
-        self.oracles, self.stops["app"].started = {}, self.mended
+        self.stops["app"].started = self.mended
         self.roll_out()
 
     def having(self, value):
@@ -30,10 +30,12 @@ class Failing(World):
 
     def changed(self):
         """After any write, a host may try its value again."""
-        self.active_at = self.written_at = self.now
+        super().changed()
+        self.written_at = self.now
         self.refusers.clear()
 
     def rolled_back(self, host, resource):
+        super().rolled_back(host, resource)
         value = self.running[host.name]
         self.failed_at[value] = self.now
         is_last_write = self.store.history[-1].kv.value == value.encode()
@@ -41,7 +43,8 @@ class Failing(World):
             self.refusers[value].add(host.name)
 
     def ran(self, host, resource, files):
-        self.active_at, value = self.now, files["a"]
+        super().ran(host, resource, files)
+        value = files["a"]
         if value == self.running.get(host.name):
             return
         assert host.name not in self.refusers[value], f"{host.name} tries {value} again unasked"
@@ -61,9 +64,6 @@ class Failing(World):
         self.failed_at.clear()
         self.refusers.clear()
         self.operator.retry()
-
-    def promote(self, to_all=False):
-        self.operator.promote(to_all=to_all)
 
     def promote_all_stages(self):
         for _ in range(4):

@@ -48,8 +48,9 @@ def has(files, word):
 
 
 class Oracle:
-    def __init__(self, resource, policy):
-        self.resource, self.policy = resource, policy
+    def __init__(self, resource, policy, mended=frozenset()):
+        """`mended`: the "bad" values whose cause of failure is gone."""
+        self.resource, self.policy, self.mended = resource, policy, mended
         self.states = []  # of the store and the templates, since the last one that all hosts ran
         self.latest = None
         self.absent = {}  # what exposed hosts ran that may only have seemed dead when the others agreed
@@ -108,7 +109,7 @@ class Oracle:
     def look(self, now):
         """Count the bake times that have ended well."""
         for host, (files, since) in self.baking.items():
-            if now - since >= self.policy.bake_s and not has(files, "bad"):
+            if now - since >= self.policy.bake_s and not self._is_bad(files):
                 self.baking[host] = (files, math.inf)
                 self.bakes, self.widened_at = self.bakes + 1, max(self.widened_at, since + self.policy.bake_s)
                 is_template = self._untested(host, files) <= {("template", files["template"])}
@@ -119,7 +120,7 @@ class Oracle:
         if self.is_undoing:
             self._leave_out(living)
             self.exposed &= living.keys()
-        if not living or any(files is None or has(files, "bad") for files in living.values()):
+        if not living or any(files is None or self._is_bad(files) for files in living.values()):
             return
         if not self.states and self.exposed and self.exposed <= living.keys():
             self.states = [self.latest]  # a host that was away when the others agreed has taken it since
@@ -141,6 +142,9 @@ class Oracle:
         self.absent |= {host: staged(self.files[host]) for host in self.exposed - living.keys()}
 
     # --- what it demands ----------------------------------------------------------------------------------
+
+    def _is_bad(self, files):
+        return has({name: value for name, value in files.items() if str(value) not in self.mended}, "bad")
 
     def _matches(self, host, files, keys, templates):
         wanted = render(self.resource, host, "", keys)
@@ -178,4 +182,4 @@ class Oracle:
             assert is_good or is_left or host in self.exposed, (
                 f"{host} does not run the last good state: {files}"
             )
-            assert not has(files, "bad"), f"{host} keeps a bad version"
+            assert not self._is_bad(files), f"{host} keeps a bad version"

@@ -45,7 +45,7 @@ class Parts(Programs):
             lease_ttl_s=TTL_S,
         )
         super().__init__(seed, None if has_any_policy else policy, resources)
-        self.oracles, self.stops["app"].started = {}, self.started
+        self.stops["app"].started = self.started
         self.write(b="good", c="good")
         self.roll_out()
 
@@ -75,6 +75,7 @@ class Parts(Programs):
     def loaded(self, host, resource, files):
         if self.dead:  # A repair has no canary.
             self.skip_canary()
+            self.oracles[resource].promoted(self.now, to_all=True)
         super().loaded(host, resource, files)
 
     def began(self, host):
@@ -82,6 +83,7 @@ class Parts(Programs):
             super().began(host)
 
     def ran(self, host, resource, files):
+        super().ran(host, resource, files)
         if resource != "app":
             return
         values = {files[name] for name in PARTS}
@@ -90,7 +92,6 @@ class Parts(Programs):
         self.latest[host] = values
         for written in self.together:
             assert written <= values or written.isdisjoint(values), f"a transaction is torn on {host.name}"
-        super().ran(host, resource, files)
 
     def write(self, **kinds):
         """One transaction. Returns its values."""

@@ -29,12 +29,11 @@ class Programs(World):
         self.running = {}
         self.writer, self.period_s, self.writes_at = None, 0, math.inf
         super().__init__(seed, policy, resources=resources, requires=())
-        if policy is not None:
-            self.oracles = {}
         self.lease = self.client.lease(10**6).lease_id
         self.roll_out()
 
     def ran(self, host, resource, files):
+        super().ran(host, resource, files)
         if resource != "app":
             return
         assert files["servers"], f"a transaction is torn on {host.name}"
@@ -45,8 +44,6 @@ class Programs(World):
         if self.running.get(host) != files["a"]:
             self.running[host] = files["a"]
             self.reached.setdefault(files["a"], []).append(host.name)
-        if self.oracles:
-            super().ran(host, resource, files)
 
     def is_outage(self, files):
         return files.get("leader") in self.dead_leaders

@@ -56,14 +56,14 @@ class World:
         self.policy = policy or some_policy(choose)
         self.resources = resources or (("app", "second") if choose.random() < 0.25 else ("app",))
         self.requires = self.resources[1:] if requires is None and seed % 2 else requires or ()
-        self.oracles = {name: Oracle(name, self.policy) for name in self.resources}
+        self.mended = set()  # "bad" values whose cause of failure is gone
+        self.oracles = {name: Oracle(name, self.policy, self.mended) for name in self.resources}
         self.forget_stops()
         self.operator = Operator(self)
         self.count = 0
         self.template = "template 0"
         self.hosts = []
         self.old_slot = None
-        self.mended = set()  # "bad" values whose cause of failure is gone
         self.crash_after_s = math.inf  # so long a service runs with a value that begins with "late"
         self.active_at = self.died_at = 0.0
         if place == "store":

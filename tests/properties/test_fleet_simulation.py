@@ -32,6 +32,7 @@ from etcd_fleet.operator.errors import KeysNotRestored
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.restore_keys import plan_restore
 from etcd_fleet.operator.undo import plan_undo
+from etcd_fleet.protocol import holds
 from etcd_fleet.protocol.group_policy import GroupPolicy
 from etcd_fleet.protocol.records import HeldPart
 from etcd_fleet.protocol.subtrees import split_urgent
@@ -39,7 +40,7 @@ from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
 from tests.properties import fleet_host, fleet_parts, fleet_programs
 from tests.properties.fleet_failures import simulate_failures
-from tests.properties.fleet_stops import stopped_values_stay_stopped
+from tests.properties.fleet_stops import release_written_parts, stopped_values_stay_stopped
 from tests.properties.fleet_team import simulate_team
 from tests.properties.fleet_world import World, simulate
 
@@ -302,6 +303,13 @@ def test_each_rule_about_parts_is_missed(owner, rule, answer, story, finding, mo
 @pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS // 4))
 def test_stopped_values_stay_stopped(seed):
     stopped_values_stay_stopped(seed)
+
+
+def test_the_oracle_finds_that_any_write_releases_its_part(monkeypatch):
+    monkeypatch.setattr(holds, "after_writes", release_written_parts)
+    with pytest.raises(AssertionError, match="has loaded the undone value"):
+        for seed in range(30):
+            stopped_values_stay_stopped(seed)
 
 
 def test_the_blame_outlasts_a_halt_whose_failure_is_outdated():

@@ -6,6 +6,7 @@ import pytest
 
 from etcd_agent.errors import ConfigError
 from etcd_fleet.protocol import holds
+from tests.properties.fleet_stops import release_written_parts
 from tests.properties.lone_stops import KEYS, LEADER, LoneHost, lone_values_stay_stopped
 
 A1, A2, B1, B2 = KEYS
@@ -21,6 +22,7 @@ def test_stopped_values_stay_stopped(seed):
     [
         (holds.HeldValues, "corrected_keys", lambda self, part, *_: [], "is not stopped, but host lacks it"),
         (holds, "_digest", lambda entry: str(entry and entry.mod_revision), "lacks it|has returned"),
+        (holds, "after_writes", release_written_parts, "lacks it|has returned"),
     ],
 )
 def test_each_rule_is_missed(owner, rule, replacement, finding, monkeypatch):
