@@ -281,8 +281,9 @@ export const CHINESE = {
   "Edit the key": "编辑该键",
   "The old value fails too. Write a value that works.": "旧值同样无法工作。请写入一个可用的值。",
   "These changes wait behind it": "以下变更因此在等待",
-  "This part keeps its last good keys. Changes of other parts go on.":
-    "该部分保持上一次正常的键。其他部分的变更照常发布。",
+  "The last good value stays in use.": "仍在使用上一次正常的值。",
+  "{hosts} may still run it. Elsewhere the last good value stays in use.":
+    "{hosts} 可能仍在运行它。其他主机仍在使用上一次正常的值。",
   "Sent to all hosts at once by": "立即发布到所有主机，操作人",
   "the last good value": "上一次正常的值",
   "A newer change has replaced this rollout. Review it first.": "此发布已被更新的变更取代，请先查看。",
@@ -350,6 +351,7 @@ export const CHINESE = {
   "hosts: {size}": "主机：{size}",
   "all hosts": "所有主机",
   "bake {time}": "观察 {time}",
+  "{time} after a reload": "重载后 {time}",
   pause: "暂停",
   "Bake time left on {host}: at least {time} after a restart.": "{host} 的剩余观察时间：重启后至少 {time}。",
   "Bake time left on {host}: at least {time}.": "{host} 的剩余观察时间：至少 {time}。",

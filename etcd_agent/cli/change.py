@@ -101,11 +101,11 @@ def _apply(
 def rollback(load_config: LoadConfig, name: str, number: int | None) -> None:
     """Restore the previous files of a resource.
 
-    Restores a saved generation of all its files, with check, reload and health check. The present keys are
-    then held: they are applied again when one of them changes, or by apply --force.
+    Restores a saved generation of all its files, with check, reload and health check. The writes that it
+    takes back are stopped on this host, until their keys get other values or until apply --force.
 
-    A changed template ends the hold too. The command waits neither for a rollout slot nor for required
-    resources.
+    Without --to, a second rollback is refused, because it would restore the withdrawn files. The command
+    waits neither for a rollout slot nor for required resources.
 
     \b
     Examples:

@@ -47,7 +47,7 @@ from etcd_agent.store.follower import Store
 from etcd_client.changelog import note_warning
 from etcd_common.display.questions import is_confirmed
 from etcd_common.display.streams import joined, styled
-from etcd_fleet.operator.undone import lone_host_warnings, write_warnings
+from etcd_fleet.operator.undone import held_warnings, write_warnings
 
 _MOST_HOSTS = 5
 _SHOW_SECRETS = click.option(
@@ -421,7 +421,14 @@ def _prepare(config: AgentConfig, store: Store, change: Change, *, guarded: bool
     user = user_of(config.credentials)
     for warning in (
         *write_warnings(store.client, config.rollout.prefix, user, change.keys),
-        *lone_host_warnings(store.client, config.report.prefix, user, change.keys),
+        *held_warnings(
+            store.client,
+            config.rollout.prefix,
+            config.report.prefix,
+            user,
+            change.keys,
+            program="etcd-py-agent",
+        ),
     ):
         echo(warning, err=True)
     return pending

@@ -178,7 +178,7 @@ def report(status: AgentStatus, *, alive: bool, now: float) -> Iterable[str]:
         yield f"service    {name}: {state}"
     for each in status.resources:
         pending = ", reload pending" if each.reload_pending else ""
-        if each.waiting:
+        if each.waiting and not any(part.cause and part.cause in each.waiting for part in each.held):
             left = f", {max(0.0, each.due_at - now):.1f} s left" if each.due_at else ""
             pending += f", {each.waiting}{left}"
         lasted = f"for {now - each.since:.0f} s"
@@ -188,15 +188,25 @@ def report(status: AgentStatus, *, alive: bool, now: float) -> Iterable[str]:
             yield f"           changed externally: {dest}"
         for warning in each.warnings:
             yield f"           warning: {warning}"
-        for part in each.held:
-            yield f"           {printable(str(part))}"
-        if each.error not in each.held_text:
-            yield f"           {each.error}"
-        # A forced apply would also bring back each part that was rolled back.
-        if {each.state, *(part.state for part in each.held)} == {State.WAITING_PROBE}:
-            yield f"           if that is meant: etcd-py-agent apply --force {printable(each.name)}"
+        yield from (f"           {line}" for line in _problem_lines(each))
         if each.protection is not None:
             yield from (f"           {line}" for line in _protection_lines(each.protection, now))
+
+
+def _problem_lines(status: ResourceStatus) -> Iterable[str]:
+    """Yield each held write and any other error, with the command to run."""
+    # A forced apply would also bring back each part that was rolled back.
+    may_force = {status.state, *(part.state for part in status.held)} == {State.WAITING_PROBE}
+    if status.held:
+        from etcd_fleet.operator.problems import reported_problems  # Slow to import, and seldom needed.
+
+        for problem in reported_problems(status.name, status.name, (part.as_part() for part in status.held)):
+            yield printable(str(problem))
+            yield from () if may_force else [f"next: {printable(problem.advice)}"]
+    if status.error not in status.held_text:
+        yield status.error
+    if may_force:
+        yield f"if that is meant: etcd-py-agent apply --force {printable(status.name)}"
 
 
 def _protection_lines(protection: Protection, now: float) -> Iterable[str]:

@@ -16,6 +16,7 @@ from etcd_ctl.cluster.findings import (
     Finding,
     certificates,
     findings,
+    findings_for_people,
     no_quorum,
     notices,
     separate_clusters,
@@ -81,7 +82,7 @@ def doctor(
             separate = separate_endpoints(settings)
             first = replace(settings, endpoints=separate[0], discovery_srv=None) if separate else settings
             cluster = examine(first, scope)
-        found = findings(cluster)
+        found = findings(cluster) if show is _show_json else findings_for_people(cluster)
         if separate:
             found.insert(0, separate_clusters(separate))
             cluster.unchecked.append(f"other clusters than that of {separate[0]}")

@@ -10,6 +10,7 @@ import re
 import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from etcd_common.display.sizes import size
@@ -17,6 +18,7 @@ from etcd_common.member_errors import RUNS_ALONE
 from etcd_ctl.cluster.observed import RETENTIONS_H, Cluster, errors_of, has_lost_writes, is_disk_full
 from etcd_ctl.cluster.survey import Seen, quorum_of
 from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault
+from etcd_fleet.operator.problems import problems_of, problems_on
 from etcd_fleet.operator.status import (
     lacks_canary,
     policy_warnings,
@@ -24,6 +26,7 @@ from etcd_fleet.operator.status import (
     shared_names,
     template_remarks,
 )
+from etcd_fleet.protocol.advice import advice_for
 from etcd_fleet.protocol.codes import RolloutPhase, State
 
 WARNING, CRITICAL = "warning", "critical"
@@ -97,6 +100,33 @@ def findings(cluster: Cluster) -> list[Finding]:
     # Names come from members and agents. A line break in one would end the comment of a command.
     found = (each._replace(fix=_CONTROL.sub("?", each.fix)) for check in checks for each in check(cluster))
     return sorted(map(_for_etcd, found) if cluster.is_etcd else found, key=lambda each: each.level)
+
+
+def findings_for_people(cluster: Cluster) -> list[Finding]:
+    """As ``findings``, but a group's held write is one finding, for its hosts and its rollout too."""
+    told, agents, held = [], dict(cluster.agents), cluster.held
+    for group in cluster.groups:
+        name, rollouts = group.paths.group, {each.resource: each for each in rollouts_of(group)}
+        for problem in problems_of(group, rollouts.values()):
+            resource, part, fix = problem.resource, problem.part, advice_for("etcd-pyctl", problem.advice)
+            fix = (
+                fix if fix.startswith("etcd-") else f"etcd-pyctl rollout status {shlex.quote(name)}  # {fix}"
+            )
+            text = f"the group {name}{' is halted' * bool(group.halt)}: rollout {problem}"
+            told.append(Finding(WARNING, _check_of(part.state), text, _CONTROL.sub("?", fix)))
+            held = [
+                each
+                for each in held
+                if each[:2] != (name, resource) or {*each.part.keys}.isdisjoint(part.keys)
+            ]
+            if (rollout := rollouts.get(resource)) and rollout.blamed:
+                hosts = agents.keys() & {part.host, *rollout.failed, *rollout.exposed}
+                agents |= {host: agents[host].without_failure_of(resource) for host in hosts}
+    texts = " ".join(each.text for each in told)
+    others = findings(replace(cluster, agents=agents, held=held))
+    return [
+        each for each in others if each.check != "rollout" or each.text.partition(": ")[2] not in texts
+    ] + told
 
 
 def _for_etcd(finding: Finding) -> Finding:
@@ -567,13 +597,9 @@ def _crashes(cluster: Cluster) -> Iterator[Finding]:
 
 
 def _held_parts(cluster: Cluster) -> Iterator[Finding]:
-    """Name each held part once."""
-    for held in cluster.held:
-        key = shlex.quote(held.part.keys[0]) if held.part.keys else "KEY"
-        fix = f"etcd-pyctl log {key} --patch  # shows its earlier values; write a value that works"
-        yield Finding(
-            WARNING, _check_of(held.part.state), f"{held.resource} on {_listed(held.hosts)}: {held.part}", fix
-        )
+    """Name each write that hosts report as held."""
+    for problem in problems_on(cluster.held):
+        yield Finding(WARNING, _check_of(problem.part.state), str(problem), problem.advice)
 
 
 def _check_of(state: str) -> str:

@@ -48,6 +48,13 @@ class Agent(NamedTuple):
     served: Sequence[tuple[str, int, int]] = ()
     """Certificates of its services: the file, and the Unix times when it is overdue and when it expires."""
 
+    def without_failure_of(self, resource: str) -> Agent:
+        """Return the host as if this resource had neither failed, nor waited for a probe."""
+        return self._replace(
+            failed=[name for name in self.failed if name != resource],
+            waiting=[each for each in self.waiting if each[0] != resource],
+        )
+
 
 @dataclass(slots=True)
 class Cluster:

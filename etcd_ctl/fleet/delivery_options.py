@@ -25,7 +25,6 @@ class DeliveryOptions:
     scope: tuple[str, ...] = ()
     require_all: bool = False
     files_before: dict[tuple[str, str], object] = field(default_factory=dict)
-    warned: set[str] = field(default_factory=set)
     """The hashes of the hosts' files before the write. `Delivery.before` fills it in."""
     exclusion: Exclusion | None = None
     is_forced: bool = False

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -75,8 +75,7 @@ class Delivery(DeliveryOptions):
 
             waiter = Waiter(self, client, values)
             outcome = waiter.for_proposal(revision) if is_proposal else waiter.for_hosts(revision)
-            if outcome.result == "applied":  # The hosts may have left a stopped write behind.
-                self.warn_of_undone(client, values)
+            self._warn_of_held(client, values, told=outcome.reason)
             waiter.end(outcome)
 
     def check_sealed(self, client: Client, values: Mapping[str, bytes | None]) -> None:
@@ -86,18 +85,21 @@ class Delivery(DeliveryOptions):
 
             check_sealed(client, self.agents_prefix, sealed, is_forced=self.is_forced)
 
-    def warn_of_undone(self, client: Client, keys: Iterable[str], revision: int = 0) -> None:
-        """Name the stopped writes in the parts of these keys. revision: the one before it."""
-        from etcd_fleet.operator.undone import lone_host_warnings, write_warnings
+    def warn_of_undone(self, client: Client, keys: Collection[str], revision: int = 0) -> None:
+        """Name the held writes beside these keys; with --wait, after that. revision: the one before."""
+        from etcd_fleet.operator.undone import write_warnings
 
-        user, written = self._user, set(keys)
-        for warning in (
-            *write_warnings(client, f"{self.agents_prefix}/rollout", user, written, revision),
-            *lone_host_warnings(client, f"{self.agents_prefix}/status", user, written, revision),
-        ):
-            if warning not in self.warned:
-                self.warned.add(warning)
-                echo(warning, err=True)
+        for warning in write_warnings(client, f"{self.agents_prefix}/rollout", self._user, keys, revision):
+            echo(warning, err=True)
+        if not self.wait:
+            self._warn_of_held(client, keys, revision)
+
+    def _warn_of_held(self, client: Client, keys: Collection[str], revision: int = 0, told: str = "") -> None:
+        from etcd_fleet.operator.undone import held_warnings
+
+        prefixes = f"{self.agents_prefix}/rollout", f"{self.agents_prefix}/status"
+        for warning in held_warnings(client, *prefixes, self._user, keys, revision, told=told):
+            echo(warning, err=True)
 
     def _warn_of_failed(self, client: Client, values: Mapping[str, bytes | None]) -> None:
         """Name those of the values that have failed in any group."""

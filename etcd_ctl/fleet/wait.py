@@ -29,8 +29,9 @@ from etcd_fleet.operator.queries import read_hosts
 from etcd_fleet.operator.reach import FileHashes, Reach, file_hashes
 from etcd_fleet.operator.stored_keys import Values, read_values
 from etcd_fleet.operator.waiting import Patience
+from etcd_fleet.protocol.advice import advice_for
 from etcd_fleet.protocol.records import MOST_NAMES
-from etcd_fleet.views.rollouts import advice_for, change_line
+from etcd_fleet.views.rollouts import change_line
 
 _STATUSES = {
     Result.APPLIED: 0,

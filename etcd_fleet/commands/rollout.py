@@ -30,12 +30,12 @@ from etcd_fleet.operator.reach import hosts_by_warning
 from etcd_fleet.operator.status import GroupView
 from etcd_fleet.operator.undone import failed_hosts, resume_warnings
 from etcd_fleet.operator.waiting import GroupObserver
+from etcd_fleet.protocol.advice import advice_for
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.state.group import Group
 from etcd_fleet.views.hosts import rows, table
 from etcd_fleet.views.rollouts import (
-    advice_for,
     group_document,
     group_lines,
     history_lines,

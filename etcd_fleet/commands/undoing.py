@@ -17,7 +17,13 @@ from etcd_fleet.commands.held import held_changes, name_held
 from etcd_fleet.commands.reviewing import changes_to_review, check_number, review
 from etcd_fleet.operator.actions import check_is_latest
 from etcd_fleet.operator.errors import NotApplicable
-from etcd_fleet.operator.held import held_by, latest_stops, plan_held_restore, plan_override_restore
+from etcd_fleet.operator.held import (
+    held_by,
+    latest_stops,
+    plan_deferred_restore,
+    plan_held_restore,
+    plan_override_restore,
+)
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.restore_keys import plan_restore, restore_keys
 from etcd_fleet.operator.review import (
@@ -31,7 +37,7 @@ from etcd_fleet.protocol.entries import key_text
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.state.group import Group
-from etcd_fleet.state.undo_scope import UndoTargets, is_of_steady_writer, undoable_rollouts
+from etcd_fleet.state.undo_scope import UndoTargets, rollouts_of_scripts, undoable_rollouts
 from etcd_fleet.views.rollouts import (
     change_line,
 )
@@ -82,17 +88,21 @@ class Undo:
         return shlex.join([*words, *options])
 
     def _undo_without_rollout(self, group: Group) -> bool:
-        """Take back the latest change if that is a leased or a stopped write. Returns whether it is."""
+        """Take back the latest change if no rollout carries it, or it is stopped. Returns whether so."""
         rollouts, stops = _changes_of_people(group), latest_stops(group)
         latest = max((*rollouts, *stops.values()), key=lambda each: each.revision, default=Progress())
-        if changes := plan_override_restore(self.client, group, latest.revision):
+        is_open = any(each.is_open for each in rollouts)
+        changes = plan_override_restore(self.client, group, latest.revision)
+        for rollout in (each for each in rollouts_of_scripts(group) if each.is_open and not is_open):
+            changes = changes or plan_deferred_restore(self.client, group, rollout)
+        if changes:
             if not (self._wants_keys and put_back(self.client, group, {}, changes, is_sure=bool(self.keys))):
                 raise NotApplicable(
-                    f"the latest change is a leased write of {key_text(changes[0].key)}, which goes back "
-                    f"only with its key: {self._command(self.resource, None, '--keys')}"
+                    f"no rollout carries the latest change, so it goes back only with its key "
+                    f"{key_text(changes[0].key)}: {self._command(self.resource, None, '--keys')}"
                 )
             return True
-        is_held = latest in stops.values() and not any(each.is_open for each in rollouts)
+        is_held = latest in stops.values() and not is_open
         if is_held:
             self._undo_held(group, latest.resource, latest.number)
         return is_held
@@ -183,10 +193,8 @@ class Undo:
 
 def _changes_of_people(group: Group) -> list[Progress]:
     """Return the rollouts that can be undone, without those of steady writers."""
-    histories = {resource: state.rollouts() for resource, state in group.resources.items()}
-    return [
-        each for each in undoable_rollouts(group) if not is_of_steady_writer(each, histories[each.resource])
-    ]
+    of_scripts = rollouts_of_scripts(group)
+    return [each for each in undoable_rollouts(group) if each not in of_scripts]
 
 
 def _refuse_bad_return(

@@ -5,12 +5,10 @@ The console writes the same keys. Every function raises EtcdError. ``by`` names 
 
 from __future__ import annotations
 
-import time
-
 from etcd_client import Client, DeleteResult, compare, ops
 from etcd_fleet import legacy
 from etcd_fleet.operator.errors import NotApplicable, needing
-from etcd_fleet.operator.queries import read_group
+from etcd_fleet.operator.queries import await_group
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.paths import Paths, host_key
@@ -77,17 +75,12 @@ def check_is_latest(group: Group, resource: str, number: int) -> None:
 
 def await_health(client: Client, paths: Paths, resource: str, requested_after: int) -> list[str]:
     """Wait a while for the health checks that precede a promotion. Returns the hosts' errors."""
-    ends_at = time.monotonic() + _HEALTH_S
-    while True:
-        group = read_group(client, paths, resource)
-        if not (group.resources[resource].promotion and group.has_coordinator) or time.monotonic() > ends_at:
-            statuses = group.living(resource).items()
-            return [
-                f"{group.members[member].host} is {status.health_error}"
-                for member, status in statuses
-                if status.promotion > requested_after and status.health_error
-            ]
-        time.sleep(0.2)
+    group = await_group(client, paths, lambda group: not group.resources[resource].promotion, _HEALTH_S)
+    return [
+        f"{group.members[member].host} is {status.health_error}"
+        for member, status in group.living(resource).items()
+        if status.promotion > requested_after and status.health_error
+    ]
 
 
 def promotable(group: Group, *, to_all: bool) -> list[Progress]:

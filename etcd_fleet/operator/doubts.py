@@ -5,7 +5,9 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from operator import attrgetter
 
+from etcd_fleet.operator.problems import reported_problems
 from etcd_fleet.operator.reach import without_other_holds
 from etcd_fleet.operator.status import Reports, all_held, hosts_with_guarantees, rollouts_of
 from etcd_fleet.operator.stored_keys import StoredKeys
@@ -14,7 +16,7 @@ from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part
 from etcd_fleet.protocol.policy import Rollout
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import HeldPart, HostStatus
-from etcd_fleet.protocol.reports import ResourceReport, has_applied
+from etcd_fleet.protocol.reports import ResourceReport, has_applied, held_of
 from etcd_fleet.protocol.subtrees import any_overlap, root_of, within
 from etcd_fleet.state.group import Group, ResourceState
 
@@ -31,6 +33,7 @@ class Doubt:
     reason: str
     patience_s: float = 0.0
     """How long a command waits for it to pass; 0 if its end cannot be foreseen, as that of a pause."""
+    advice: str = ""
 
 
 NO_READER = Doubt(
@@ -58,17 +61,18 @@ def find_doubts(
     unfinished = [
         each for each in rollouts if each.state != RolloutPhase.DONE and each.resource not in passed
     ]
-    is_stopped = group.halt is not None or any(
-        rollout.state != RolloutPhase.IN_PROGRESS for rollout in unfinished
-    )
+    stopped = {each.resource for each in unfinished if each.state != RolloutPhase.IN_PROGRESS}
+    is_stopped = group.halt is not None or bool(stopped)
     if not any(map(group.living, group.resources)):
         yield Doubt("no host of the group is alive", _MOMENT_S)
     yield from _doubts_about_writes(group, unfinished, own)
-    for resource in (resource for resource in group.resources if resource not in arrived):
+    for resource in sorted(group.resources.keys() - arrived):
         yield from _doubts_about_health(group, resource, own)
+        doubts = list(_doubts_from_reports(group, resource, reports, is_stopped=is_stopped))
         if resource not in passed:
-            yield from _doubts_from_records(group, resource, stored, is_stopped=is_stopped)
-        yield from _doubts_from_reports(group, resource, reports, is_stopped=is_stopped)
+            doubts[:0] = _doubts_from_records(group, resource, stored, is_stopped=is_stopped)
+        # A stopped rollout is the reason why its hosts wait or refuse.
+        yield from filter(attrgetter("patience_s"), doubts) if resource in stopped else doubts
 
 
 def held_parts_of(group: Group, own: OwnKeys | None) -> Iterator[tuple[str, HeldPart]]:
@@ -81,20 +85,28 @@ def held_parts_of(group: Group, own: OwnKeys | None) -> Iterator[tuple[str, Held
 
 
 def _has_arrived(group: Group, rollout: Progress, stored: StoredKeys, own: OwnKeys) -> bool:
-    """Whether the keys are in the last good state and on all hosts, and only other parts are stopped."""
+    """Whether the keys are on all hosts, and only other writes are stopped."""
     state, statuses = group.resources[rollout.resource], group.living(rollout.resource)
     if not rollout.blamed or not rollout.has_all_keys or any_overlap(rollout.keys, own):
         return False
     for member, status in statuses.items():
         has_missed_rollout = state.is_off_last_good(member) and member not in state.exposures
-        if stored.is_behind(status) or not status.applied or has_missed_rollout:
+        if stored.is_behind(status) or has_missed_rollout or not _runs(state, status, own):
             return False
-        if not _own_parts(status, own).isdisjoint(status.unhealthy_parts):
-            return False
-        for root in map(root_of, status.subtrees):
-            if max(within(own, [root]).values(), default=0) > state.good_version(root).revision:
-                return False
     return bool(statuses)
+
+
+def _runs(state: ResourceState, status: HostStatus, own: OwnKeys) -> bool:
+    """Whether a member that has read the keys is well with them, as last good keys or as urgent keys."""
+    is_unwell = not _own_parts(status, own).isdisjoint(status.unhealthy_parts)
+    if is_unwell or not status.applied or any_overlap(status.left_out, own):
+        return False
+    if status.has_urgent_keys and status.has_all_keys and not any_overlap(status.keys, own):
+        return True
+    return all(
+        max(within(own, [root]).values(), default=0) <= state.good_version(root).revision
+        for root in map(root_of, status.subtrees)
+    )
 
 
 def _own_parts(status: HostStatus, own: OwnKeys | None) -> set[str]:
@@ -115,9 +127,18 @@ def _doubts_about_health(group: Group, resource: str, own: OwnKeys | None) -> It
 
 
 def doubt_about_report(
-    host: str, resource: str, report: ResourceReport, revision: int, own: Collection[str] = ()
+    host: str,
+    resource: str,
+    report: ResourceReport,
+    revision: int,
+    own: Collection[str],
+    *,
+    is_repeated: bool,
 ) -> Doubt | None:
-    """Return why a resource outside of any group may lack the write of this revision to the keys ``own``."""
+    """Return why a resource outside of any group may lack the write of this revision to the keys ``own``.
+
+    ``is_repeated``: the keys had these values before, so the write frees no stopped key.
+    """
     if own:
         report = without_other_holds(report, own)
     if has_applied(report, revision):
@@ -125,8 +146,13 @@ def doubt_about_report(
     state, error = report.get("state"), report.get("error")
     if state in _NOT_FAILED:
         return Doubt(f"{host}: {resource}: it has not applied the keys yet", _DEADLINE_S)
+    place, held = f"{host}: {resource} is {state}", (part.as_part() for part in held_of(report))
+    for problem in reported_problems(resource, place, (part for part in held if any_overlap(part.keys, own))):
+        return Doubt(
+            str(problem), 0.0 if is_repeated and problem.part.is_stopped else _MOMENT_S, problem.advice
+        )
     # The failure may still be that of an earlier write.
-    return Doubt(f"{host}: {resource} is {state}" + (f": {error}" if error else ""), _MOMENT_S)
+    return Doubt(place + (f": {error}" if error else ""), _MOMENT_S)
 
 
 def _doubts_about_writes(
@@ -138,7 +164,7 @@ def _doubts_about_writes(
         if own and rollout.blamed and not any(any_overlap(part.keys, own) for part in rollout.blamed):
             yield Doubt(f"the change is about to overtake the rollout of {rollout.resource}", _MOMENT_S)
     for resource, part in held_parts_of(group, own):
-        yield Doubt(f"{resource}: {part}")
+        yield Doubt(f"{resource}: {part.name} is held")
 
 
 def _has_stored_keys(state: ResourceState, member: str, status: HostStatus, stored: StoredKeys) -> bool:

@@ -4,26 +4,29 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from enum import StrEnum
 from shlex import quote
 from typing import NamedTuple
 
-from etcd_client import Client
+from etcd_client import Client, OutOfRange
 from etcd_fleet.operator.doubts import NO_READER, Doubt, doubt_about_report, find_doubts, held_parts_of
-from etcd_fleet.operator.held import advice_about, command_for
+from etcd_fleet.operator.problems import Problem, held_problem, rollout_problems
 from etcd_fleet.operator.queries import read_group, read_hosts
 from etcd_fleet.operator.reach import FileHashes, Reach, file_hashes, hosts_by_warning, reach_of
 from etcd_fleet.operator.review import changes_of
 from etcd_fleet.operator.status import GroupView, view_of
-from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys, read_entries
+from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys, read_entries, read_values
 from etcd_fleet.operator.waiting import Patience
-from etcd_fleet.protocol.codes import Reason, RolloutPhase, State
+from etcd_fleet.protocol.advice import advice_for
+from etcd_fleet.protocol.codes import Reason, RolloutPhase
 from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES, Change
 from etcd_fleet.protocol.reports import HostReports, keys_read, roots_read
 from etcd_fleet.protocol.subtrees import overlap, root_of
+from etcd_fleet.state.group import Group
 
 
 class Result(StrEnum):
@@ -77,6 +80,9 @@ class ChangeFollower:
         entries = read_entries(client, values)
         self._written_at = {key: entry.mod_revision for key, entry in entries.items()}
         self._own = dict.fromkeys(self._scope, 0) | dict.fromkeys(values, revision) | self._written_at
+        self._is_repeated = False
+        with suppress(OutOfRange):
+            self._is_repeated = revision > 1 and read_values(client, values, revision - 1) == values
         may_have_lease = any(key not in entries or entries[key].leased for key in values)
         self._stored = {
             paths: StoredKeys(client, paths, revision, counts_leases=may_have_lease) for paths in groups
@@ -123,14 +129,10 @@ class ChangeFollower:
             for resource, part in held_parts_of(group, self._own):
                 if not is_settled and (max(self._own.values()) > part.revision or not self._revision):
                     continue
-                name = group.paths.group
                 ended = [each for each in group.resources[resource].rollouts() if each.number == part.rollout]
                 result = Result.UNDONE if any(each.is_undone for each in ended) else Result.FAILED
-                reason = f"{name}: {resource}: {part}"
-                if part.state == State.ROLLED_BACK:
-                    retry = command_for("resume", name, resource, part.rollout)
-                    reason += f"; if the cause lay elsewhere, `{retry} --retry` tries it again"
-                return Outcome(result, reason, advice_about(group, resource, part))
+                problem = held_problem(group, resource, part)
+                return Outcome(result, _told(group, problem), problem.advice)
         return None
 
     def _completed(
@@ -203,7 +205,12 @@ class ChangeFollower:
                 if (host.name, resource) not in in_groups and self._is_in_scope(roots_read(report)):
                     keys = keys_read(report, self._values)
                     revision = max((self._written_at.get(key, self._revision) for key in keys), default=0)
-                    yield host.name, doubt_about_report(host.name, resource, report, revision, self._scope)
+                    yield (
+                        host.name,
+                        doubt_about_report(
+                            host.name, resource, report, revision, self._scope, is_repeated=self._is_repeated
+                        ),
+                    )
 
     def _lost(self, views: Sequence[GroupView], keys: Sequence[str]) -> Outcome:
         """Return whether an undo or another write has taken the values from these keys."""
@@ -218,19 +225,37 @@ class ChangeFollower:
         return Outcome(Result.REPLACED, f"another write has changed {names}")
 
 
-def _unfinished(views: Sequence[GroupView]) -> list[tuple[str, Progress]]:
+def _unfinished(views: Sequence[GroupView]) -> list[tuple[Group, Progress]]:
     """Return the rollouts that are not done, each with its group; paused ones last."""
-    rollouts = [
-        (view.group.paths.group, rollout) for view in views for rollout in view.rollouts if rollout.is_open
-    ]
+    rollouts = [(view.group, rollout) for view in views for rollout in view.rollouts if rollout.is_open]
     return sorted(rollouts, key=lambda pair: pair[1].state == RolloutPhase.PAUSED)
 
 
-def _describe(group: str, rollout: Progress) -> str:
+def _describe(group: Group, rollout: Progress) -> str:
     """Return a line about a rollout."""
     hosts = f" ({rollout.done} of {rollout.hosts} hosts)" if rollout.hosts and not rollout.is_undone else ""
     templates = "; it carries new templates or resource files" if rollout.templates else ""
-    return f"{group}: rollout {rollout.resource} #{rollout.number}: {rollout.reason}{hosts}{templates}"
+    name = f"{group.paths.group}: rollout {rollout.resource} #{rollout.number}"
+    return f"{name}: {rollout.reason}{hosts}{templates}"
+
+
+def _told(group: Group, problem: Problem) -> str:
+    """Return the line about a held write, with its retry if the write is stopped."""
+    return f"{group.paths.group}: rollout {problem}{_retry_hint(problem.retry) * problem.part.is_stopped}"
+
+
+def _retry_hint(command: str) -> str:
+    return f"; if the write is right after all, `{advice_for('etcd-pyctl', command)}` tries it again"
+
+
+def _why_unfinished(group: Group, rollout: Progress) -> str:
+    """Return the problems that have stopped a rollout, and its reason unless those have that."""
+    told = "; ".join(_told(group, problem) for problem in rollout_problems(group, rollout))
+    if told:
+        return told if rollout.reason in told else f"{told}; {_describe(group, rollout)}"
+    is_stopped = rollout.is_undone or rollout.reason_code == Reason.ROLLED_BACK
+    retry = f"etcd-pyctl rollout resume {quote(group.paths.group)} --retry"
+    return _describe(group, rollout) + _retry_hint(retry) * is_stopped
 
 
 def _outcome(views: Sequence[GroupView], doubts: Sequence[Doubt]) -> Outcome:
@@ -239,21 +264,9 @@ def _outcome(views: Sequence[GroupView], doubts: Sequence[Doubt]) -> Outcome:
         return Outcome(Result.APPLIED, "every running host that reads these keys has them")
     unfinished = _unfinished(views)
     if not unfinished:
-        return Outcome(Result.FAILED, doubts[0].reason)
-    group, rollout = unfinished[0]
-    reason = "; ".join(_describe(*pair) for pair in unfinished)
-    advice, retry = rollout.next, f"`rollout resume {quote(group)} --retry`"
-    if rollout.blamed:  # By the time of a retry, other parts may be held too.
-        retry = f"`{command_for('resume', group, rollout.resource, rollout.number)} --retry`"
-    if rollout.is_undone:
-        result = Result.UNDONE
-        reason += f"; if the stored keys are right after all, {retry} sends them out"
-    elif rollout.state == RolloutPhase.PAUSED:
-        result = Result.PAUSED
+        return Outcome(Result.FAILED, doubts[0].reason, doubts[0].advice)
+    rollout, reason = unfinished[0][1], "; ".join(_why_unfinished(*pair) for pair in unfinished)
+    if rollout.state == RolloutPhase.PAUSED:
         # An undo covers all resources of a change, but each needs its own promotion.
-        advice = " && ".join(paused.next for _, paused in unfinished)
-    else:
-        result = Result.FAILED
-        if rollout.reason_code == Reason.ROLLED_BACK:
-            reason += f"; if the cause lay elsewhere, {retry} tries it again"
-    return Outcome(result, reason, advice)
+        return Outcome(Result.PAUSED, reason, " && ".join(paused.next for _, paused in unfinished))
+    return Outcome(Result.UNDONE if rollout.is_undone else Result.FAILED, reason, rollout.next)

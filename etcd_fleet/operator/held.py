@@ -21,10 +21,10 @@ from etcd_fleet.protocol.holds import HeldValues, keys_of
 from etcd_fleet.protocol.parts import writes_of
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Force, HeldPart, RolloutRequest
-from etcd_fleet.protocol.subtrees import LEASED, is_urgent, subtree_of, within
+from etcd_fleet.protocol.subtrees import LEASED, is_urgent, root_of, subtree_of, within
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.last_good import LastGoodStore
-from etcd_fleet.state.undo_scope import is_of_steady_writer
+from etcd_fleet.state.undo_scope import rollouts_of_scripts
 
 _MOST_LEASED_WRITES = 50
 """An undo looks at so many of the newest leased writes. Each costs a request."""
@@ -32,19 +32,16 @@ _MOST_LEASED_WRITES = 50
 
 def held_by(group: Group, resource: str, number: int) -> list[HeldPart]:
     """Return the parts that are held since the rollout of this number."""
-    return [part for part in group.resources[resource].held.parts if part.rollout == number]
+    return [part for part in group.resources[resource].held.holds if part.rollout == number]
 
 
 def latest_stops(group: Group) -> dict[str, Progress]:
     """Return by resource the rollout of the newest stopped writes, unless a person's change has followed."""
-    found = {}
+    found, of_scripts = {}, rollouts_of_scripts(group)
     for resource, state in group.resources.items():
-        numbers = {part.rollout for part in state.held.parts if part.is_stopped}
-        history = state.rollouts()
-        changes = [
-            each for each in history if each.is_open_or_completed and not is_of_steady_writer(each, history)
-        ]
-        rollouts = [each for each in history if each in changes or each.number in numbers]
+        numbers = {part.rollout for part in state.held.holds if part.is_stopped}
+        changes = [each for each in state.rollouts() if each.is_open_or_completed and each not in of_scripts]
+        rollouts = [each for each in state.rollouts() if each in changes or each.number in numbers]
         if rollouts and rollouts[-1].number in numbers and not rollouts[-1].is_open:
             found[resource] = rollouts[-1]
     return found
@@ -99,6 +96,21 @@ def plan_override_restore(client: Client, group: Group, after: int) -> list[KeyC
             former = store.history(write.keys, write.revision - 1) if write.revision > after else None
             if keys := [key for key in write.keys if former and key in former and not former[key].leased]:
                 return [write_back(key, former or {}, present) for key in keys]
+    return []
+
+
+def plan_deferred_restore(client: Client, group: Group, rollout: Progress) -> list[KeyChange]:
+    """Return what takes back the writes of other keys that wait for the end of a script's open rollout."""
+    store, (_, of_programs) = LastGoodStore(client, group.paths, "", ""), _urgent_scope(group)
+    roots = {root_of(name) for status in group.living(rollout.resource).values() for name in status.subtrees}
+    with suppress(PermissionDenied):  # Such a user could not put the keys back either.
+        pinned = store.history(roots, max((each.revision for each in rollout.targets.values()), default=0))
+        if pinned and (present := store.history(roots, read_revision(client, group.paths))):
+            return [
+                write_back(key, pinned, present)
+                for key in keys_with_other_values(pinned, present)
+                if not (key in rollout.keys or is_urgent(key, of_programs) or is_leased(key, pinned, present))
+            ]
     return []
 
 

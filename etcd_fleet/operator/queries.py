@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Callable
 from dataclasses import replace
 from itertools import chain
 
@@ -32,6 +34,18 @@ def read_group(client: Client, paths: Paths, resource: str | None = None) -> Gro
         raise NotApplicable(f"group {paths.group} has no resource {resource!r}; known: {known}")
     for other in group.resources.keys() - {resource}:
         del group.resources[other]
+    return group
+
+
+def await_group(client: Client, paths: Paths, is_over: Callable[[Group], bool], limit_s: float) -> Group:
+    """Read the group until its coordinator has carried a request out, or is gone, or the time is up."""
+    ends_at = time.monotonic() + limit_s
+    while (
+        not is_over(group := read_group(client, paths))
+        and group.has_coordinator
+        and time.monotonic() < ends_at
+    ):
+        time.sleep(0.2)
     return group
 
 

@@ -59,7 +59,7 @@ def restore_keys(
     Raises KeysNotRestored if they are too many, or if a key has changed since they were planned.
     """
     undone = ", ".join(f"rollout {resource} #{to + 1}" for resource, to in targets.items())
-    note = f"undo of {undone or 'a leased write'}"
+    note = f"undo of {undone or 'a write without a rollout'}"
     keys = ", ".join(change.key.decode("utf-8", "surrogateescape") for change in changes[:MOST_NAMES])
     try:
         with needing(f"write {keys}"):

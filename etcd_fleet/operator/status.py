@@ -192,7 +192,10 @@ def _has_unreported_change(group: Group, resource: str, stored: StoredKeys | Non
         return False
     if group.has_quiet_member(resource) or group.resources[resource].progress.defers_writes:
         return False  # Then a status may rightly be older than the keys.
-    return stored.is_newer_than(group.latest_versions(resource), counts_urgent=False)
+    # The first leased key changes a subtree's id. By the former id it would be a staged key.
+    followed = {name for status in group.living(resource).values() for name in status.subtrees}
+    latest = {name: each for name, each in group.latest_versions(resource).items() if name in followed}
+    return stored.is_newer_than(latest, counts_urgent=False)
 
 
 def hosts_by_version(group: Group, resource: str) -> dict[str, list[str]]:

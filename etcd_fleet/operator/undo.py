@@ -5,13 +5,12 @@ That moves only the hosts; ``restore_keys.py`` puts the keys back. Functions wit
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from etcd_client import Client, ops
 from etcd_fleet.operator.errors import NotApplicable, needing
-from etcd_fleet.operator.queries import read_group
+from etcd_fleet.operator.queries import await_group
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.codes import RolloutResult
 from etcd_fleet.protocol.paths import Paths
@@ -21,8 +20,8 @@ from etcd_fleet.state.group import Group
 from etcd_fleet.state.undo_scope import (
     UndoTargets,
     can_return_to,
-    is_of_steady_writer,
     is_undoable,
+    rollouts_of_scripts,
     undo_request,
     undo_targets,
 )
@@ -91,7 +90,7 @@ def _without_steady_writes(group: Group, history: Sequence[Progress]) -> list[Pr
 
     Raises NotApplicable if these rollouts have pushed the last other change out of reach.
     """
-    steady = [rollout for rollout in history if is_of_steady_writer(rollout, history)]
+    steady = rollouts_of_scripts(group)
     others = [rollout for rollout in history if rollout not in steady]
     if not any(rollout.is_open for rollout in steady):
         return list(history)
@@ -101,7 +100,7 @@ def _without_steady_writes(group: Group, history: Sequence[Progress]) -> list[Pr
     latest = max(completed, key=lambda rollout: rollout.revision, default=None)
     if latest is None or not is_undoable(group, latest):
         raise NotApplicable(
-            f"a program keeps writing {steady[-1].keys[0]}, and no undo reaches the last other change. "
+            f"a program keeps writing {steady[0].keys[0]}, and no undo reaches the last other change. "
             "Find it with `etcd-pyctl log PREFIX`, and run `etcd-pyctl revert PREFIX --change REVISION`"
         )
     return others
@@ -166,14 +165,14 @@ def await_first_host(
     client: Client, paths: Paths, resources: Collection[str], requested: int
 ) -> list[Progress]:
     """Wait a while until a host has gone back in each resource. Returns the refused undos."""
-    ends_at = time.monotonic() + _FIRST_HOST_S
-    while True:
-        group = read_group(client, paths)
-        latest = [group.resources[resource].progress for resource in resources]
-        is_open = any(
-            each.dropped or (each.undo_revision < requested and group.resources[each.resource].undo)
-            for each in latest
+
+    def is_over(group: Group) -> bool:
+        states = (group.resources[resource] for resource in resources)
+        return not any(
+            each.progress.dropped or (each.undo and each.progress.undo_revision < requested)
+            for each in states
         )
-        if not is_open or not group.has_coordinator or time.monotonic() > ends_at:
-            return [each for each in latest if each.is_undo_refused and each.undo_revision >= requested]
-        time.sleep(0.2)
+
+    group = await_group(client, paths, is_over, _FIRST_HOST_S)
+    latest = (group.resources[resource].progress for resource in resources)
+    return [each for each in latest if each.is_undo_refused and each.undo_revision >= requested]

@@ -1,14 +1,12 @@
-"""Warns of undone or failed values, when an action sends them out again.
+"""Warns of undone or failed values, when an action touches them or sends them out again.
 
 The warnings are advice: without the permission or an answer there are none, and nothing is raised.
 """
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import replace
 from itertools import chain
 from shlex import quote
 from typing import TYPE_CHECKING
@@ -24,8 +22,9 @@ from etcd_fleet.operator.groups import groups_in
 from etcd_fleet.protocol.paths import Paths
 
 if TYPE_CHECKING:
+    from etcd_fleet.operator.problems import Problem
     from etcd_fleet.protocol.progress import Progress
-    from etcd_fleet.protocol.records import HeldPart
+    from etcd_fleet.protocol.records import HeldPart, PartPattern
 
 _SHOWN_HOSTS = 10
 _MOST_REPORTS = 1000
@@ -37,7 +36,7 @@ def resume_warnings(client: Client, paths: Paths) -> Iterator[str]:
     with suppress(EtcdError):
         for rollout in _stopped_rollouts(client, paths, 0):
             if rollout.is_undo_in_force:
-                yield _warning(paths, rollout, rollout.keys)
+                yield _warning(paths, rollout, rollout.keys, "sends its values")
 
 
 def failed_hosts(client: Client, paths: Paths) -> list[str]:
@@ -58,7 +57,7 @@ def value_warnings(
     wanted = {(_last_part(key), value) for key, value in values.items() if value is not None}
     names = {name for name, _ in wanted}
     with suppress(EtcdError):
-        for paths in groups_in(client, prefix, _permitted(client, user, Span(*prefix_of(f"{prefix}/")))):
+        for paths in _groups(client, prefix, user):
             warned = set()
             for rollout, kv in _failed_values(client, user, paths, names):
                 key = kv.key.decode("utf-8", "surrogateescape")
@@ -123,41 +122,66 @@ def _last_part(key: str) -> str:
 def write_warnings(
     client: Client, prefix: str, user: str | None, keys: Collection[str], revision: int = 0
 ) -> Iterator[str]:
-    """Yield a line for each stopped write that this write leaves. ``revision``: the one before it."""
+    """Yield a line for each stopped rollout whose writes are not held. ``revision``: the one before it."""
     with suppress(EtcdError):
-        for paths in groups_in(client, prefix, _permitted(client, user, Span(*prefix_of(f"{prefix}/")))):
+        for paths in _groups(client, prefix, user):
             for rollout in _stopped_rollouts(client, paths, revision):
                 remaining = [key for key in rollout.keys if key not in keys]
-                if (
-                    (remaining or not rollout.has_all_keys)
-                    and rollout.is_touched_by(keys)
-                    and not rollout.blamed
-                ):
-                    yield _warning(paths, rollout, remaining)
-            yield from _held_warnings(client, paths, keys, revision)
+                is_held = rollout.blamed or rollout.overtaken
+                if (remaining or not rollout.has_all_keys) and rollout.is_touched_by(keys) and not is_held:
+                    effect = (
+                        "waits with its values, or sends them" if rollout.is_undone else "sends its values"
+                    )
+                    yield _warning(paths, rollout, remaining, effect)
 
 
-def _held_warnings(client: Client, paths: Paths, keys: Collection[str], revision: int) -> Iterator[str]:
-    """Yield a line for each hold of a part that these keys belong to, unless they replace all its keys."""
-    folders = map(paths.folder, ("held", "state"))
-    found = [kv for folder in folders for kv in client.get_prefix(folder, revision=revision).kvs]
-    if not any(b'"pattern"' in kv.value for kv in found):
-        return
-    from etcd_fleet.state.group import Group  # Slow to import, and seldom needed.
-
-    for resource, state in Group(paths, found).resources.items():
-        followed = [key for key in keys if state.progress.is_touched_by([key])]
-        for part in (*state.held.parts, *state.progress.blamed):
-            options = ["--resource", resource, "--rollout", str(part.rollout), "--retry"]
-            retry = shlex.join(["rollout", "resume", paths.group, *options])
-            part = replace(part, patterns=(*state.held.patterns, *state.progress.patterns))
-            yield from _held_warning(f"in group {paths.group}, {resource}", part, keys, followed, retry)
-
-
-def lone_host_warnings(
-    client: Client, prefix: str, user: str | None, keys: Collection[str], revision: int = 0
+def held_warnings(
+    client: Client,
+    prefix: str,
+    report_prefix: str,
+    user: str | None,
+    keys: Collection[str],
+    revision: int = 0,
+    *,
+    program: str = "etcd-pyctl",
+    told: str = "",
 ) -> Iterator[str]:
-    """As ``write_warnings``, for the writes that hosts hold by themselves. ``prefix`` is that of reports."""
+    """Yield a line for each held write that stays behind in the parts of these keys, and is not ``told``."""
+    found = chain(
+        _held_in_groups(client, prefix, user, keys, revision),
+        _held_on_hosts(client, report_prefix, user, keys, revision),
+    )
+    for group, problem in found:
+        if not set(problem.part.keys) <= set(keys) and f"({problem.part.writes_text})" not in told:
+            yield problem.warning(group, program)
+
+
+def _held_in_groups(
+    client: Client, prefix: str, user: str | None, keys: Collection[str], revision: int
+) -> Iterator[tuple[str, Problem]]:
+    """Yield the problems of the parts that these keys belong to, each with its group."""
+    with suppress(EtcdError):
+        for paths in _groups(client, prefix, user):
+            folders = map(paths.folder, ("held", "state"))
+            found = [kv for folder in folders for kv in client.get_prefix(folder, revision=revision).kvs]
+            if not any(b'"pattern"' in kv.value for kv in found):
+                continue
+            from etcd_fleet.operator.problems import problems_of  # Slow to import, and seldom needed.
+            from etcd_fleet.state.group import Group
+
+            group = Group(paths, found)
+            for problem in problems_of(group, [state.progress for state in group.resources.values()]):
+                state = group.resources[problem.resource]
+                followed = [key for key in keys if state.progress.is_touched_by([key])]
+                patterns = (*state.held.patterns, *state.progress.patterns)
+                if _shares_part(problem.part, patterns, keys, followed):
+                    yield paths.group, problem
+
+
+def _held_on_hosts(
+    client: Client, prefix: str, user: str | None, keys: Collection[str], revision: int
+) -> Iterator[tuple[str, Problem]]:
+    """As ``_held_in_groups``, for the writes that hosts hold by themselves. ``prefix`` is that of reports."""
     found: list[KeyValue] = []
     with suppress(EtcdError):
         for span in _permitted(client, user, Span(*prefix_of(f"{prefix}/"))):
@@ -166,31 +190,32 @@ def lone_host_warnings(
             ).kvs
     if not any(b'"pattern"' in kv.value for kv in found):
         return
-    from etcd_fleet.protocol.reports import held_in, hosts_of, keys_read  # Slow to import, and seldom needed.
+    from etcd_fleet.operator.problems import problems_on  # Slow to import, and seldom needed.
+    from etcd_fleet.protocol.reports import held_in, hosts_of, keys_read
 
-    hosts = {host.name: host for host in hosts_of(prefix, found)}
-    for _, resource, part, names in held_in(hosts.values()):
-        followed = keys_read(hosts[names[0]].resources[resource], keys if part.patterns else ())
-        where = f"on {', '.join(names[:_SHOWN_HOSTS])}, {resource}"
-        retry = shlex.join(["etcd-py-agent", "apply", "--force", resource])
-        yield from _held_warning(where, part.as_part(), followed, followed, retry)
+    hosts, touched = {host.name: host for host in hosts_of(prefix, found)}, []
+    for held in held_in(hosts.values()):
+        followed = keys_read(
+            hosts[held.hosts[0]].resources[held.resource], keys if held.part.patterns else ()
+        )
+        if _shares_part(held.part.as_part(), held.part.patterns, followed, followed):
+            touched.append(held)
+    yield from (("", problem) for problem in problems_on(touched))
 
 
-def _held_warning(
-    where: str, part: HeldPart, keys: Collection[str], followed: Collection[str], retry: str
-) -> Iterator[str]:
-    """Yield a line if a write to a hold's part leaves held keys. The resource reads the ``followed`` keys."""
+def _shares_part(
+    held: HeldPart, patterns: tuple[PartPattern, ...], keys: Collection[str], followed: Collection[str]
+) -> bool:
+    """Whether any of the keys is in a part of a held write. The resource reads the ``followed`` keys."""
     from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part
 
-    written = keys_by_part(followed if part.name == OTHER_KEYS else keys, part.patterns)
-    remaining = ", ".join(key for key in part.keys if key not in keys)
-    if remaining and part.name in written and part.may_go_along:
-        yield (
-            f"Warning: {where}: {part}. This write belongs to that part, "
-            f"and sends its stopped values out again: {remaining}. Correct those too"
-        )
-    elif remaining and part.name in written:
-        yield f"Warning: {where}: {part}. This write goes on without {remaining}; `{retry}` tries that again"
+    written = keys_by_part(keys, patterns).keys() - {OTHER_KEYS} | keys_by_part(followed, patterns).keys()
+    return not written.isdisjoint(keys_by_part(held.keys, patterns))
+
+
+def _groups(client: Client, prefix: str, user: str | None) -> list[Paths]:
+    """Return the groups that the user may read."""
+    return groups_in(client, prefix, _permitted(client, user, Span(*prefix_of(f"{prefix}/"))))
 
 
 def _permitted(client: Client, user: str | None, wanted: Span) -> list[Span]:
@@ -214,7 +239,7 @@ def _stopped_rollouts(client: Client, paths: Paths, revision: int) -> list[Progr
     return [each for each in rollouts if each.is_undo_in_force or (each.is_open_or_completed and each.failed)]
 
 
-def _warning(paths: Paths, rollout: Progress, keys: Collection[str]) -> str:
+def _warning(paths: Paths, rollout: Progress, keys: Collection[str], effect: str) -> str:
     """Return the line about one undone or failed rollout."""
     fate = "was undone" if rollout.is_undo_in_force else "has failed"
     names = list(keys)
@@ -223,7 +248,7 @@ def _warning(paths: Paths, rollout: Progress, keys: Collection[str]) -> str:
     if rollout.templates:
         names.append("the templates")
     return (
-        f"Warning: rollout {rollout.resource} #{rollout.number} {fate}, and this sends its values out "
+        f"Warning: rollout {rollout.resource} #{rollout.number} {fate}, and this {effect} out "
         f"again: {', '.join(names)}. "
         f"`rollout undo {quote(paths.group)} --resource {quote(rollout.resource)} --keys` "
         "restores the old ones"

@@ -15,10 +15,15 @@ def write_anew(keys: Sequence[str], reason: str = "the old value fails too") -> 
 
 
 def revert(revisions: Sequence[int]) -> str:
-    """Return the commands that take these changes back, the newest first."""
-    return " && ".join(f"{_REVERT} {each} --yes" for each in reversed(revisions))
+    """Return the commands that take these changes back, the newest first. Later puts stay."""
+    return " && ".join(f"{_REVERT} {each} --skip-changed --yes" for each in reversed(revisions))
 
 
 def is_revert(advice: str) -> bool:
     """Whether the advice is from ``revert``, and so needs the store's history."""
     return advice.startswith(_REVERT)
+
+
+def advice_for(program: str, advice: str) -> str:
+    """Return an advised command as one of this program. Records name the agent's, which all releases have."""
+    return " && ".join(command.replace("etcd-py-agent", program, 1) for command in advice.split(" && "))

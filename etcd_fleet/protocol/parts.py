@@ -12,7 +12,8 @@ from etcd_fleet.protocol.codes import Along
 from etcd_fleet.protocol.entries import Entries
 from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
-SINGLE_PART = "the change"
+SINGLE_PART = "a write"
+"""The name of the only part of a resource. Texts then speak of the write, as in "a write is held"."""
 OTHER_KEYS = "other keys"
 """The part of the keys that no pattern matches."""
 _MOST_HELD_KEYS = 1000

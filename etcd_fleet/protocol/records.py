@@ -269,6 +269,8 @@ class HostStatus(SparseRecord):
     """Why it cannot return to the last good state."""
 
     # What it knows about the files that it runs
+    has_urgent_keys: bool = field(default=False, kw_only=True)
+    """They have the urgent keys of ``subtrees``. It says so only of keys that come beside blamed writes."""
     failing: tuple[str, ...] | None = field(default=None, kw_only=True)
     """The health checks and targets that fail without the present version; None if it has not looked."""
     repaired: tuple[str, ...] = field(default=(), kw_only=True)

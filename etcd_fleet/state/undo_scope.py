@@ -43,14 +43,22 @@ def undoable_rollouts(group: Group) -> list[Progress]:
     ]
 
 
-def is_of_steady_writer(rollout: Progress, history: Sequence[Progress]) -> bool:
-    """Whether a rollout among pinned rollouts goes well, and has only keys of the two rollouts before it."""
-    goes_well = (rollout.is_running or not rollout.is_open) and not rollout.is_undone
-    own = (each for each in history if each.resource == rollout.resource and each.is_open_or_completed)
-    # A person's burst of writes pins a rollout too, but not three in a row.
-    last = [*(each for each in own if each.number < rollout.number), rollout][-3:]
-    repeats = [each.is_pinned and set() < set(rollout.keys) <= set(each.keys) for each in last]
-    return goes_well and not rollout.templates and repeats == [True] * 3
+def rollouts_of_scripts(group: Group) -> list[Progress]:
+    """Return the rollouts that go well, and have only keys that a script rewrites then or later.
+
+    Three pinned rollouts in a row have such keys. A person's burst of writes pins fewer.
+    """
+    found = []
+    for state in group.resources.values():
+        rollouts, rewritten = [each for each in state.rollouts() if each.is_open_or_completed], set[str]()
+        while rollouts:
+            last, rollout = rollouts[-3:], rollouts.pop()
+            if [each.is_pinned and set(rollout.keys) <= set(each.keys) for each in last] == [True] * 3:
+                rewritten.update(rollout.keys)
+            goes_well = (rollout.is_running or not rollout.is_open) and not rollout.is_undone
+            if goes_well and not rollout.templates and set() < set(rollout.keys) <= rewritten:
+                found.append(rollout)
+    return found
 
 
 def undo_targets(group: Group, chosen: Sequence[Progress]) -> UndoTargets:

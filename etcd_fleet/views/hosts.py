@@ -9,6 +9,7 @@ from typing import Any
 from etcd_common.display import printable
 from etcd_common.display.columns import padded, widths
 from etcd_common.display.streams import Styled, joined, styled
+from etcd_fleet.operator.problems import problems_on
 from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.reports import (
     HostReports,
@@ -50,10 +51,8 @@ def summary(hosts: Sequence[HostReports]) -> str:
 
 
 def held_lines(hosts: Sequence[HostReports]) -> Iterator[str]:
-    """Yield a line for each held part, with its keys, their authors and the first cause."""
-    for held in held_in(hosts):
-        place = held.hosts[0] if len(held.hosts) == 1 else f"{len(held.hosts)} hosts"
-        yield printable(f"{held.resource} on {place}: {held.part}")
+    """Yield a line for each held write."""
+    return (printable(str(problem)) for problem in problems_on(held_in(hosts)))
 
 
 def rows(hosts: Sequence[HostReports], now: float) -> Iterator[tuple[str, ...]]:

@@ -11,8 +11,11 @@ from typing import Any
 
 from etcd_common.display.streams import Styled, joined, styled
 from etcd_fleet.operator.held import advice_about
+from etcd_fleet.operator.problems import Problem, problems_of, rollout_problems
 from etcd_fleet.operator.status import GroupView, all_held, hosts_by_version
+from etcd_fleet.protocol.advice import advice_for
 from etcd_fleet.protocol.codes import RolloutPhase
+from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, HeldPart
 from etcd_fleet.views.hosts import age, fleet_document, summary, table
@@ -44,17 +47,25 @@ def group_lines(view: GroupView) -> Iterator[str | Styled]:
     for failure in view.failures:
         yield (
             f"rolled back: {failure.host}: {failure.resource} of revision {failure.revision}, "
-            f"{age(view.now - failure.at)} ago: {failure.error}"
+            f"{age(view.now - failure.at)} ago{_unless_told(failure.error, view)}"
         )
     for warning in view.warnings:
         yield joined("", [styled("warning", fg="yellow"), f"  {warning}"])
-    for resource, part in all_held(view.group):
-        yield ""
-        yield joined("", [styled("held", fg="red"), f"     {resource} #{part.rollout}: {part}"])
-        yield f"next     {advice_for(view.program, view.usable(advice_about(view.group, resource, part)))}"
+    for problem in problems_of(view.group, ()):
+        yield from ("", _held_line(problem))
+        yield f"next     {advice_for(view.program, view.usable(problem.advice))}"
     for rollout in view.rollouts:
         yield ""
         yield from _rollout_lines(rollout, view)
+
+
+def _held_line(problem: Problem) -> str | Styled:
+    return joined("", [styled("held", fg="red"), f"     {problem}"])
+
+
+def _unless_told(error: str, view: GroupView) -> str:
+    """Return a host's error as the end of a line, unless the paragraph about a rollout has that error."""
+    return "" if not error or any(error in each.reason for each in view.rollouts) else f": {error}"
 
 
 def _state_line(view: GroupView) -> str | Styled:
@@ -67,16 +78,20 @@ def _state_line(view: GroupView) -> str | Styled:
     text = trouble.text
     if halt and halt.at:
         text += f", {age(view.now - halt.at)} ago"
-    if halt and halt.error and not halt.is_by_operator:
-        text += f": {halt.error}"
+    if halt and not halt.is_by_operator:
+        text += _unless_told(halt.error, view)
     return "state    " + styled(trouble.phase.upper(), fg="red") + f": {text}"
 
 
 def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]:
     """Yield the paragraph about one rollout. Lines without content are left out."""
     state = styled(rollout.state.upper(), fg=_COLOURS.get(rollout.state))
-    reason = f": {rollout.reason}" if rollout.reason else ""
-    yield joined("", [f"rollout  {rollout.resource} #{rollout.number}: ", state, reason])
+    problems = list(rollout_problems(view.group, rollout))
+    is_told = rollout.reason in "".join(map(str, problems))
+    yield joined(
+        "", [f"rollout  {rollout.resource} #{rollout.number}: ", state, f": {rollout.reason}" * (not is_told)]
+    )
+    yield from map(_held_line, problems)
     if rollout.started:
         yield _hosts_line(rollout, view.now, len(view.rolled_back.get(rollout.resource, ())))
     if len(rollout.changes) > 1:
@@ -92,15 +107,16 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
 
 
 def _lists_of(rollout: Progress) -> dict[str, Sequence[str]]:
-    """Return the items of each line about a rollout, by the line's title."""
+    """Return the items of each line about a rollout, by the line's title. Its held writes have own lines."""
     is_cause_new = rollout.is_open and rollout.cause.partition(": ")[2] not in rollout.reason
+    keys, authors = keys_of(rollout.blamed), {author for part in rollout.blamed for author in part.authors}
+    is_all_held = keys.issuperset(_changed_inputs(rollout)) and len(keys) <= MOST_NAMES
     return {
-        "cause": [rollout.cause] if is_cause_new else (),
-        "held": [f"{part.name} ({part.writes_text})" for part in rollout.blamed],
+        "cause": [rollout.cause] if is_cause_new and not rollout.blamed else (),
         "at once": [f"by {rollout.rushed_by}"] if rollout.rushed_by else (),
-        "author": _authors(rollout),
+        "author": () if authors.issuperset(_authors(rollout)) else _authors(rollout),
         "note": _notes(rollout) if len(rollout.changes) <= 1 else (),
-        "keys": _changed_inputs(rollout),
+        "keys": () if is_all_held else _changed_inputs(rollout),
         "exposed": _exposed_hosts(rollout),
         "waits for": rollout.waiting,
         "failed": rollout.failed,
@@ -128,11 +144,6 @@ def _authors(rollout: Progress) -> list[str]:
 def _notes(rollout: Progress) -> list[str]:
     """Return each note of the rollout's changes once."""
     return list(dict.fromkeys(filter(None, [*(change.note for change in rollout.changes), rollout.note])))
-
-
-def advice_for(program: str, advice: str) -> str:
-    """Return an advised command as one of this program. Records name the agent's, which all releases have."""
-    return " && ".join(command.replace("etcd-py-agent", program, 1) for command in advice.split(" && "))
 
 
 def _hosts_line(rollout: Progress, now: float, rolled_back: int) -> str:

@@ -69,6 +69,7 @@ def test_each_button_takes_back_only_its_part(
         card = page.get_by_role("article", name=f"web · nginx · upstream {site}")
         expect(card).to_contain_text(cause)
         expect(card).to_contain_text(f"bob · {key}")
+        expect(card).to_contain_text("The last good value stays in use.")
         card.get_by_role("button").click()
         confirm(page, "Restore the keys")
         assert stored() == afterwards

@@ -59,7 +59,8 @@ def test_a_saved_value_is_followed_through_its_stages(world: Invited) -> None:
 
     page.get_by_role("status").get_by_role("link", name="Rollout of group web").click()
     stages = page.get_by_role("list", name="Stages").get_by_role("listitem")
-    expect(stages).to_have_text(["canaries: 1, bake 1 h", "hosts: 2, bake 1 h, pause", "all hosts, bake 1 h"])
+    bake = "bake 1 h, 5 s after a reload"
+    expect(stages).to_have_text([f"canaries: 1, {bake}", f"hosts: 2, {bake}, pause", f"all hosts, {bake}"])
     expect(stages.first).to_have_attribute("aria-current", "step")
     left = page.get_by_text(re.compile(r"Bake time left on h0\d: at least \d+ min.* after a restart"))
     expect(left).not_to_have_text(left.inner_text())  # It counts down.

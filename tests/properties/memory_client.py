@@ -168,8 +168,8 @@ class MemoryClient:
     def get(self, key):
         return next(iter(self.range(key).kvs), None)
 
-    def get_prefix(self, prefix):
-        return self.range(*ops.prefix_of(prefix))
+    def get_prefix(self, prefix, **options):
+        return self.range(*ops.prefix_of(prefix), **options)
 
     def put(self, key, value, lease=0):
         return self.txn(success=[ops.put(key, value, lease=lease)])

@@ -161,6 +161,13 @@ function ofReport(host: Host, report: Resource, ofGroups: Situation[]): Situatio
   return [{ ...common, kind: "hosts", cause: report.error || report.state }, ...held];
 }
 
+/** The hosts that may still run a held write, as in etcd_fleet/operator/problems.py. Undefined if none is held. */
+export function stillRunning({ kind, rollout }: Situation): string[] | undefined {
+  if (!rollout?.blamed.length) return kind === "held" ? [] : undefined;
+  if (rollout.isUndone) return rollout.done ? undefined : []; // The reason says where the hosts are.
+  return rollout.exposed.filter((host) => rollout.state !== "halted" || !rollout.failed.includes(host));
+}
+
 /** A service that may be down comes first, and a planned pause last. */
 function rankOf({ kind, oldValueFails, rollout }: Situation): number {
   if (oldValueFails || kind === "hosts") return 0;

@@ -314,6 +314,7 @@ class OwnRecords:
             repaired=(),
             blamed=(),
             refused_write=0,
+            has_urgent_keys=False,
         )
         self.withdraw_request(new_ticket=self.attempt is None)
 
@@ -427,6 +428,10 @@ class OwnRecords:
     def note_health(self, promotion: int, error: str) -> None:
         """Answer the request for a promotion."""
         self._note(promotion=promotion, health_error=error)
+
+    def note_urgent_keys(self, has_urgent_keys: bool) -> None:
+        """Say whether the files are known to have the urgent keys, although the present version waits."""
+        self._note(has_urgent_keys=has_urgent_keys)
 
     def note_left_out(self, keys: Collection[str]) -> None:
         """Say which keys only this host holds."""

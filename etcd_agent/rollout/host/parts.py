@@ -70,6 +70,8 @@ class HostParts:
         Only a pass without news tests, because a slow probe would keep the news from the group.
         """
         records, holds, guidance = self._records, self._versions.holds, self._intake.guidance
+        if records.status.subtrees != before.subtrees:  # So this costs no status of its own.
+            records.note_urgent_keys(bool(guidance.blamed) and not self._versions.lacks_urgent_keys())
         is_at_rest = records.status.state in _AT_REST and records.attempt is None
         if (
             guidance.tests
@@ -80,10 +82,7 @@ class HostParts:
             yield from self._tester.test_held(guidance.tests)
             records.note_released(holds.released)
         yield from self._survey(guidance.tests)
-        if guidance.promotion not in (0, records.status.promotion):
-            resource = self._versions.present.resource
-            health = yield ApplyStep(resource, None, ApplyKind.CHANGE, only_checks_health=True)
-            records.note_health(guidance.promotion, failure_text(health, resource))
+        yield from self._answer_promotion(guidance.promotion)
         dry_run_at = self._tester.next_test_at(guidance.tests) if is_at_rest else math.inf
         self.tests_at = min(dry_run_at, self._survey_at)
         own = self._versions.files.held
@@ -94,6 +93,13 @@ class HostParts:
             return result.with_findings(held_parts=held) if held else result
         result.held_parts = held
         return result
+
+    def _answer_promotion(self, request: int) -> Generator[ApplyStep, PassResult, None]:
+        """Run the health checks that the request of this revision waits for, unless they have run."""
+        if request not in (0, self._records.status.promotion):
+            resource = self._versions.present.resource
+            health = yield ApplyStep(resource, None, ApplyKind.CHANGE, only_checks_health=True)
+            self._records.note_health(request, failure_text(health, resource))
 
     def _survey(self, names: tuple[str, ...]) -> Generator[ApplyStep, PassResult, None]:
         """From time to time, see whether the stopped parts still have a way back that works."""

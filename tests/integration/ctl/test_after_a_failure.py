@@ -73,7 +73,8 @@ def test_a_second_author_is_told_of_the_failed_value(shop, tmp_path):
     shop.ctl("put /shop/value bad")
     shop.await_status("#2: HALTED")
     said = shop.ctl("put /shop/more 1 --wait")
-    assert "sends its stopped values out again: /shop/value" in said and "applied: " in said
+    assert said.count("a write is held (/shop/value)") == 1 and "applied: " in said
+    assert "go on without it. To retry it: etcd-pyctl rollout resume web --resource app" in said
     assert (tmp_path / "app.conf").read_text() == "first1"
     assert "stays held (/shop/value)" in shop.ctl("rollout undo web --no-keys")
 
@@ -92,7 +93,7 @@ def test_a_failed_change_of_many_keys_is_listed_with_each_note_and_put_back(shop
     notes = [change["note"] for change in rollout["changes"]]
     assert (len(rollout["keys"]), notes) == (62, ["oldest", *[""] * 60, "newest"])
     warning = shop.ctl("put /shop/00 1")
-    assert "/shop/59, /shop/more, /shop/value. " in warning
+    assert "/shop/09 and 52 more): " in warning and "takes it along" in warning
     shop.ctl("put /shop/more 2 --wait")
     command = re.search(r"next +etcd-pyctl (rollout undo .* --keys)", shop.ctl("rollout status web"))
     assert "60 keys put back" in shop.ctl(command[1])

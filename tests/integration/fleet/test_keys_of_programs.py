@@ -16,6 +16,7 @@ from etcd_agent.daemon.http import present_status
 from etcd_client import Client
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
+from tests.limits import expiring
 from tests.servers import start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -93,11 +94,6 @@ class Deployment:
 
     def show(self, text):
         self.until(lambda: text in self.ctl("rollout", "status").stdout + self.ctl("fleet").stdout)
-
-    def drop_held_write(self):
-        """Run the command that the status prints for a held write. Returns whether that has succeeded."""
-        found = re.search(r"(?m)^held .*\nnext +etcd-pyctl (.*)", self.ctl("rollout", "status", "web").stdout)
-        return found and self.ctl(*found[1].split()).returncode == 0
 
     def settle(self):
         self.until(lambda: self.ctl("rollout", "status", "web", "--wait").returncode == 0)
@@ -372,11 +368,8 @@ def test_changes_have_their_results_while_a_program_keeps_changing_the_file(depl
         assert waited.returncode == 0, waited.stdout
         assert all(" two" in world.fleet.content(name) for name in world.fleet.names)
         world.client.put("/app/password", "typo")
-        if has_lease:
-            world.show("all hosts are in the last good state")
-            assert world.ctl("rollout", "undo", "web", "--keys").returncode == 0
-        else:  # The script's writes go on, and one of them takes the typo along for a while.
-            world.until(world.drop_held_write)
+        world.show("all hosts are in the last good state" if has_lease else "rolled it back")
+        assert world.ctl("rollout", "undo", "web", "--keys").returncode == 0
         assert world.client.get("/app/password").value == b"two"
         assert world.ctl("put", "/app/password", "three", "--wait").returncode == 0
     assert "typo" not in "".join(world.lines(host="h01"))
@@ -397,3 +390,21 @@ def test_a_setting_outlasts_the_lease_of_a_stopped_write(deploy, is_undone):
     assert (world.client.get("/app/password") is not None) == is_undone
     assert world.ctl("put", "/app/password", "two", "--wait").returncode == 0
     world.reach("pg1 two and more")
+
+
+@pytest.mark.parametrize("in_group", [False, True])
+def test_a_wait_ends_at_once_beside_a_stopped_write(deploy, in_group):
+    def put(*arguments):
+        return world.ctl("put", *arguments, "--wait", "--timeout", f"{expiring(10)}s")
+
+    world = deploy(size=1, in_group=in_group)
+    world.fail("down", "typo")
+    world.client.put("/app/password", "typo")
+    world.show("is held (/app/password)")
+    leased = put("/app/leader", "pg2", "--lease", f"{world.lease:x}")
+    assert leased.returncode == 0 and world.lines()[-1] == "pg2 one", leased.stdout
+    assert leased.stderr.count("Warning") == 1 and "unless that write is urgent" in leased.stderr
+    again = put("/app/password", "typo")
+    assert again.returncode == 8 and "is held (/app/password)" in again.stdout, again.stdout
+    assert "\nnext: etcd-pyctl " in again.stdout and world.lines().count("pg2 typo") == 0
+    assert world.ctl("doctor").stdout.count("unhealthy") == 1

@@ -100,7 +100,8 @@ def test_promote_asks_the_canary_whether_it_is_still_healthy(tmp_path):
         (tmp_path / canary / "alive").unlink()
         refused = rollout("promote")
         assert refused.returncode != 0 and f"stays paused: {canary} is unhealthy" in refused.stderr
-        assert "PAUSED" in rollout("status").stdout
+        shown = rollout("status").stdout
+        assert "PAUSED" in shown and f"at the last promote {canary} was unhealthy" in shown
 
         (tmp_path / canary / "alive").touch()
         assert rollout("promote").returncode == 0

@@ -70,7 +70,7 @@ def test_the_advice_spares_a_good_change_that_came_together_with_a_refused_chang
         revision = world.client.put(key, world.unique(kind)).revision
         world.changed()
         if kind == "invalid":
-            expected = f"etcd-pyctl revert --change {revision} --yes"
+            expected = f"etcd-pyctl revert --change {revision} --skip-changed --yes"
     world.run(20)
     assert read_group(world.client, PATHS).resources["app"].progress.next == expected
 

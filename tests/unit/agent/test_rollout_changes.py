@@ -15,8 +15,8 @@ from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.following import ChangeFollower
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.waiting import GroupObserver
+from etcd_fleet.protocol.advice import advice_for
 from etcd_fleet.protocol.paths import host_key, resource_key
-from etcd_fleet.views.rollouts import advice_for
 from tests.properties.fleet_host import PATHS
 from tests.properties.fleet_team import KEYS, Team
 from tests.unit.agent.test_rollout_rules import PAUSE, group, having, until

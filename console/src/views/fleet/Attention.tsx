@@ -5,7 +5,7 @@ import { readKey } from "../../api/keys";
 import { mayWrite, mustPropose } from "../../api/proposals";
 import { mayRequest } from "../../api/rollouts";
 import { type Bytes, EMPTY, fromText } from "../../model/bytes";
-import type { Remedy, Situation } from "../../model/situations";
+import { type Remedy, type Situation, stillRunning } from "../../model/situations";
 import { count, duration } from "../../model/units";
 import { modeOf } from "../../model/values";
 import { t } from "../../strings";
@@ -42,6 +42,7 @@ export function Attention({ situations }: { situations: Situation[] }) {
 
 function Card({ situation }: { situation: Situation }) {
   const { kind, group, rollout, resource, parts, hosts, cause, changes, behind, remedy, next } = situation;
+  const running = stillRunning(situation);
   const nowS = useNowS();
   const isPaused = rollout?.state === "paused";
   const title = [group?.name, rollout ? `${resource} #${rollout.number}` : resource, named(parts)]
@@ -90,8 +91,14 @@ function Card({ situation }: { situation: Situation }) {
           <ChangeList rollout={{ changes: behind }} />
         </>
       )}
-      {kind === "held" && (
-        <p class="quiet">{t("This part keeps its last good keys. Changes of other parts go on.")}</p>
+      {running && (
+        <p class="quiet long">
+          {running.length
+            ? t("{hosts} may still run it. Elsewhere the last good value stays in use.", {
+                hosts: named(running),
+              })
+            : t("The last good value stays in use.")}
+        </p>
       )}
       {group && isPaused && <RolloutDiff group={group} rollout={rollout} />}
       {next && !situation.oldValueFails && <p class="literal long quiet">{next}</p>}

@@ -18,6 +18,7 @@ const textOf = (stage: Stage) =>
   [
     sizeOf(stage),
     stage.bakeS && t("bake {time}", { time: duration(stage.bakeS) }),
+    stage.reloadBakeS < stage.bakeS && t("{time} after a reload", { time: duration(stage.reloadBakeS) }),
     stage.pauses && t("pause"),
   ]
     .filter(Boolean)

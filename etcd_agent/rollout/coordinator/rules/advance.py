@@ -180,8 +180,17 @@ def _pause_after(decision: Decision, stage: PresentStage) -> _Pause | None:
         text = f"{stage.title} is done, but one change has run nowhere; promote gives it to one host"
         return _Pause(Reason.STAGE_DONE, text, promote) if is_held else None
     if stage.wave.pause:
-        return _Pause(Reason.STAGE_DONE, f"{stage.title} is done", promote)
+        return _Pause(Reason.STAGE_DONE, f"{stage.title} is done{_refused_promotion(stage)}", promote)
     return None
+
+
+def _refused_promotion(stage: PresentStage) -> str:
+    """Return the end of a pause's reason if the last promotion has found a host with the change unwell."""
+    for member in stage.tally.tested:
+        status = stage.observed.statuses[member]
+        if status.health_error and status.promotion > stage.progress.revision:
+            return f", but at the last promote {stage.observed.host_of(member)} was {status.health_error}"
+    return ""
 
 
 def _run_stage(decision: Decision, stage: PresentStage) -> None:
@@ -213,7 +222,7 @@ def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
         if NOT_TRIED in text:
             text += "; `rollout force` applies it on all hosts, right or wrong"
         elif LOCK_RISK not in text and OLD_IS_REFUSED not in text:
-            text += "; correct the key, or start what it names. `rollout force` would break it on all hosts"
+            text += "; correct the key, start what it names, or run `rollout force` if that failure is meant"
     decision.set_phase(RolloutPhase.BLOCKED, obstacle.reason, text, advice=advice, waiting=obstacle.hosts)
 
 
