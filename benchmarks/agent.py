@@ -13,7 +13,7 @@ An agent follows a server; both are new and on the same disk. Rows:
                              reload, and from a change of one key, and of all, until the next reload
     sealed                   a change of one of 1,000 sealed values beside plain values, in one file and in a
                              file each: the median time until the reload, and the agent's CPU time
-    files                    from the put of one of 200 and of 2,000 whole files of 4 KiB until the reload
+    files                    from the put of one of 200 and of 2,000 whole files of 4 KiB until it is applied
     nginx                    from the start of a put until nginx has new workers, with probe, check and reload
     probes                   what `[probe]` adds to a change of nginx and of a DSN, and to an idle agent
     commands                 the CPU time of frequent commands, most of which goes to imports
@@ -403,15 +403,22 @@ def heartbeat(program: Path, confd: str | None, server: Server, heartbeats: int)
 
 def whole_files(program: Path, folder: Path, server: Server, changes: int) -> Iterator[Line]:
     """A change of one file among many, and among a tenth as many."""
-    few_s, many_s = (
-        agent_files.median_change_s(
-            Agent(program, folder / f"files-{count}", server, 0, (0.0, 0.0)), count, changes
+    for kind in ("command", "nginx") if os.path.exists(agent_probes.NGINX) else ("command",):
+        times_s = []
+        for count in (WHOLE_FILES // 10, WHOLE_FILES):
+            agent = Agent(program, folder / f"{kind}-{count}", server, 0, (0.0, 0.0))
+            times_s.append(agent_files.median_change_s(agent, count, changes, with_nginx=kind == "nginx"))
+        (few_s, many_s), wanted = times_s, f"≤ {WHOLE_FILE_LIMIT_S:g} s"
+        yield Line(
+            "files",
+            f"{kind}: 1 of {WHOLE_FILES} files",
+            f"{many_s:.2f} s",
+            wanted,
+            many_s <= WHOLE_FILE_LIMIT_S,
         )
-        for count in (WHOLE_FILES // 10, WHOLE_FILES)
-    )
-    figure, wanted = f"1 of {WHOLE_FILES} files changed", f"≤ {WHOLE_FILE_LIMIT_S:g} s"
-    yield Line("files", figure, f"{many_s:.2f} s", wanted, many_s <= WHOLE_FILE_LIMIT_S)
-    yield Line("files", "beside a tenth as many", f"{many_s / few_s:.1f} times", "≤ 10", many_s <= 10 * few_s)
+        yield Line(
+            "files", f"{kind}: beside a tenth", f"{many_s / few_s:.1f} times", "≤ 10", many_s <= 10 * few_s
+        )
 
 
 def nginx(program: Path, server: Server, changes: int) -> Iterator[Line]:

@@ -1,12 +1,17 @@
-"""The time from the put of one of many whole files until the agent has reloaded with it."""
+"""The time from the put of one of many whole files until the agent has applied it, also as sites of nginx."""
 
 from __future__ import annotations
 
+import contextlib
 import statistics
+import subprocess
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from benchmarks.agent_probes import NGINX
+from benchmarks.servers import free_ports
 from etcd_client import ops
 
 if TYPE_CHECKING:
@@ -15,35 +20,77 @@ if TYPE_CHECKING:
 FILE_BYTES = 4096
 _RESOURCE = """\
 [resource]
-prefix = "{prefix}"
+prefix = "/bench/{folder.name}"
 keys = ["/"]
 [[template]]
 copy = "/"
 dest = "{folder}/out"
-[reload]
-cmd = "echo $AGENT_REVISION >> {folder}/reloads/files"
+"""
+_COMMAND = '[reload]\ncmd = "true"\n'
+_PLUGIN = '[probe]\ncompare = true\n[plugins.nginx]\nconf = "{folder}/nginx.conf"\npid = "{folder}/pid"\n'
+_MAIN_FILE = """\
+daemon off; pid {folder}/pid; error_log {folder}/errors; events {{}}
+http {{ access_log off; server_names_hash_max_size 8192; {temporary} include out/*/*.conf; }}
+"""
+_SITE = """\
+server {{
+    listen 127.0.0.1:{port};
+    server_name site{number}.test;
+    location / {{ return 200 {version}; }}
+    location /old/ {{ return 301 /; }}
+}}
 """
 _PAUSE_S = 1.0
+_LIMIT_S = 60.0
 
 
-def _site(number: int, version: int) -> str:
-    return f"# site {number}, version {version}\n".ljust(FILE_BYTES, "#")
+def median_change_s(agent: Agent, count: int, changes: int, *, with_nginx: bool) -> float:
+    """Run the agent, which has no resource yet, with ``count`` files, and change one file at a time.
 
+    With nginx, the time of two runs of ``nginx -t`` is taken off, for its check and its reload.
+    """
+    folder, (port,) = agent.folder, free_ports(1)
+    text = _RESOURCE + (_PLUGIN if with_nginx else _COMMAND)
+    Path(folder, "conf.d/files.toml").write_text(text.format(folder=folder))
 
-def median_change_s(agent: Agent, count: int, changes: int) -> float:
-    """Run the agent, which has no resource yet, with ``count`` files, and change one file at a time."""
-    prefix = f"/bench/{agent.folder.name}"
-    Path(agent.folder, "conf.d/files.toml").write_text(_RESOURCE.format(prefix=prefix, folder=agent.folder))
-    puts = [ops.put(f"{prefix}/{number % 10}/{number}.conf", _site(number, 0)) for number in range(count)]
+    def site(number: int, version: int) -> str:
+        return _SITE.format(port=port, number=number, version=version).ljust(FILE_BYTES - 1, "#") + "\n"
+
+    files = {f"{number % 10}/{number}.conf": site(number, 0) for number in range(count)}
+    for name, content in files.items():
+        Path(folder, "out", name).parent.mkdir(exist_ok=True)
+        Path(folder, "out", name).write_text(content)
+    puts = [ops.put(f"/bench/{folder.name}/{name}", content) for name, content in files.items()]
     for start in range(0, count, 100):
-        agent.client.txn(success=puts[start : start + 100])
+        revision = agent.client.txn(success=puts[start : start + 100]).revision
     times_s = []
-    with agent:
-        agent.wait(lambda: agent.revision("files") > 0, "the files are not applied")
+    with _nginx(agent) if with_nginx else contextlib.nullcontext(0.0) as own_s, agent:
+        agent.wait(
+            lambda: (folder / "state/resources/files/manifest.json").exists(), "there is no first pass"
+        )
         for version in range(1, changes + 1):
             time.sleep(_PAUSE_S)  # The pass before has tidied up.
-            revision = agent.client.put(f"{prefix}/0/0.conf", _site(0, version)).revision
-            begun_s = time.monotonic()
-            agent.wait(lambda at=revision: agent.revision("files") >= at, "the change is not applied")  # type: ignore[misc]
-            times_s.append(time.monotonic() - begun_s)
+            revision = agent.client.put(f"/bench/{folder.name}/0/0.conf", site(0, version)).revision
+            begun_s, line = time.monotonic(), f"files: applied at revision {revision} "
+            agent.wait(lambda line=line: line in (folder / "log").read_text(), "the change is not applied")  # type: ignore[misc]
+            times_s.append(time.monotonic() - begun_s - own_s)
     return statistics.median(times_s)
+
+
+@contextlib.contextmanager
+def _nginx(agent: Agent) -> Iterator[float]:
+    """Run nginx with the files, and yield its own time for a check and a reload."""
+    folder, kinds = agent.folder, ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    temporary = " ".join(f"{kind}_temp_path {folder}/temp;" for kind in kinds)
+    Path(folder, "nginx.conf").write_text(_MAIN_FILE.format(folder=folder, temporary=temporary))
+    command, begun_s = (
+        [NGINX, "-p", str(folder), "-c", f"{folder}/nginx.conf", "-e", "stderr"],
+        time.monotonic(),
+    )
+    subprocess.run([*command, "-t", "-q"], check=True, timeout=_LIMIT_S)
+    own_s = 2 * (time.monotonic() - begun_s)
+    with subprocess.Popen(command) as process:
+        try:
+            yield own_s
+        finally:
+            process.terminate()

@@ -7,7 +7,7 @@ agent that restarts in the middle of an apply has forgotten the old answers, and
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from urllib.parse import urljoin, urlsplit
 
@@ -28,12 +28,12 @@ _TRIES = 3
 class SiteRequest:
     """A request to the site ``name``, whose block is in ``file``.
 
-    ``stated``: the statuses with which the files refuse the request on purpose, as by a login or a limit.
+    ``stated`` gives the statuses with which the files refuse the request on purpose, as by a login.
     """
 
     name: str
     file: str
-    stated: Collection[int] = ()
+    stated: Callable[[], Collection[int]]
 
 
 @dataclass(slots=True)
@@ -90,9 +90,9 @@ def _path(question: Question) -> str:
 
 
 def _is_worse(question: Question, old: SiteRequest, before: Answer, new: SiteRequest, now: Answer) -> bool:
-    if now.is_maintenance or (now.grade is not Grade.GOOD and now.status in new.stated):
+    if now.is_maintenance or (now.grade is not Grade.GOOD and now.status in new.stated()):
         return False
-    if before.status >= 400 and before.status in old.stated:  # Nobody knows what was behind the refusal.
+    if before.status >= 400 and before.status in old.stated():  # Nobody knows what was behind the refusal.
         return Grade.ERROR <= now.grade < Grade.UNTRIED
     return now.is_worse_than(before) or (_is_loop(question, now) and not _is_loop(question, before))
 

@@ -48,7 +48,7 @@ def requests_of(text: str) -> dict[Question, SiteRequest]:
             for _, backend, request in routes:
                 stated = {*_stated(section), *_stated(backends.get(backend, section))}
                 question = Question(address, replace(request, is_whole_site=False), is_tls)
-                found[question] = SiteRequest(f"{section.kind} {section.name}", "", stated)
+                found[question] = SiteRequest(f"{section.kind} {section.name}", "", stated.copy)
     return found
 
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 import fnmatch
 import os
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import cache
 
 from etcd_agent import CheckError, surroundings
 
@@ -85,8 +86,10 @@ class Configuration:
         self.view = surroundings.files()
         self.folder = os.path.dirname(conf)
         self.files: dict[str, File] = {}
-        self._dests = {os.path.realpath(dest): self.view.inside(dest) for dest in contents or {}}
-        self._contents = {os.path.realpath(dest): each for dest, each in (contents or {}).items()}
+        on_host = real_paths()
+        self._real = cache(self.view.real) if surroundings.is_container() else on_host
+        self._dests = {on_host(dest): self.view.inside(dest) for dest in contents or {}}
+        self._contents = {on_host(dest): each for dest, each in (contents or {}).items()}
         self._removed = set(map(os.path.realpath, removed))
         self.main = self._load(conf, ())
 
@@ -132,7 +135,7 @@ class Configuration:
                 yield from self._walk(included, directive.blocks)
 
     def _load(self, path: str, including: tuple[str, ...]) -> File:
-        real = self.view.real(path)
+        real = self._real(path)
         if real in including:
             raise CheckError(f"{path} includes itself")
         if real in self.files:
@@ -159,12 +162,12 @@ class Configuration:
         if "\0" in pattern:
             return None
         if not _WILDCARDS & set(pattern):
-            real = self.view.real(pattern)
+            real = self._real(pattern)
             there = real in self._contents or (self.view.exists(pattern) and real not in self._removed)
             return [pattern] if there else None
         pattern = pattern.replace("[^", "[!")  # glob(3) knows both
-        found = {path for path in self.view.glob(pattern) if self.view.real(path) not in self._removed}
-        known = set(map(self.view.real, found))
+        found = {path for path in self.view.glob(pattern) if self._real(path) not in self._removed}
+        known = set(map(self._real, found))
         # The folders of the pattern and of a new file may be the same only through a symlink.
         above, name = os.path.split(pattern)
         folders = {self.view.real(each): each for each in (above, *self.view.glob(above))}
@@ -175,6 +178,19 @@ class Configuration:
             elif _is_match(self._dests[real], pattern):
                 found.add(self._dests[real])
         return sorted(found, key=os.fsencode)
+
+
+def real_paths() -> Callable[[str], str]:
+    """Return a short-lived ``os.path.realpath`` that resolves each folder once, however many files it has."""
+    of_folder = cache(os.path.realpath)
+
+    @cache
+    def real(path: str) -> str:
+        folder, name = os.path.split(path)
+        is_plain = name not in ("", ".", "..") and not os.path.islink(path)
+        return os.path.join(of_folder(folder), name) if is_plain else os.path.realpath(path)
+
+    return real
 
 
 def _statements_of(real: str, text: str) -> list[Statement]:

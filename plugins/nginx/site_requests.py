@@ -77,8 +77,10 @@ class SiteMap:
     def __init__(self, configuration: Configuration) -> None:
         directives = [found for found in access.real_directives(configuration) if found.context == "http"]
         self._bodies: dict[Directive, list[Directive]] = defaultdict(list)
+        self._named: dict[tuple[Directive, str], list[Directive]] = {}
         for directive in directives:
             self._bodies[directive.blocks[-1]].append(directive)
+            self._named.setdefault((directive.blocks[-1], directive.name), []).append(directive)
         servers = (found for found in directives if found.name == "server" and found.statement.is_block)
         self.listeners = [listener for server in servers for listener in self._listeners(server)]
         self._by_address: dict[tuple[str, int], list[Listener]] = {}
@@ -89,7 +91,7 @@ class SiteMap:
 
     def _lines(self, block: Directive, name: str) -> list[Directive]:
         """Return the directives of this name in the block itself."""
-        return [line for line in self._bodies[block] if line.name == name]
+        return self._named.get((block, name), [])
 
     def _words(self, blocks: Sequence[Directive], name: str) -> list[str]:
         """Return the arguments of a directive in the innermost block that has it: it hides the outer ones."""

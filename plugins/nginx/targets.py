@@ -14,7 +14,7 @@ from etcd_agent import CheckError, Target, View
 from ..common import comparison, registered, upstreams
 from . import fields, whole_files
 from .blocks import NO_SERVER
-from .configuration import Configuration, Directive
+from .configuration import Configuration, Directive, real_paths
 from .instance_health import LEFT_OUT
 from .server_requests import ServerRequests
 
@@ -28,7 +28,7 @@ def targets_in(view: View, conf: str, files: Mapping[str, bytes]) -> Iterator[Ta
         directives = list(_configuration(view, conf, files).directives())
     except CheckError:  # The check reports it.
         return
-    own = set(map(os.path.realpath, files))
+    own = set(map(real_paths(), files))
     bodies: dict[Directive, list[Directive]] = defaultdict(list)
     for directive in directives:
         if directive.blocks and directive.arguments:

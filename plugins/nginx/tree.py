@@ -15,14 +15,13 @@ import re
 import shutil
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
-from functools import cache
 from pathlib import Path
 
 from etcd_agent import CheckError, Staged
 
 from ..common import certificates, resolver
 from . import access, fields, grammar, inclusion
-from .configuration import Configuration, File
+from .configuration import Configuration, File, real_paths
 from .grammar import Edit
 from .invocation import Invocation
 from .scratch import Scratch
@@ -87,7 +86,7 @@ def copy_tree(conf: str, staged: Staged, directory: str, invocation: Invocation 
         if inclusion.servers_key(content) is not None:
             continue  # one site without its include must not stop the servers of the others
         if content.startswith(resolver.HEADER) or not data.is_used(dest):
-            tree.to_include[dest] = copies.get(os.path.realpath(dest))
+            tree.to_include[dest] = copies.get(data.real(dest))
     _link_neighbours(configuration.folder, directory)
     return tree
 
@@ -110,10 +109,10 @@ class _DataFiles:
         self, configuration: Configuration, staged: Staged, included: Collection[str], folder: str
     ) -> None:
         self._configuration = configuration
-        self._real = cache(os.path.realpath)
+        self.real = real_paths()
         stand_ins = certificates.stand_ins(staged, suffixes=("",))
         self._stand_ins = {
-            self._real(dest): path for dest, path in stand_ins.items() if self._real(dest) not in included
+            self.real(dest): path for dest, path in stand_ins.items() if self.real(dest) not in included
         }
         self._named: dict[str, str] = {}  # the copies of the files that directives name
         self._patterns: set[str] = set()  # of the files that workers open for a request
@@ -129,7 +128,7 @@ class _DataFiles:
                 is_file = _NAMES_FILE.search(statement.name) is not None
                 if "\0" in word.text or not (is_file or "/" in word.text or "." in word.text):
                     continue
-                real = self._real(self._configuration.path(word.text))
+                real = self.real(self._configuration.path(word.text))
                 if statement.name in ("root", "alias"):
                     self._patterns |= {_VARIABLE.sub("*", real) + end for end in ("", "/*")}
                 elif real in self._stand_ins:
@@ -151,7 +150,7 @@ class _DataFiles:
 
         A certificate always counts, because it may be stored before a server uses it.
         """
-        real = self._real(dest)
+        real = self.real(dest)
         if real not in self._stand_ins:
             return False
         if real in self._named or dest.endswith((certificates.SUFFIX, ".crt", ".key")):

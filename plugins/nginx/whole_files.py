@@ -6,6 +6,7 @@ import os
 import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence
+from functools import partial
 from pathlib import Path, PurePath
 
 from etcd_agent import CheckError, Resource, Staged, Target
@@ -49,7 +50,7 @@ def requests_of(configuration: Configuration) -> dict[Question, SiteRequest]:
             continue
         (scheme, _, address), server = origin.partition("://"), listener.server
         paths = sorted({"/", *sites.sample_paths(server)}, key=lambda path: (len(path), path))[:_MOST_PATHS]
-        stated = {path: sites.stated_statuses(server, path) for path in paths}
+        stated = {path: partial(sites.stated_statuses, server, path) for path in paths}
         for host in sites.host_headers(listener)[:_MOST_NAMES]:
             for path in paths:
                 request, is_tls = Request(path, host or Request().host), scheme == "https"
