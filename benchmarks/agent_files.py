@@ -1,12 +1,14 @@
-"""The time from the put of one of many whole files until the agent has applied it, also as sites of nginx."""
+"""The time from the put of one of many whole files until a reload, or until nginx serves it."""
 
 from __future__ import annotations
 
 import contextlib
+import http.client
 import statistics
 import subprocess
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -26,7 +28,7 @@ keys = ["/"]
 copy = "/"
 dest = "{folder}/out"
 """
-_COMMAND = '[reload]\ncmd = "true"\n'
+_COMMAND = '[reload]\ncmd = "echo $AGENT_REVISION >> {folder}/reloads/files"\n'
 _PLUGIN = '[probe]\ncompare = true\n[plugins.nginx]\nconf = "{folder}/nginx.conf"\npid = "{folder}/pid"\n'
 _MAIN_FILE = """\
 daemon off; pid {folder}/pid; error_log {folder}/errors; events {{}}
@@ -41,6 +43,7 @@ server {{
 }}
 """
 _PAUSE_S = 1.0
+_POLL_S = 0.01
 _LIMIT_S = 60.0
 
 
@@ -62,7 +65,7 @@ def median_change_s(agent: Agent, count: int, changes: int, *, with_nginx: bool)
         Path(folder, "out", name).write_text(content)
     puts = [ops.put(f"/bench/{folder.name}/{name}", content) for name, content in files.items()]
     for start in range(0, count, 100):
-        revision = agent.client.txn(success=puts[start : start + 100]).revision
+        agent.client.txn(success=puts[start : start + 100])
     times_s = []
     with _nginx(agent) if with_nginx else contextlib.nullcontext(0.0) as own_s, agent:
         agent.wait(
@@ -71,10 +74,29 @@ def median_change_s(agent: Agent, count: int, changes: int, *, with_nginx: bool)
         for version in range(1, changes + 1):
             time.sleep(_PAUSE_S)  # The pass before has tidied up.
             revision = agent.client.put(f"/bench/{folder.name}/0/0.conf", site(0, version)).revision
-            begun_s, line = time.monotonic(), f"files: applied at revision {revision} "
-            agent.wait(lambda line=line: line in (folder / "log").read_text(), "the change is not applied")  # type: ignore[misc]
+            begun_s = time.monotonic()
+            agent.wait(
+                partial(_serves, port, version) if with_nginx else partial(_has_reloaded, agent, revision),
+                "the change does not arrive",
+            )
             times_s.append(time.monotonic() - begun_s - own_s)
+            agent.wait(partial(_is_applied, agent, revision), "the change is not applied")
     return statistics.median(times_s)
+
+
+def _serves(port: int, version: int) -> bool:
+    time.sleep(_POLL_S)
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=_LIMIT_S)) as connection:
+        connection.request("GET", "/", headers={"Host": "site0.test"})
+        return connection.getresponse().read() == str(version).encode()
+
+
+def _has_reloaded(agent: Agent, revision: int) -> bool:
+    return agent.revision("files") >= revision
+
+
+def _is_applied(agent: Agent, revision: int) -> bool:
+    return f"files: applied at revision {revision} " in (agent.folder / "log").read_text()
 
 
 @contextlib.contextmanager

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import stat
 from dataclasses import replace
+from pathlib import Path
 
 from etcd_agent.errors import RenderError
 from etcd_agent.model.results import RenderedFile
@@ -47,7 +48,12 @@ def _destination(template: Template, name: str, key: str) -> str:
             f"the key {key} would be written through a symbolic link on this host, at or above "
             f"{folder}/{name}: remove the link, or the key"
         )
-    return f"{folder}/{name}"
+    dest = f"{folder}/{name}"
+    if os.path.isdir(dest):
+        raise RenderError(f"the key {key} names a folder of this host: choose another name, or remove {dest}")
+    if file := next((each for each in Path(dest).parents if each.is_file()), None):
+        raise RenderError(f"the key {key} needs the folder {file}, which is a file: delete that file first")
+    return dest
 
 
 def _linked_content(template: Template, key: str, target: str, view: View) -> bytes:

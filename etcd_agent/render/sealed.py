@@ -54,6 +54,7 @@ class Opener:
         self._folder = key_folder(config)
         self._latest: dict[str, tuple[Entry, Entry]] = {}
         self._recent: list[tuple[Entries, Entries, frozenset[str]]] = []
+        self._plain: set[bytes] = set()
 
     @cached_property
     def _keyring(self) -> HostKeyring:
@@ -99,6 +100,10 @@ class Opener:
         for stored, entries, keys in self._recent:  # A pass asks several times.
             if stored == snapshot.entries:
                 return replace(snapshot, entries=entries, opened=snapshot.opened | keys), {}
+        values = {entry.value for entry in snapshot.entries.values()}
+        if not any(map(has_sealed_text, values - self._plain)):  # Each search of whole files takes long.
+            self._plain = values
+            return snapshot, {}
         secrets, errors = {}, {}
         for key, entry in snapshot.entries.items():
             if (known := self._latest.get(key)) and known[0] is entry:
@@ -108,8 +113,6 @@ class Opener:
                     secrets[key] = known[1] if known and known[0] == entry else self._open(key, entry)
                 except SealError as error:
                     errors[key] = SealedValueError(str(error))
-        if not (secrets or errors):
-            return snapshot, {}
         entries, keys = {**snapshot.entries, **secrets}, frozenset(secrets)
         for key in errors:
             del entries[key]

@@ -60,11 +60,13 @@ def requests_of(configuration: Configuration) -> dict[Question, SiteRequest]:
 
 
 def check_sites(conf: str, resource: Resource, staged: Staged) -> None:
-    """Raise CheckError if the staged files give a name to two sites. nginx only warns, and ignores one."""
+    """Raise CheckError without the main file, or for a name in two sites, of which nginx only warns."""
     changed = {file.dest: Path(file.path).read_bytes() for file in staged.files if file.changed}
     site_health.note_change(resource, {os.path.realpath(dest) for dest in changed})
-    future = _claims(Configuration(conf, changed, staged.removed))
-    conflicts = {claim: servers for claim, servers in future.items() if len(servers) > 1}
+    future = Configuration(conf, changed, staged.removed)
+    if future.main.real in map(os.path.realpath, staged.removed):
+        raise CheckError(f"nginx's main file {conf} would be deleted")
+    conflicts = {claim: servers for claim, servers in _claims(future).items() if len(servers) > 1}
     if not conflicts:
         return
     try:

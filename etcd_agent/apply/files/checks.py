@@ -71,16 +71,8 @@ class Checker:
                 raise CheckError(f"check: {file.dest}: {reason}")
         if self._plugins is None:
             return
-        container = ContainerService.of(resource)
-        if container and (reason := container.obstacle(file.dest for file in staged.files)):
-            raise CheckError(f"check: {reason}")
-        for file in staged.files:
-            if (
-                container
-                and file.changed
-                and (reason := container.overridden(file.dest, self.content(file.path)))
-            ):
-                raise CheckError(f"check: {reason}")
+        if container := ContainerService.of(resource):
+            self._check_container(container, staged)
         refusals = self._plugins.veto("agent_validate", resource=resource, staged=staged, snapshot=snapshot)
         if refusals:
             raise CheckError("check: " + "; ".join(map(str, refusals)))
@@ -90,6 +82,14 @@ class Checker:
             self._check_overlay(resource, staged, revision)
         else:
             self._check_staged(resource, staged, revision)
+
+    def _check_container(self, container: ContainerService, staged: Staged) -> None:
+        """Raise CheckError if the container would not get the staged files."""
+        if reason := container.obstacle(file.dest for file in staged.files):
+            raise CheckError(f"check: {reason}")
+        for file in staged.files:
+            if file.changed and (reason := container.overridden(file.dest, self.content(file.path))):
+                raise CheckError(f"check: {reason}")
 
     def content(self, path: str) -> bytes:
         """The content of a staged file. Raises FilesError if there is no such file."""

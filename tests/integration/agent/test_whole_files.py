@@ -138,12 +138,16 @@ def nginx(host):
 
 
 def test_mistakes_in_the_files_of_nginx_are_stopped(nginx):
-    good = {name: (nginx.git / name).read_text() for name in ("sites-available/shop", "conf.d/api.conf")}
-    shop, api = good
+    good = {
+        name: (nginx.git / name).read_text()
+        for name in ("sites-available/shop", "conf.d/api.conf", "nginx.conf")
+    }
+    shop, api, _ = good
     for name, text, status, cause in (
         (shop, nginx.site("retrun 200;"), 3, 'unknown directive "retrun"'),
         (shop, nginx.site("", "shop.test API.test"), 3, "the server name api.test"),
         (api, good[api].replace(str(nginx.backend), str(nginx.dead)), 3, "connection refused"),
+        ("nginx.conf", None, 3, "would be deleted"),
         (shop, nginx.site("return 500;"), 5, "site shop.test: answers 500"),
         (shop, nginx.site("root /nowhere;"), 5, "answers 404"),
         (shop, nginx.site("return 301 /;"), 5, "to itself"),

@@ -157,6 +157,38 @@ def test_files_that_the_entry_point_writes(deployment, m1):
     )
 
 
+@pytest.mark.parametrize("program", ["nginx", "haproxy"])
+def test_whole_files(deployment, m1, program):
+    name, text, run = {
+        "nginx": (
+            "site.conf",
+            "server {{ listen 87; return {} {}; }}\n",
+            f"-v /srv/nginx:/etc/nginx/conf.d:ro {NGINX}",
+        ),
+        "haproxy": (
+            "haproxy.cfg",
+            "listen web\n mode http\n bind :87\n"
+            " http-request return status {} content-type text/plain string {}\n",
+            "-v /srv/haproxy:/conf:ro localhost/web haproxy -W -db -f /conf/haproxy.cfg",
+        ),
+    }[program]
+    m1.write(f"/srv/{program}/{name}", text.format(200, "blue"))
+    m1.shell(f"podman run -d --name {program} {OPTIONS} {run}")
+    await_page(m1, 87, "blue")
+    prefix = f"--prefix /app/{program}/"
+    said = m1.shell(f"etcd-py-agent adopt folder /srv/{program} {prefix} --container {program} --yes --start")
+    assert "may answer worse" in said
+    deployment.settle()
+    merge = f"etcd-pyctl apply /srv/git-{program} --files {prefix} --check --wait --yes"
+    for status, word, cause in (("200", "a b; c", "refused by m1"), ("500", "red", "answers 500")):
+        m1.write(f"/srv/git-{program}/{name}", text.format(status, word))
+        assert cause in m1.refuses(merge)
+        await_page(m1, 87, "blue")
+    m1.write(f"/srv/git-{program}/{name}", text.format(200, "green"))
+    m1.shell(merge)
+    assert page(m1, 87) == "green"
+
+
 def test_haproxy(deployment, m1):
     m1.write("/srv/lb/0.cfg", "global\n stats socket /state/s level admin\nlisten own\n bind :8404\n")
     m1.shell("install -d -o 99 /srv/lbrun")
