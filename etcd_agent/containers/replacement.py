@@ -109,6 +109,18 @@ class Replacement:
         self._replace_replicas(copies, affected)
         self._replace_dependents(affected, injected)
 
+    def replace_stopped(self, copies: Sequence[Copy]) -> None:
+        """Replace replicas that do not run, so that a later start has the variables. Failures only warn."""
+        others = engine.all_of(self._replicas[0].engine) if copies else []
+        for copy in (each for each in copies if not dependents([each.original], others)):
+            try:
+                self._swap(copy, starts=False)
+                self._remove(copy.original)
+            except ReloadError as error:
+                logger.warning(
+                    "%s: a stopped replica keeps its old variables: %s", self._resource.name, error
+                )
+
     def replace_by(
         self, compose: Callable[[Sequence[str]], None], injected: Callable[[Container], Collection[str]]
     ) -> None:

@@ -24,7 +24,10 @@ from etcd_agent.process import workers
 # The engine's description of a container does not show these settings.
 _ONLY_OF_COMPOSE = ("post_start", "pre_stop", "mac_address")
 _HIDDEN_BY_PODMAN = ("sysctls", "ipv4_address", "ipv6_address", "device_cgroup_rules", "storage_opt", "gpus")
+_STOPPED = ("created", "exited", "stopped")
 
+_sharing: dict[tuple[str, str], list[str]] = {}
+"""The warnings of ``_other_readers``, by resource and deployment."""
 _copied: dict[str, str] = {}
 """For each resource, the latest deployment whose containers were copied as a trial."""
 _projects: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
@@ -105,6 +108,25 @@ class ComposeService:
         if not self._definition.service:
             yield "its compose files cannot be read, so only variables with the same names follow the keys"
         yield from filter(None, [self.obstacle() or self._obstacle_of_settings()])
+        if (known := (self._resource.name, self._deployment.key)) not in _sharing:
+            _sharing[known] = list(self._other_readers())
+        yield from _sharing[known]
+
+    def _other_readers(self) -> Iterator[str]:
+        """Name each other service of the project that gets variables from a file of the resource."""
+        lead, project, service = self._replicas[0], f"{COMPOSE}project", f"{COMPOSE}service"
+        peers = (each for each in engine.all_of(lead.engine) if each.label(project) == lead.label(project))
+        by_service = {each.label(service): each for each in peers if each.pid and not each.is_one_off}
+        for other in (each for name, each in by_service.items() if name != lead.label(service)):
+            definition = Definition.of(other)
+            for dest in self._readers:
+                is_named = os.path.realpath(dest) in map(os.path.realpath, definition.env_files([dest]))
+                is_filled_in = not definition.references.isdisjoint(self._deployment.names.get(dest, ()))
+                if is_named or (is_filled_in and definition.env_reader(dest)):
+                    yield (
+                        f"{other.name} reads {dest} too, and keeps its old variables at a change: give its "
+                        f"service a file of its own, and run `init --container {other.name} --name NAME`"
+                    )
 
     def recreate(self, replicas: Sequence[Container], dests: Sequence[str]) -> list[Container]:
         """Give these replicas the variables of the files. Returns those that had to be created again."""
@@ -122,6 +144,9 @@ class ComposeService:
         copies = [copy for copy in copies if copy.changes]
         if not (copies or self._changed_setting()) or not (reason := self._reason_for_compose()):
             others.replace(copies, _injected)
+            stopped = (each for each in self._replicas if each not in replicas and each.status in _STOPPED)
+            of_stopped = (Copy(each, self._needs(each, dests).changes, injected=injected) for each in stopped)
+            others.replace_stopped([copy for copy in of_stopped if copy.changes])
             return [copy.original for copy in copies]
         others.replace_by(partial(self._run, self._program(reason)), _injected)
         return list(self._replicas)

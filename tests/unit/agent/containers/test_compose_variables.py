@@ -55,6 +55,7 @@ def deploy(tmp_path, monkeypatch):
 
         monkeypatch.setattr(owners, "_known", {})
         monkeypatch.setattr(compose, "_copied", {})
+        monkeypatch.setattr(compose, "_sharing", {})
         for function in ("find", "remembered"):
             monkeypatch.setattr(engine, function, lambda name: container)
         monkeypatch.setattr(engine, "replicas", lambda container: [container])
@@ -363,3 +364,25 @@ def test_a_tied_container_follows_what_compose_has_made(deploy, monkeypatch):
     monkeypatch.setattr(replacement.Replacement, "_swap", lambda _, copy, starts: swapped.append(copy))
     assert shop.change("A=2\n") == {}
     assert [(copy.original, copy.successors) for copy in swapped] == [(beside, {"1": new})]
+
+
+def another(container, service, **state):
+    document = json.loads(json.dumps(container.document)) | {"Id": "2", "Name": f"{service}-2"}
+    document["Config"]["Labels"][f"{COMPOSE}service"] = service
+    return Container("docker", document | {"State": document["State"] | state})
+
+
+@pytest.mark.parametrize(("file", "is_named"), [("app.env", True), ("worker.env", False)])
+def test_another_service_with_the_same_file_is_named(deploy, monkeypatch, file, is_named):
+    shop = deploy(f"{{env_file: app.env}}\n  worker: {{env_file: {file}}}", {"A": "1"}, "A=1\n")
+    monkeypatch.setattr(engine, "all_of", lambda _: [shop.container, another(shop.container, "worker")])
+    assert ["worker-2" in each for each in warnings(shop.service.resource)] == [True] * is_named
+
+
+def test_a_change_reaches_a_stopped_replica_too(deploy, monkeypatch):
+    shop, copies = deploy("{env_file: app.env}", {"A": "1"}, "A=1\n"), []
+    stopped = another(shop.container, "app", Status="exited", Pid=0, ExitCode=0)
+    monkeypatch.setattr(engine, "replicas", lambda container: [container, stopped])
+    monkeypatch.setattr(replacement.Replacement, "replace_stopped", lambda _, given: copies.extend(given))
+    assert shop.change("A=2\n") == {"A": "2"}
+    assert [(copy.original.name, copy.changes) for copy in copies] == [("app-2", {"A": "2"})]

@@ -306,3 +306,10 @@ def test_a_file_that_each_start_overwrites(config, command, expected):
     found = entry_point.writer_of(container, "/etc/nginx/conf.d/a.conf", lambda path: True)
     assert expected in found
     assert bool(found) is bool(expected)
+
+
+def test_a_stopped_replica_gets_the_variables_and_stays_stopped(podman):
+    replicas = [podman.add("app-1"), podman.add("app-2", status="exited")]
+    Replacement(RESOURCE, replicas).replace_stopped([Copy(replicas[1], {"A": "1"})])
+    (stopped,) = (each for each in engine.all_of("podman") if each.name == "app-2")
+    assert (stopped.variables, stopped.status, podman.names()) == ({"A": "1"}, "created", ["app-1", "app-2"])
