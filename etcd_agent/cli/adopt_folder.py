@@ -124,7 +124,7 @@ def _differences(found: Preview, *, may_differ: bool) -> list[str]:
     if differing and not may_differ:
         raise GuardError(
             f"the keys would change {counted(len(differing), 'file')} of this host, as shown above. Nothing "
-            "was changed. Follow the keys with --use-keys, or give this host files of its own with --layer"
+            "was changed. Follow the keys with --use-keys; a --layer can keep files of its own"
         )
     return list(found.plan.changed)
 
@@ -135,6 +135,8 @@ def _drop_ins(draft: Draft, resource: Resource) -> dict[str, str]:
         return {}
     folders = [sandbox_check.written_folder(template.dest)]
     lines = sandbox_check.needed_directives(place, config, resource, folders)
+    if resource.check.cmd is not None:  # Many programs list the host's addresses to check a file.
+        lines.append("RestrictAddressFamilies=AF_NETLINK")
     return {place.drop_in_path(config, f"{resource.name}-adopted"): drop_in.text_of(resource.name, lines)}
 
 

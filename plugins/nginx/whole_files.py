@@ -16,7 +16,7 @@ from ..common.answers import Question, Request
 from ..common.registered import Registrations
 from ..common.site_health import SiteRequest
 from . import fields, references
-from .configuration import Configuration, Directive
+from .configuration import Configuration, Directive, File
 from .site_requests import SiteMap
 
 _MOST_NAMES = 3
@@ -60,24 +60,49 @@ def requests_of(configuration: Configuration) -> dict[Question, SiteRequest]:
 
 
 def check_sites(conf: str, resource: Resource, staged: Staged) -> None:
-    """Raise CheckError without the main file, or for a name in two sites, of which nginx only warns."""
+    """Raise CheckError for what nginx accepts: no main file, a mistyped include, a name in two sites."""
     changed = {file.dest: Path(file.path).read_bytes() for file in staged.files if file.changed}
-    site_health.note_change(resource, {os.path.realpath(dest) for dest in changed})
+    site_health.note_change(resource, reals := set(map(os.path.realpath, changed)))
     future = Configuration(conf, changed, staged.removed)
     if future.main.real in map(os.path.realpath, staged.removed):
         raise CheckError(f"nginx's main file {conf} would be deleted")
     conflicts = {claim: servers for claim, servers in _claims(future).items() if len(servers) > 1}
-    if not conflicts:
+    if not conflicts and not any(file.real in reals for file, _ in _empty_includes(future).values()):
         return
     try:
-        present = Counter({claim: len(servers) for claim, servers in _claims(Configuration(conf)).items()})
+        present = Configuration(conf)
     except CheckError:  # The change may be the repair.
         return
+    _refuse_lost_sites(present, future, staged)
+    counts = Counter({claim: len(servers) for claim, servers in _claims(present).items()})
     for (name, address), servers in conflicts.items():
-        if len(servers) > present[name, address]:
+        if len(servers) > counts[name, address]:
             raise CheckError(
                 f"the server name {name} on {address} is in {servers[0].where} and in {servers[1].where}, "
                 "so nginx would ignore the second site"
+            )
+
+
+def _empty_includes(configuration: Configuration) -> dict[str, tuple[File, int]]:
+    """Return the file and the line of each pattern of ``include`` that matches no file."""
+    return {
+        statement.arguments[0]: (file, statement.line)
+        for file in configuration.files.values()
+        for statement, included in file.includes.items()
+        if not included
+    }
+
+
+def _refuse_lost_sites(present: Configuration, future: Configuration, staged: Staged) -> None:
+    """Raise CheckError if a new ``include`` matches nothing, while a site that is kept is no longer read."""
+    known, removed = _empty_includes(present), set(map(os.path.realpath, staged.removed))
+    unread = present.files.keys() - future.files.keys() - removed
+    lost = [each.server for each in SiteMap(present).listeners if each.server.file.real in unread]
+    for pattern, (file, line) in _empty_includes(future).items() if lost else ():
+        if pattern not in known:
+            raise CheckError(
+                f"the include of {pattern} in {file.path}:{line} matches no file, and nginx would no longer "
+                f"read the site in {lost[0].where}; to switch that site off, delete its file or its include"
             )
 
 

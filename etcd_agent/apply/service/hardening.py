@@ -16,6 +16,7 @@ _ASK_LIMIT_S = 5.0
 _READ_ONLY = re.compile(r"Read-only file system|EROFS")
 _PATH = re.compile(r"""(?<![\w/.])/[^\s"'`:,()]+""")
 _NOT_PERMITTED = re.compile(r"Operation not permitted|EPERM")
+_NO_NETLINK = re.compile(r"(?i)(getifaddrs|netlink).*(family not supported|EAFNOSUPPORT)")
 # The capability that a refused call needs, by the words of the message.
 _CAPABILITIES = (
     (re.compile(r"kill|signal", re.IGNORECASE), "CAP_KILL"),
@@ -34,6 +35,8 @@ def directives(message: str) -> str:
         paths = _PATH.findall(message[: found.start()])[-1:] or _PATH.findall(message[found.end() :])[:1]
         folder = (paths[0] if os.path.isdir(paths[0]) else os.path.dirname(paths[0])) if paths else "FOLDER"
         return f"ReadWritePaths=-{folder}"  # without the dash, a missing folder fails the agent's start
+    if _NO_NETLINK.search(message):
+        return "RestrictAddressFamilies=AF_NETLINK"
     if _NOT_PERMITTED.search(message):
         needed = next((names for words, names in _CAPABILITIES if words.search(message)), "~")
         return f"CapabilityBoundingSet={needed}"

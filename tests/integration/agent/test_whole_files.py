@@ -147,6 +147,7 @@ def test_mistakes_in_the_files_of_nginx_are_stopped(nginx):
         (shop, nginx.site("retrun 200;"), 3, 'unknown directive "retrun"'),
         (shop, nginx.site("", "shop.test API.test"), 3, "the server name api.test"),
         (api, good[api].replace(str(nginx.backend), str(nginx.dead)), 3, "connection refused"),
+        ("nginx.conf", good["nginx.conf"].replace("sites-enabled/", "sites-enable/"), 3, "matches no file"),
         ("nginx.conf", None, 3, "would be deleted"),
         (shop, nginx.site("return 500;"), 5, "site shop.test: answers 500"),
         (shop, nginx.site("root /nowhere;"), 5, "answers 404"),
@@ -301,3 +302,10 @@ def test_the_plan_is_a_diff_and_a_commit_is_one_transaction(host, client):
 def test_a_file_of_sops_is_not_stored_in_silence(host):
     write_tree(host.git, {"a.yaml": "/a: ENC[AES256_GCM,data:abc,iv:def,tag:ghi,type:str]\n"})
     assert "SOPS" in run_ctl(host.url, "apply", str(host.git), "--dry-run").stderr
+
+
+def test_an_include_can_be_added_before_its_files_and_removed_on_purpose(nginx):
+    text = (nginx.git / "nginx.conf").read_text()
+    for new in ("include later/*; include sites-enabled/*;", "include later/*;"):
+        status, said = nginx.merge({"nginx.conf": text.replace("include sites-enabled/*;", new)})
+        assert status == 0, said

@@ -4,6 +4,7 @@ import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from signal import SIGHUP, signal
+from socket import if_nameindex
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -17,6 +18,7 @@ def load(*_):
 
 
 load()
+if_nameindex()  # As unbound's check does. It needs netlink.
 if "--test" not in sys.argv:
     signal(SIGHUP, load)
     ThreadingHTTPServer(("127.0.0.1", 8080), Handler).serve_forever()
