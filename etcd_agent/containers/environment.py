@@ -22,11 +22,10 @@ def written_for(resource: Resource, dest: str, reader: str) -> str:
     return reader if settings is None else str(settings.get("env_reader", ""))
 
 
-def own_lines(resource: Resource, dest: str, text: str) -> str:
-    """Return the agent's part of a file. The plugin "database" marks its lines among those of others."""
-    if own := _OWN_LINES.search(text):
-        return own[0]
-    return "" if _plugin_of(resource, dest) == "database" else text
+def marked_lines(text: str) -> str:
+    """Return the lines that the plugin "database" has marked as its own among those of others, or ""."""
+    own = _OWN_LINES.search(text)
+    return own[0] if own else ""
 
 
 def _plugin_of(resource: Resource, dest: str) -> str:
@@ -44,8 +43,7 @@ def masked(text: str, values: Iterable[str]) -> str:
 
 def variables_in(text: str, reader: str) -> dict[str, str]:
     """Return the agent's variables in a file for this ``env_reader``, except those that a reader computes."""
-    if own := _OWN_LINES.search(text):
-        text = own[0]
+    text = marked_lines(text) or text
     if reader == "docker":
         return dict(_VERBATIM.findall(text))
     return {

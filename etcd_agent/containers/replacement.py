@@ -2,7 +2,7 @@
 
 An original is stopped only when its copy exists, and is kept until the copy works. If the copy fails, the
 original is started again. A container that cannot outlive an original is copied too, with no change.
-The project's nginx and HAProxy are reloaded if a replica's address has changed.
+The project's nginx and HAProxy are reloaded when a replica is back.
 """
 
 from __future__ import annotations
@@ -148,7 +148,7 @@ class Replacement:
         for old in self._replicas:
             if (new := by_name.get(old.name)) and new.id != old.id:
                 self._succeed(old, new)
-                self._tell_of_address(old, new)
+                self._tell_proxies(old, new)
         if self._successors:
             self._replace_dependents(affected, injected)
 
@@ -184,7 +184,7 @@ class Replacement:
             for original in reversed(swapped):
                 self._swap_back(original, self._successors[original.id], starts=True)
                 with contextlib.suppress(ReloadError):  # as in _swap_back
-                    self._tell_of_address(original, engine.inspect(original.engine, original.id)[0])
+                    self._tell_proxies(original, engine.inspect(original.engine, original.id)[0])
                     for each in affected:
                         if each.pid and each.shares_a_namespace_of(original):
                             self._run(each, "restart", (each.engine, "restart", each.id))
@@ -220,11 +220,14 @@ class Replacement:
 
     def _await(self, old: Container, new: Container, is_worth_waiting: Callable[[], bool]) -> None:
         health.await_start(new, self._resource, is_worth_waiting)
-        self._tell_of_address(old, new)
+        self._tell_proxies(old, new)
 
-    def _tell_of_address(self, old: Container, new: Container) -> None:
-        """Reload the proxies of a replica whose address has changed. They resolve names only at a reload."""
-        if old.addresses == new.addresses:
+    def _tell_proxies(self, old: Container, new: Container) -> None:
+        """Reload the proxies of a replica that is back.
+
+        They resolve names only at a reload, and nginx avoids one of several servers after its failure.
+        """
+        if old.addresses == new.addresses and len(self._replicas) == 1:
             return
         project, service = f"{COMPOSE}project", f"{COMPOSE}service"
         for each in engine.all_of(new.engine):

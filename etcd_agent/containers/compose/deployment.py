@@ -26,7 +26,8 @@ class Deployment:
     """``key`` tells deployments apart, and ``service`` is the definition when the agent first saw this one.
 
     ``settings``: the digest of each setting with which the containers were created. ``names``: the variables
-    that the agent has set in each file. ``earlier``: the digests of their latest values.
+    that the agent has set in each file. ``earlier``: the digests of their latest values. ``shared``: the
+    files in which the agent has marked its lines; it writes each other file whole.
     """
 
     key: str = ""
@@ -34,6 +35,7 @@ class Deployment:
     settings: dict[str, str] = field(default_factory=dict)
     names: dict[str, list[str]] = field(default_factory=dict)
     earlier: dict[str, list[str]] = field(default_factory=dict)
+    shared: list[str] = field(default_factory=list)
 
     def with_values(self, values: Mapping[str, str]) -> Deployment:
         """Return the deployment after a file has had these values."""

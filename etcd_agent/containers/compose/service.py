@@ -27,7 +27,7 @@ _HIDDEN_BY_PODMAN = ("sysctls", "ipv4_address", "ipv6_address", "device_cgroup_r
 _STOPPED = ("created", "exited", "stopped")
 
 _sharing: dict[tuple[str, str], list[str]] = {}
-"""The warnings of ``_other_readers``, by resource and deployment."""
+"""The warnings about other services, by resource and deployment."""
 _copied: dict[str, str] = {}
 """For each resource, the latest deployment whose containers were copied as a trial."""
 _projects: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
@@ -109,15 +109,29 @@ class ComposeService:
             yield "its compose files cannot be read, so only variables with the same names follow the keys"
         yield from filter(None, [self.obstacle() or self._obstacle_of_settings()])
         if (known := (self._resource.name, self._deployment.key)) not in _sharing:
-            _sharing[known] = list(self._other_readers())
+            peers = self._peers()
+            _sharing[known] = [*self._other_readers(peers), *self._needless_ties(peers)]
         yield from _sharing[known]
 
-    def _other_readers(self) -> Iterator[str]:
-        """Name each other service of the project that gets variables from a file of the resource."""
+    def _peers(self) -> list[Container]:
+        """Return a running container of each other service of the project."""
         lead, project, service = self._replicas[0], f"{COMPOSE}project", f"{COMPOSE}service"
         peers = (each for each in engine.all_of(lead.engine) if each.label(project) == lead.label(project))
         by_service = {each.label(service): each for each in peers if each.pid and not each.is_one_off}
-        for other in (each for name, each in by_service.items() if name != lead.label(service)):
+        return [each for name, each in by_service.items() if name != lead.label(service)]
+
+    def _needless_ties(self, peers: Sequence[Container]) -> Iterator[str]:
+        """Name each service that only its ``depends_on`` ties to the replicas."""
+        for other in peers:
+            if any(other.needs(each) and not other.shares_a_namespace_of(each) for each in self._replicas):
+                yield (
+                    f"{other.name} is down for a moment at each change, because podman makes the agent "
+                    "replace it too: remove its depends_on, and deploy it again"
+                )
+
+    def _other_readers(self, peers: Sequence[Container]) -> Iterator[str]:
+        """Name each service that gets variables from a file of the resource."""
+        for other in peers:
             definition = Definition.of(other)
             for dest in self._readers:
                 is_named = os.path.realpath(dest) in map(os.path.realpath, definition.env_files([dest]))
@@ -276,8 +290,11 @@ class ComposeService:
             deployment = deployment.with_values(
                 {name: text_of(value) for name, value in scope.items()} | meant
             )
-            own = self._definition.assignments(environment.own_lines(self._resource, dest, text), reader)
-            names = sorted({*deployment.names.get(dest, ()), *own})
+            marked, known = environment.marked_lines(text), deployment.names.get(dest, [])
+            if marked and dest not in deployment.shared:  # The earlier lines were those of others.
+                deployment, known = replace(deployment, shared=[*deployment.shared, dest]), []
+            own = self._definition.assignments(marked if dest in deployment.shared else text, reader)
+            names = sorted({*known, *own})
             deployment = replace(deployment, names=deployment.names | {dest: names})
         return deployment
 

@@ -145,7 +145,8 @@ def test_nothing_changes_but_the_variables(deployment, m1, shop):
     m1.shell(f"cd {shop.folder} && sed -i s/hello/edited/ db.env")
     m1.shell(f"cd {shop.folder} && sed -i 's/cap_drop.*/shm_size: 1m/' compose.yaml")
     options = f"--plugin database --container {shop.app} --name {shop.name} --prefix /app/shop"
-    assert "warning" not in m1.shell(f"etcd-py-agent init {options} --yes --start 2>&1")
+    said = m1.shell(f"etcd-py-agent init {options} --yes --start 2>&1")
+    assert said.count("warning") == said.count("live_proxy_1 is down") == shop.is_of_podman_compose, said
     m1.wait_for(f"grep -q DATABASE_HOST {shop.folder}/db.env")
     deployment.settle()
     assert_unchanged("two")

@@ -386,3 +386,21 @@ def test_a_change_reaches_a_stopped_replica_too(deploy, monkeypatch):
     monkeypatch.setattr(replacement.Replacement, "replace_stopped", lambda _, given: copies.extend(given))
     assert shop.change("A=2\n") == {"A": "2"}
     assert [(copy.original.name, copy.changes) for copy in copies] == [("app-2", {"A": "2"})]
+
+
+@pytest.mark.parametrize(
+    ("service", "name"), [("{env_file: app.env}", "app.env"), ("{environment: {HOST: '${HOST}'}}", ".env")]
+)
+def test_a_file_that_the_plugin_writes_whole_has_no_marks(deploy, service, name):
+    shop = deploy(service, {"HOST": "db1"}, "HOST=db1\n", name=name, source='src = "database:env.j2"')
+    assert shop.change("HOST=db2\n") == {"HOST": "db2"}
+    assert "another value of HOST" in shop.service.health_problem(shop.applied)
+
+
+def test_a_container_that_is_replaced_with_the_replicas_is_named(deploy, monkeypatch):
+    shop = deploy("{env_file: app.env}", {"A": "1"}, "A=1\n")
+    proxy = another(shop.container, "proxy")
+    proxy.document["Dependencies"] = [shop.container.id]
+    monkeypatch.setattr(engine, "all_of", lambda _: [shop.container, proxy])
+    (warning,) = warnings(shop.service.resource)
+    assert "proxy-2 is down" in warning and "depends_on" in warning

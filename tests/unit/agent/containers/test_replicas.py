@@ -114,7 +114,7 @@ def test_a_replica_that_fails_is_the_only_one_and_its_original_returns(podman):
     replicas, before = shop_of(podman), json.dumps(podman.documents)
     with pytest.raises(ReloadError, match="container app-1: its health check fails"):
         podman.replace(replicas, SICK="1")
-    assert podman.log == ["replace app-1", "restore app-1"]
+    assert podman.log == ["replace app-1", "restore app-1", "reload proxy"]
     assert json.dumps(podman.documents) == before
 
 
@@ -313,3 +313,12 @@ def test_a_stopped_replica_gets_the_variables_and_stays_stopped(podman):
     Replacement(RESOURCE, replicas).replace_stopped([Copy(replicas[1], {"A": "1"})])
     (stopped,) = (each for each in engine.all_of("podman") if each.name == "app-2")
     assert (stopped.variables, stopped.status, podman.names()) == ({"A": "1"}, "created", ["app-1", "app-2"])
+
+
+@pytest.mark.parametrize(("count", "reloads"), [(1, 0), (2, 2)])
+def test_a_proxy_learns_that_a_replica_with_the_same_address_is_back(podman, monkeypatch, count, reloads):
+    """nginx avoids a server for 10 s after a failure, so the next replica's stop would leave it none."""
+    monkeypatch.setattr(Container, "addresses", {"inner": "10.0.0.1"})
+    podman.add("proxy")
+    podman.replace([podman.add(f"app-{number}") for number in range(count)], A="1")
+    assert podman.log.count("reload proxy") == reloads
