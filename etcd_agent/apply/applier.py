@@ -517,9 +517,8 @@ class ResourceApplier:
     def _without_own_holds(self, step: ApplyStep, holds: PartHolds) -> ApplyStep:
         """Return the step without the held writes. The record holds the keys of a rollback by hand itself."""
         assert step.snapshot is not None
-        hold = self.record(step.resource).hold
         if not holds.parts or (
-            hold and hold.is_by_hand and hold.data_revision == step.snapshot.data_revision
+            self.record(step.resource).is_held_by_hand and self._is_held(step.resource, step.snapshot)
         ):
             return step
         holds.free_corrected_keys()

@@ -258,6 +258,17 @@ def test_a_rollback_by_hand_takes_back_the_setting_and_not_the_failover(deploy, 
     assert world.lines() == ["pg1 one", "pg1 two", "pg2 two", "pg2 one", "pg3 one", "pg4 one"]
 
 
+def test_a_rollback_by_hand_holds_beside_a_write_that_the_group_has_stopped(deploy):
+    world = deploy(size=1, retries=0)
+    world.fail("down", "bad")
+    assert world.ctl("put", "/app/more", " bad", "--wait").returncode != 0
+    assert world.ctl("put", "/app/password", "two", "--wait").returncode == 0
+    assert world.fleet.run("h00", "rollback", "app").returncode == 0
+    assert world.ctl("put", "/app/more", " good", "--wait").returncode == 0
+    assert world.lines()[-3:] == ["pg1 two", "pg1 one", "pg1 one good"]
+    assert world.ctl("rollout", "status").returncode != 0
+
+
 def test_hosts_restart_in_turn_for_a_replica_and_at_once_for_a_leader(deploy):
     world = deploy(verb="restart", more=PROBE)
     holds = [world.fleet.hold / name for name in world.fleet.names]
