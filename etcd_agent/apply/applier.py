@@ -493,7 +493,11 @@ class ResourceApplier:
         resource, snapshot = self._versions.with_sources(wanted.resource), wanted.snapshot
         # This may run a command, so it is asked here: the gate calls `observe` under its lock.
         is_stopped = wanted.installer.work.inspector.awaits_boot(self.manifest(resource).current)
-        observe = partial(self._host_files, resource, snapshot, is_stopped)
+        # A deletion changes the keys, but not their newest revision, by which the record names a hold.
+        is_outdated = self.record(resource).is_held_by_hand and not (
+            snapshot and self._is_held(resource, snapshot)
+        )
+        observe = partial(self._host_files, resource, None if is_outdated else snapshot, is_stopped)
         apply = partial(self._run_step_with_holds, gate, wanted)
         return gate.reconcile(resource, snapshot, observe, apply, force=wanted.override is Override.ALL)
 

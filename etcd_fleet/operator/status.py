@@ -76,7 +76,7 @@ class GroupView:
         for phase in (RolloutPhase.HALTED, RolloutPhase.BLOCKED):
             if resources := self._resources_in(phase):
                 return Trouble(phase, f"the rollout of {', '.join(resources)}")
-        if held := [f"{part.name} of {resource}" for resource, part in all_held(self.group)]:
+        if held := list({f"{part.name} of {resource}": None for resource, part in all_held(self.group)}):
             return Trouble(RolloutPhase.BLOCKED, f"only the held parts: {', '.join(held[:MOST_NAMES])}")
         is_idle = not self.group.has_coordinator and not self.group.slots
         if is_idle and (host := legacy.long_waiting_host(self.hosts, self.now)):

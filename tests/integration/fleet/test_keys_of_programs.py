@@ -269,6 +269,24 @@ def test_a_rollback_by_hand_holds_beside_a_write_that_the_group_has_stopped(depl
     assert world.ctl("rollout", "status").returncode != 0
 
 
+@pytest.mark.parametrize("in_group", [True, False])
+@pytest.mark.parametrize("is_leased", [False, True])
+def test_a_rollback_by_hand_outlasts_a_deletion(deploy, in_group, is_leased):
+    """A deletion leaves the newest revision of the keys as it is."""
+    world = deploy(size=1, in_group=in_group)
+    world.client.put("/app/more", " more", lease=world.lease * is_leased)
+    world.reach("pg1 one more")
+    assert world.ctl("put", "/app/password", "two", "--wait").returncode == 0
+    assert world.fleet.run("h00", "rollback", "app").returncode == 0
+    world.client.delete("/app/more")
+    world.reach("pg1 one")
+    world.lead("pg2")
+    world.reach("pg2 one")
+    assert world.lines()[-3:] == ["pg1 one more", "pg1 one", "pg2 one"]
+    said = world.ctl("rollout", "status").stdout + world.ctl("fleet").stdout
+    assert "/app/password" in said and "held (/app/more" not in said, said
+
+
 def test_hosts_restart_in_turn_for_a_replica_and_at_once_for_a_leader(deploy):
     world = deploy(verb="restart", more=PROBE)
     holds = [world.fleet.hold / name for name in world.fleet.names]
