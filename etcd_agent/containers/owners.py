@@ -86,7 +86,4 @@ def _compose(container: Container) -> Owner | None:
     if not container.is_of_compose:
         return None
     definition = Definition.of(container)
-    files = definition.env_files()
-    if not files and definition.references:  # Otherwise a file of variables is the one to write.
-        files = dict.fromkeys(definition.scope_files, "compose")
-    return Owner(creates=True, env_files=files, definition=definition)
+    return Owner(creates=True, env_files=definition.known_files(), definition=definition)

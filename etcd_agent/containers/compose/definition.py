@@ -9,7 +9,7 @@ import fnmatch
 import json
 import os
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -105,11 +105,7 @@ class Definition:
 
     def env_files(self, dests: Collection[str] = ()) -> dict[str, str]:
         """Return the ``env_reader`` of each ``env_file``. A path with variables may be one of ``dests``."""
-        scope: dict[str, interpolation.Value] = {}
-        for path in self.scope_files:
-            for name, template in self.assignments(text_in(path), "compose").items():
-                scope[name] = interpolation.expanded(template, scope)
-        found = {}
+        scope, found = self._scope(self.scope_files), {}
         for entry in self.service.get("env_file", ()):
             path = interpolation.text_of(interpolation.expanded(entry["path"], scope))
             pattern = os.path.normpath(os.path.join(entry["folder"], _VARIABLE.sub("*", entry["path"])))
@@ -117,6 +113,33 @@ class Definition:
             for each in meant or [os.path.normpath(os.path.join(entry["folder"], path))]:
                 found[each] = self._reader(entry)
         return found
+
+    def known_files(self) -> dict[str, str]:
+        """Return the ``env_reader`` of the files with the service's variables; none if a pipeline chose."""
+        scope = self._scope(self.scope_files)
+        if entries := self.service.get("env_file"):
+            is_known = all(interpolation.references(entry["path"]) <= scope.keys() for entry in entries)
+            return self.env_files() if is_known else {}
+        if not self.references:
+            return {}
+        others = (
+            Path(project_folder(self.container)).glob("*env*") if self.container.is_of_podman_compose else ()
+        )
+        shown = self.container.variables.values()
+        for other in (self._scope([str(path)]) for path in others):
+            given = (
+                interpolation.text_of(other[name]) for name in self.references & other.keys() - scope.keys()
+            )
+            if any(text and text in shown for text in given):  # Probably by --env-file.
+                return {}
+        return dict.fromkeys(self.scope_files, "compose")
+
+    def _scope(self, paths: Iterable[str]) -> dict[str, interpolation.Value]:
+        scope: dict[str, interpolation.Value] = {}
+        for path in paths:
+            for name, template in self.assignments(text_in(path), "compose").items():
+                scope[name] = interpolation.expanded(template, scope)
+        return scope
 
     def env_reader(self, dest: str) -> str:
         """Return who reads a file for the service's variables, or ""."""

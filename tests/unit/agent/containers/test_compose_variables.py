@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
+from etcd_agent.adopt.container import default_target
 from etcd_agent.config.agent_file import load
 from etcd_agent.containers import engine, owners, privileged, replacement
 from etcd_agent.containers.compose import service as compose
@@ -404,3 +405,19 @@ def test_a_container_that_is_replaced_with_the_replicas_is_named(deploy, monkeyp
     monkeypatch.setattr(engine, "all_of", lambda _: [shop.container, proxy])
     (warning,) = warnings(shop.service.resource)
     assert "proxy-2 is down" in warning and "depends_on" in warning
+
+
+@pytest.mark.parametrize(
+    ("service", "files", "expected"),
+    [
+        ("{env_file: '${STAGE:-app}.env'}", {}, None),
+        ("{env_file: '${STAGE:-test}.env'}", {".env": "STAGE=app"}, "app.env"),
+        ("{environment: {A: $A}}", {"prod.env": "A=1"}, None),
+        ("{environment: {A: $A}}", {"prod.env": "A=1", ".env": "A=1"}, ".env"),
+        ("{environment: {A: $A}}", {"test.env": "A=2"}, ".env"),
+    ],
+)
+def test_init_does_not_guess_a_file_that_the_pipeline_has_chosen(deploy, tmp_path, service, files, expected):
+    labels = {"io.podman.compose.version": "1.5.0", "io.podman.compose.project": "shop"}
+    shop = deploy(service, {"A": "1"}, "", files=files, labels=labels)
+    assert default_target(shop.container, "database") == (expected and str(tmp_path / expected))
