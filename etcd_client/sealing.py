@@ -19,7 +19,15 @@ from cryptography.exceptions import InvalidTag, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hpke, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from etcd_client._tools.sealed_text import MARK, SealedText, decoded, encoded, has_sealed_text, parse
+from etcd_client._tools.sealed_text import (
+    KEY_FILE_MARK,
+    MARK,
+    SealedText,
+    decoded,
+    encoded,
+    has_sealed_text,
+    parse,
+)
 from etcd_client.errors import InputError, SealError
 from etcd_client.types import BytesLike, to_bytes
 from etcd_common.display import printable
@@ -78,7 +86,7 @@ class PrivateKey:
         pem = self._key.private_bytes(
             serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
-        return f"# etcd-py key pair {self.public.id}\n{pem.decode()}"
+        return f"{KEY_FILE_MARK}{self.public.id}\n{pem.decode()}"
 
     def open(self, sealed: SealedText) -> bytes:
         """Return the secret. Raises SealError."""

@@ -46,6 +46,7 @@ class Protections:
         is_probed, untried = self._probes_of(resource, content)
         container = engine.remembered(resource.reload.container or "")
         has_health = resource.health.configured or bool(container and container.health_command)
+        has_health |= resource.has_whole_files and self._has_plugin(resource, "agent_health")
         guards = {
             "check": resource.check.cmd is not None or self._has_plugin(resource, "agent_validate"),
             "certificate check": bool(checked),

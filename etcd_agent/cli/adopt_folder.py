@@ -26,6 +26,7 @@ from etcd_agent.model.settings import Resource
 from etcd_agent.store.follower import Store, declared_secrets
 from etcd_agent.systemd import drop_in
 from etcd_common.display import printable
+from etcd_common.whole_files import has_private_key
 
 KINDS = ("folder", "file")
 OWN_OPTIONS = ("path", "unit", "check_cmd", "layer")
@@ -145,6 +146,11 @@ def _show(plan: FilesPlan, path: str) -> None:
     stored = f"This host stores {counted(len(plan.new_values), 'file')} there." if plan.new_values else ""
     echo(f"{printable(path)} will follow the keys below {prefix}. {stored}".rstrip(), "")
     section("These links become copies, which follow their targets:", list(map(printable, plan.links)))
+    section(
+        "These private keys would be stored unsealed, and stay in the history. Replace each with a new key, "
+        "by `etcd-pyctl put KEY --seal`:",
+        [printable(key) for key, value in plan.new_values.items() if has_private_key(key, value)],
+    )
     section("Stays as it is:", [printable(f"{each}: {reason}") for each, reason in plan.left.items()])
     section("Each change is tested:", [*plan.guards, *_own_tests(plan.resource)])
     section("Is not tested:", [] if plan.guards else list(_untested(plan.resource)))
@@ -166,7 +172,7 @@ def _untested(resource: Resource) -> Iterator[str]:
     if resource.check.cmd is None:
         yield "the syntax of new files; give a command with --check-cmd"
     elif "AGENT_FOLDER" in str(resource.check.cmd):
-        yield "a new file that another file includes by its absolute path: the check reads the old file"
+        yield "a file that another file includes by its absolute path: the check misses its changes"
     if not resource.health.configured:
         yield "whether the service still answers; give a URL with --health-url"
     yield "the servers that the files point to"

@@ -16,6 +16,7 @@ from urllib.parse import quote, unquote_to_bytes
 from etcd_client.errors import SealError
 from etcd_common.display import printable
 
+KEY_FILE_MARK = "# etcd-py key pair "
 MARK = b"etcd-py-sealed-1:"
 LINE = re.compile(MARK + rb"([0-9a-f]{16}):([\w.~%/-]+):([\w-]{108,}):[0-9a-f]{8}")
 _ANY_FORMAT = re.compile(rb"etcd-py-sealed-([0-9]{1,9}):")

@@ -18,7 +18,7 @@ from etcd_ctl.data.last_apply import LastApply, write_plan
 from etcd_ctl.data.secrets import secrets_of
 from etcd_ctl.data.selection import Selection
 from etcd_ctl.data.value_diff import echo_diff
-from etcd_ctl.data.whole_files import file_diff, read_files
+from etcd_ctl.data.whole_files import file_diff, has_plain_private_key, read_files
 from etcd_ctl.fleet.options import Delivery
 from etcd_fleet.protocol.entries import key_text
 from etcd_fleet.protocol.exclusion import Exclusion
@@ -51,6 +51,9 @@ class FilesApply:
                     present = stored(client, wanted)
                 changes = plan(present, wanted)
                 last_apply = LastApply(client, prefix, is_kept=self.path.is_dir())
+            for key, value in ((printable(each.key), each.value) for each in changes):
+                if value and has_plain_private_key(key, value):
+                    echo(f"Warning: {key} has a private key; `etcd-pyctl secret seal` protects it", err=True)
             secrets = secrets_of(client, self.show_secrets or not changes)
             diffs = {
                 each.key: list(file_diff(each, secrets, shows_private_keys=self.show_secrets))

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from etcd_client._tools.sealed_text import has_sealed_text
+from etcd_client._tools.sealed_text import KEY_FILE_MARK, has_sealed_text
 from etcd_client._tools.secrets import Secrets
 from etcd_client.changeset import KeyChange
 from etcd_client.errors import InputError
@@ -29,7 +29,12 @@ def read_files(path: Path, is_excluded: Callable[[str], bool]) -> Files:
         for name in files.empty_folders
         if _is_submodule(path / name)
     }
-    for name, reason in (files.unusable | absent).items():
+    key_files = {
+        name: "it is the private half of a key pair, which no member may get"
+        for name, value in files.values.items()
+        if value.startswith(KEY_FILE_MARK.encode())
+    }
+    for name, reason in (files.unusable | absent | key_files).items():
         if not is_excluded(name):
             place = printable(os.fsencode(path / name if path.is_dir() else path))
             raise InputError(f"{place}: {printable(reason)}; mend that, or leave it out with --exclude")
@@ -90,11 +95,12 @@ def write_files(folder: Path, values: Mapping[str, bytes]) -> list[str]:
             _write_file(folder, name, value)
     except OSError as error:
         raise InputError(f"{error.filename}: {error.strerror}") from None
-    return [
-        name
-        for name, value in values.items()
-        if whole_files.has_private_key(name, value) and not has_sealed_text(value)
-    ]
+    return [name for name, value in values.items() if has_plain_private_key(name, value)]
+
+
+def has_plain_private_key(name: str, value: bytes) -> bool:
+    """Whether a file has a private key that is not sealed."""
+    return whole_files.has_private_key(name, value) and not has_sealed_text(value)
 
 
 def _obstacle(folder: Path, name: str, values: Mapping[str, bytes]) -> str:

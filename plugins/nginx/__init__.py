@@ -339,6 +339,7 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | list[Problem
     settings = settings_of(resource)
     if settings is None:
         return None
+    workers: list[int] = []
     try:
         master = _nginx(settings).master()
     except process.HiddenError as error:
@@ -347,13 +348,15 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | list[Problem
     else:
         if master is None:
             return Problem("nginx does not run", settings.pid) if settings.require_running else None
-        if all(worker.leaving for worker in process.workers(master)):
+        if not (workers := [worker.pid for worker in process.workers(master) if not worker.leaving]):
             return Problem("nginx has no worker that accepts connections")
     if resource.has_whole_files:
-        return (
-            site_health.problems(resource, applied, whole_files.requests_of(Configuration(settings.conf)))
-            or None
-        )
+        configuration = Configuration(settings.conf)
+        closed = whole_files.unreadable_files(configuration, applied, workers[0]) if workers else ()
+        return [
+            *site_health.problems(resource, applied, whole_files.requests_of(configuration)),
+            *closed,
+        ] or None
     expected = _expected_marker(applied)
     timeout_s = resource.health.timeout_s
     if settings.marker and expected and (problem := _marker_problem(settings.marker, expected, timeout_s)):

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 from pathlib import Path, PurePath
 
-from etcd_agent import CheckError, Resource, Staged, Target
+from etcd_agent import Applied, CheckError, Problem, Resource, Staged, Target, procfs
 
 from ..common import site_health, upstreams
 from ..common.answers import Question, Request
@@ -57,6 +58,30 @@ def requests_of(configuration: Configuration) -> dict[Question, SiteRequest]:
                 site = SiteRequest(f"site {host or address}", server.file.real, stated[path])
                 found.setdefault(Question(address, request, is_tls, host * is_tls), site)
     return found
+
+
+def unreadable_files(configuration: Configuration, applied: Applied, worker: int) -> Iterator[Problem]:
+    """Yield a problem for each of the agent's password files that is closed to this worker.
+
+    nginx opens such a file only for a login, so neither its test nor a request without a login fails.
+    """
+    user, own = procfs.credentials(worker), set(map(os.path.realpath, applied.files))
+    named = (each for each in configuration.directives() if each.name == "auth_basic_user_file")
+    paths = {configuration.view.real(configuration.path(word)) for each in named for word in each.arguments}
+    for path in sorted(paths & own):
+        if user and user.uid and _is_closed(path, user.uid, {user.gid, *user.groups}):
+            cure = f"on each host, create it or keep it with the group {user.gid} and the mode 0640"
+            yield Problem(f"nginx's workers may not read it: {cure}", path, check=f"password file {path}")
+
+
+def _is_closed(path: str, uid: int, groups: Collection[int]) -> bool:
+    """Whether the file's mode keeps this user from reading it. An ACL leaves that in doubt."""
+    try:
+        status, has_acl = os.stat(path), "system.posix_acl_access" in os.listxattr(path)
+    except OSError:
+        return False
+    bit = stat.S_IRGRP if has_acl or status.st_gid in groups else stat.S_IROTH
+    return status.st_uid != uid and not status.st_mode & bit
 
 
 def check_sites(conf: str, resource: Resource, staged: Staged) -> None:

@@ -179,6 +179,38 @@ def test_sites_come_and_go_on_purpose(nginx):
     assert (nginx.status_of("new.test"), nginx.status_of("blog.test")) == (201, 204)
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="nginx's workers must be another user")
+def test_a_password_file_that_the_workers_cannot_read_is_rolled_back(nginx):
+    private, users = PrivateKey(), nginx.files / "users"
+    write_tree(nginx.folder, {"etc/agent.keys/edge.key": private.file_text()})
+    login = nginx.site(f"auth_basic a; auth_basic_user_file {users};", "login.test")
+    main = (nginx.git / "nginx.conf").read_text().replace("user root;", "user daemon;")
+    plain = {
+        "conf.d/login.conf": login,
+        "users": "a:{PLAIN}b",
+        "sites-available/shop": nginx.site("return 200;"),
+    }
+    assert nginx.merge({**plain, "nginx.conf": main})[0] == 0
+    for group, status, mode in (("root", 5, 0o644), ("daemon", 0, 0o640)):
+        shutil.chown(users, group=group)
+        (nginx.git / "users").write_bytes(private.public.seal(f"{PREFIX}users", f"a:{{PLAIN}}{group}"))
+        assert nginx.apply("--yes", "--force").returncode == 0
+        found, said = nginx.command("once")
+        assert (found, users.stat().st_mode & 0o777) == (status, mode), said
+        assert ("workers may not read it" in said) == bool(status)
+
+
+def test_whole_files_of_nginx_count_as_tested_without_any_server(nginx):
+    assert nginx.merge({"conf.d/api.conf": None})[0] == 0
+    nginx.agent.start()
+    try:
+        nginx.agent.wait_status("edge", state="APPLIED")
+        wait_until(lambda: "health check" in nginx.command("status")[1], "the status names the guards")
+        assert "neither" not in nginx.command("status")[1]
+    finally:
+        nginx.agent.close()
+
+
 def test_undo_releases_the_files_and_restores_the_links(nginx):
     assert not (nginx.files / "sites-enabled/shop").is_symlink()
     resource = nginx.folder / "etc/conf.d/edge.toml"
@@ -272,11 +304,16 @@ def test_a_private_key_is_not_readable_by_all_and_in_no_diff(host):
     write_tree(host.files, {"old.pem": SECRET, "group.pem": SECRET, "a": ""})
     (host.files / "group.pem").chmod(0o640)
     said = host.begin()
+    assert "would be stored unsealed" in said
     private = PrivateKey()
     write_tree(host.folder, {"etc/agent.keys/edge.key": private.file_text()})
     sealed = os.fsdecode(private.public.seal(f"{PREFIX}sealed", "password"))
     write_tree(host.git, {"new.pem": SECRET, "sealed": f"{sealed}\n"})
     (host.git / "old.pem").rename(host.git / "moved.pem")
+    assert f"{PREFIX}new.pem has a private key" in host.apply("--dry-run").stderr
+    write_tree(host.git, {"edge.key": private.file_text()})
+    assert "edge.key: it is the private half of a key pair" in host.apply("--yes", "--force").stderr
+    (host.git / "edge.key").unlink()
     said += host.apply("--dry-run", "-w", "json").stdout + host.apply("--yes", "--force").stdout
     said += host.command("plan")[1] + host.command("once")[1]
     assert SECRET.split()[3] not in said and (host.files / "sealed").read_text() == "password"
