@@ -20,6 +20,7 @@ from . import fields, references
 from .configuration import Configuration, Directive, File
 from .site_requests import SiteMap
 
+_HTTPS = 443
 _MOST_NAMES = 3
 _MOST_PATHS = 24
 _NO_NAMES = ("_", "")
@@ -85,20 +86,27 @@ def _is_closed(path: str, uid: int, groups: Collection[int]) -> bool:
 
 
 def check_sites(conf: str, resource: Resource, staged: Staged) -> None:
-    """Raise CheckError for what nginx accepts: no main file, a mistyped include, a name in two sites."""
+    """Raise CheckError for what nginx accepts: no main file, a site lost by a slip, a name in two sites."""
     changed = {file.dest: Path(file.path).read_bytes() for file in staged.files if file.changed}
     site_health.note_change(resource, reals := set(map(os.path.realpath, changed)))
     future = Configuration(conf, changed, staged.removed)
     if future.main.real in map(os.path.realpath, staged.removed):
         raise CheckError(f"nginx's main file {conf} would be deleted")
     conflicts = {claim: servers for claim, servers in _claims(future).items() if len(servers) > 1}
-    if not conflicts and not any(file.real in reals for file, _ in _empty_includes(future).values()):
+    emptied = {os.path.realpath(dest) for dest, content in changed.items() if not content.strip()}
+    has_empty_include = any(file.real in reals for file, _ in _empty_includes(future).values())
+    plain = _on_https_port(future, has_tls=False)
+    if not (conflicts or emptied or has_empty_include or plain):
         return
     try:
         present = Configuration(conf)
     except CheckError:  # The change may be the repair.
         return
     _refuse_lost_sites(present, future, staged)
+    for server in (each.server for each in SiteMap(present).listeners if each.server.file.real in emptied):
+        raise CheckError(f"{server.file.path} would become empty; to switch its site off, delete the file")
+    for host in sorted(plain.keys() & _on_https_port(present, has_tls=True).keys()):
+        raise CheckError(f"the site in {plain[host].where} would listen on port {_HTTPS} without ssl")
     counts = Counter({claim: len(servers) for claim, servers in _claims(present).items()})
     for (name, address), servers in conflicts.items():
         if len(servers) > counts[name, address]:
@@ -106,6 +114,15 @@ def check_sites(conf: str, resource: Resource, staged: Staged) -> None:
                 f"the server name {name} on {address} is in {servers[0].where} and in {servers[1].where}, "
                 "so nginx would ignore the second site"
             )
+
+
+def _on_https_port(configuration: Configuration, *, has_tls: bool) -> dict[str, Directive]:
+    """Return a site for each address whose port 443 has TLS, or lacks it. One `ssl` counts for all sites."""
+    listeners = [each for each in SiteMap(configuration).listeners if each.port == _HTTPS]
+    with_tls = {each.host for each in listeners if "ssl" in each.options}
+    if any(each.name == "ssl" and each.arguments == ["on"] for each in configuration.directives()):
+        with_tls = {each.host for each in listeners}
+    return {each.host: each.server for each in listeners if (each.host in with_tls) == has_tls}
 
 
 def _empty_includes(configuration: Configuration) -> dict[str, tuple[File, int]]:

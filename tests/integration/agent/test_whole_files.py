@@ -5,10 +5,13 @@ import json
 import os
 import shutil
 import subprocess
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
+from etcd_agent_plugins.nginx.whole_files import check_sites
 
+from etcd_agent import CheckError, Resource, Staged, StagedFile
 from etcd_client import Client
 from etcd_client.sealing import PrivateKey
 from tests.ctl import run_ctl
@@ -148,6 +151,7 @@ def test_mistakes_in_the_files_of_nginx_are_stopped(nginx):
         (shop, nginx.site("", "shop.test API.test"), 3, "the server name api.test"),
         (api, good[api].replace(str(nginx.backend), str(nginx.dead)), 3, "connection refused"),
         ("nginx.conf", good["nginx.conf"].replace("sites-enabled/", "sites-enable/"), 3, "matches no file"),
+        (shop, "\n", 3, "would become empty"),
         ("nginx.conf", None, 3, "would be deleted"),
         (shop, nginx.site("return 500;"), 5, "site shop.test: answers 500"),
         (shop, nginx.site("root /nowhere;"), 5, "answers 404"),
@@ -170,6 +174,8 @@ def test_sites_come_and_go_on_purpose(nginx):
     ):
         found, said = nginx.merge({"sites-available/shop": nginx.site(body)})
         assert (found, nginx.status_of()) == (0, status), said
+    for denied in ("deny 10.0.0.1;", ""):
+        assert nginx.merge({"conf.d/deny.conf": denied})[0] == 0
     (nginx.git / "sites-enabled/blog").symlink_to("../sites-available/blog")
     renamed = {"sites-available/blog": nginx.site("return 204;", "blog.test"), "sites-enabled/shop": None}
     assert (nginx.merge(renamed)[0], nginx.status_of("blog.test")) == (0, 204)
@@ -209,6 +215,24 @@ def test_whole_files_of_nginx_count_as_tested_without_any_server(nginx):
         assert "neither" not in nginx.command("status")[1]
     finally:
         nginx.agent.close()
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_refused"),
+    [
+        ("listen 443 ssl;", "listen 443;", True),
+        ("listen 443 ssl;", "listen 80;", False),
+        ("listen 443 ssl;", "listen 443; } server { listen 443 ssl; server_name b;", False),
+        ("listen 8080 ssl;", "listen 8080;", False),
+        ("listen 443;", "listen 443; return 200;", False),
+    ],
+)
+def test_port_443_keeps_its_tls(tmp_path, before, after, is_refused):
+    text = "events {{}} http {{ server {{ {} }} }}"
+    write_tree(tmp_path, {"nginx.conf": text.format(before), "new": text.format(after)})
+    staged = Staged("", (StagedFile(conf := f"{tmp_path}/nginx.conf", f"{tmp_path}/new", True),))
+    with pytest.raises(CheckError, match="without ssl") if is_refused else nullcontext():
+        check_sites(conf, Resource("edge", "", "/", (), ()), staged)
 
 
 def test_undo_releases_the_files_and_restores_the_links(nginx):
