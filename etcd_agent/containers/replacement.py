@@ -122,9 +122,15 @@ class Replacement:
                 )
 
     def replace_by(
-        self, compose: Callable[[Sequence[str]], None], injected: Callable[[Container], Collection[str]]
+        self,
+        compose: Callable[[Sequence[str]], None],
+        injected: Callable[[Container], Collection[str]],
+        stopped: Collection[Container] = (),
     ) -> None:
-        """Let compose replace all replicas at once. It runs as the arguments of the command that it gets."""
+        """Let compose replace all replicas at once. It runs as the arguments of the command that it gets.
+
+        The successors of the ``stopped`` replicas are stopped again.
+        """
         lead = self._replicas[0]
         others = self._without_leftovers(engine.all_of(lead.engine))
         affected = _of_project(lead, dependents([*self._set_aside, *self._replicas], others))
@@ -133,14 +139,17 @@ class Replacement:
             compose(("sh", "-c", _WITH_ORIGINALS_ASIDE, lead.engine, aside, _OLD) * lead.is_of_podman_compose)
         finally:
             try:
-                self._follow_compose(affected, injected)
+                self._follow_compose(affected, injected, [each.id for each in stopped])
             except ReloadError as error:  # A rollback would meet the same.
                 logger.warning(
                     "%s: deploy what is tied to %s again: %s", self._resource.name, lead.name, error
                 )
 
     def _follow_compose(
-        self, affected: Sequence[Container], injected: Callable[[Container], Collection[str]]
+        self,
+        affected: Sequence[Container],
+        injected: Callable[[Container], Collection[str]],
+        stopped: Collection[str],
     ) -> None:
         now = engine.all_of(self._replicas[0].engine)
         by_name = {each.name: each for each in now}
@@ -148,6 +157,8 @@ class Replacement:
         for old in self._replicas:
             if (new := by_name.get(old.name)) and new.id != old.id:
                 self._succeed(old, new)
+                if new.is_meant_to_run and old.id in stopped:  # compose starts all replicas.
+                    self._run(new, "stop", (new.engine, "stop", new.id))
                 self._tell_proxies(old, new)
         if self._successors:
             self._replace_dependents(affected, injected)

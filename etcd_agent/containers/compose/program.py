@@ -32,6 +32,7 @@ from etcd_agent.containers.compose.interpolation import (
     has_own,
     text_of,
 )
+from etcd_agent.containers.compose.shown import plain_settings
 from etcd_agent.containers.compose.variables import Variables
 from etcd_agent.containers.container import COMPOSE, KEPT, OF_DEPLOYMENT, Container
 from etcd_agent.containers.copies import Copy, endpoints_of
@@ -40,6 +41,7 @@ from etcd_agent.process import commands
 _SHOWN = {"command": "Cmd", "user": "User", "working_dir": "WorkingDir"}
 _NAMESPACES = {"network_mode": "NetworkMode", "ipc": "IpcMode", "pid": "PidMode"}
 _OF_THE_PROGRAMS = (COMPOSE, "io.podman.compose.", KEPT)
+_SCALES = ("scale", "deploy.replicas")
 _UNNAMED = re.compile(r"[0-9a-f]{64}")
 
 
@@ -50,7 +52,10 @@ class Program:
         self._replicas, self._container = replicas, replicas[0]
         self._definition, self._variables = definition, variables
         self._scope = variables.scope | {name: [Part(text)] for name, text in self._shell_variables()}
+        self._plain = plain_settings(self._container) | dict.fromkeys(_SCALES)
         self._unknown: list[str] = []
+        self.guesses: list[str] = []
+        """A warning for each default that compose would use, although the pipeline may have overridden it."""
         self._exported: dict[str, str] = {}
         self._project: dict[str, dict[str, Any]] = {"networks": {}, "volumes": {}}
         self._service = self._new_service()
@@ -105,7 +110,7 @@ class Program:
         given, shown = self._definition.service, self._shown()
         names = [name for name in self._definition.settings if name != "networks"]
         own = {name: self._filled(given[name], name) for name in names if self._has_key(given[name])}
-        service = {name: self._filled(given[name], name) for name in names if name not in shown}
+        service = {name: self._filled(given[name], name) for name in names if name not in shown | own}
         service |= _as_templates(shown) | own
         if "volumes" in own:
             service["volumes"] = list(map(self._with_whole_source, own["volumes"]))
@@ -234,9 +239,11 @@ class Program:
         return any(has_own(expanded(template, self._scope)) for template in texts_in(value))
 
     def _filled(self, value: Any, setting: str = "") -> Any:
-        """Return a value with its variables filled in. Those of a ``setting`` must be known."""
+        """Return a value with its variables filled in. Those of a ``setting`` must be known, or be shown."""
+        if setting in self._plain and "$" in str(value) and not self._has_key(value):
+            return _as_templates(self._plain[setting])
         if isinstance(value, dict):
-            return {name: self._filled(each, setting) for name, each in value.items()}
+            return {name: self._filled(each, setting and f"{setting}.{name}") for name, each in value.items()}
         if not isinstance(value, str):
             return [self._filled(each, setting) for each in value] if isinstance(value, list) else value
         parts, where = expanded(value, self._scope), self._definition.scope_files[0]
@@ -244,6 +251,11 @@ class Program:
             f"{setting} has ${{{part.name}}}, whose value is not known: set it in {where}"
             for part in parts
             if setting and part.origin is Origin.UNKNOWN
+        )
+        self.guesses += (
+            f"a change gives {setting} the default of ${{{part.name}}}: for another value, set it in {where}"
+            for part in parts
+            if setting and part.origin is Origin.ASSUMED and part.name not in self._scope
         )
         return escaped(text_of(parts))
 

@@ -24,6 +24,7 @@ from etcd_agent.process import workers
 # The engine's description of a container does not show these settings.
 _ONLY_OF_COMPOSE = ("post_start", "pre_stop", "mac_address")
 _HIDDEN_BY_PODMAN = ("sysctls", "ipv4_address", "ipv6_address", "device_cgroup_rules", "storage_opt", "gpus")
+_KEY_IN = "a key is a part of its {}"
 _STOPPED = ("created", "exited", "stopped")
 
 _sharing: dict[tuple[str, str], list[str]] = {}
@@ -107,7 +108,11 @@ class ComposeService:
         """Yield what would stand in the way of a later change."""
         if not self._definition.service:
             yield "its compose files cannot be read, so only variables with the same names follow the keys"
-        yield from filter(None, [self.obstacle() or self._obstacle_of_settings()])
+        try:
+            reason = self._reason_for_compose() or next(map(_KEY_IN.format, self._settings_with_keys()), "")
+            yield from self._program(reason).guesses if reason else ()
+        except ReloadError as error:
+            yield str(error)
         if (known := (self._resource.name, self._deployment.key)) not in _sharing:
             peers = self._peers()
             _sharing[known] = [*self._other_readers(peers), *self._needless_ties(peers)]
@@ -156,13 +161,13 @@ class ComposeService:
         injected, others = self._definition.injected, replacement.Replacement(self._resource, self._replicas)
         copies = [Copy(each, self._needs(each, dests).changes, injected=injected) for each in replicas]
         copies = [copy for copy in copies if copy.changes]
+        stopped = [each for each in self._replicas if each not in replicas and each.status in _STOPPED]
         if not (copies or self._changed_setting()) or not (reason := self._reason_for_compose()):
             others.replace(copies, _injected)
-            stopped = (each for each in self._replicas if each not in replicas and each.status in _STOPPED)
             of_stopped = (Copy(each, self._needs(each, dests).changes, injected=injected) for each in stopped)
             others.replace_stopped([copy for copy in of_stopped if copy.changes])
             return [copy.original for copy in copies]
-        others.replace_by(partial(self._run, self._program(reason)), _injected)
+        others.replace_by(partial(self._run, self._program(reason)), _injected, stopped)
         return list(self._replicas)
 
     def _run(self, program: Program, before: Sequence[str]) -> None:
@@ -182,7 +187,7 @@ class ComposeService:
         """Return why a copy of the containers will not do, or "". Raises ReloadError."""
         lead = self._replicas[0]
         if setting := self._changed_setting():
-            return f"a key is a part of its {setting}"
+            return _KEY_IN.format(setting)
         hidden = () if lead.is_of_podman_compose else _ONLY_OF_COMPOSE + _HIDDEN_BY_PODMAN * lead.is_of_podman
         if setting := self._definition.has_setting(*hidden):
             return f"a copy would lose its {setting}"
@@ -205,15 +210,6 @@ class ComposeService:
             name = self._replicas[0].name
             raise ReloadError(f"only compose can create {name} again, because {reason}; but {obstacle}")
         return program
-
-    def _obstacle_of_settings(self) -> str:
-        """Return why a change of a key in another setting than the variables would be refused, or ""."""
-        try:
-            for setting in self._settings_with_keys()[:1]:
-                self._program(f"a key is a part of its {setting}")
-        except ReloadError as error:
-            return str(error)
-        return ""
 
     # Settings other than the variables
 

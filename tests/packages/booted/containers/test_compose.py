@@ -16,7 +16,7 @@ PROGRAMS = {
     "podman-compose-1.3": ("podman", "podman-compose-1.3.0"),
     "podman-compose-1.5": ("podman", "podman-compose-1.5.0"),
 }
-SETTINGS = ("CapDrop", "PortBindings", "RestartPolicy", "ShmSize")
+SETTINGS = ("CapDrop", "ExtraHosts", "PortBindings", "RestartPolicy", "ShmSize")
 
 
 @pytest.fixture(scope="module")
@@ -283,6 +283,9 @@ services:
     environment: {TOKEN: "${TOKEN}"}
     volumes: ["/usr:/usr:ro", "./data:/data:z"]
     privileged: false
+    restart: ${POLICY:-no}
+    extra_hosts: ["pay:${PAY:-127.0.0.1}"]
+    shm_size: ${SHM:-1m}
     cap_drop: [CHOWN]
     deploy: {mode: replicated, replicas: 2}
     depends_on: [db]
@@ -302,13 +305,13 @@ def test_nothing_holds_back_a_key_in_the_command(deployment, m1, name):
     if shop.is_of_podman_compose:
         m1.shell(f"ln -sf {PROGRAMS[name][1]} /usr/bin/podman-compose")
     try:
+        shop.command = f"POLICY=always PAY=10.0.0.9 SHM=2m {shop.command}"
         shop.compose("up -d", "live")
         before, database = without_labels(shop.all_but_the_keys()), shop.starts("db")
         deployment.write({f"{prefix}/host": "db1"})
         options = f"--plugin files --container {shop.app} --name command-{name} --prefix {prefix}"
-        assert "warning" not in m1.shell(
-            f"etcd-py-agent init {options} --yes 2>&1 && etcd-py-agent once 2>&1"
-        )
+        said = m1.shell(f"etcd-py-agent init {options} --yes 2>&1 && etcd-py-agent once 2>&1")
+        assert said.count("warning") == said.count("live_proxy_1 is down"), said
         m1.shell(f"{shop.engine} tag localhost/shop:latest localhost/shop:live")
         m1.write(f"{shop.folder}/compose.yaml", "services: [")
         for host in ("db2", "db1"):

@@ -421,3 +421,37 @@ def test_init_does_not_guess_a_file_that_the_pipeline_has_chosen(deploy, tmp_pat
     labels = {"io.podman.compose.version": "1.5.0", "io.podman.compose.project": "shop"}
     shop = deploy(service, {"A": "1"}, "", files=files, labels=labels)
     assert default_target(shop.container, "database") == (expected and str(tmp_path / expected))
+
+
+def test_compose_gets_what_the_shell_has_put_in_place_of_a_default(deploy):
+    service = """
+    command: [run, $A]
+    restart: ${POLICY:-no}
+    extra_hosts: ["pay:${PAY:-127.0.0.1}"]
+    deploy: {replicas: "${COUNT:-2}", resources: {limits: {memory: "${MEMORY:-1m}", pids: 9}}}
+    healthcheck: {interval: "${INTERVAL:-5s}", timeout: "${LIMIT:-1s}"}"""
+    shop = deploy(service, {}, "A=1\nLIMIT=2s\n", name=".env")
+    policy = {"Name": "on-failure", "MaximumRetryCount": 3}
+    shop.container.document["HostConfig"] = {
+        "RestartPolicy": policy,
+        "ExtraHosts": ["pay:10.0.0.1"],
+        "Memory": 7,
+    }
+    (warning,) = warnings(shop.service.resource)
+    assert "${INTERVAL}" in warning and "set it in" in warning
+    app = shop.change("A=2\nLIMIT=2s\n").app
+    assert (app["restart"], app["extra_hosts"]) == ("on-failure:3", ["pay:10.0.0.1"])
+    assert app["deploy"]["resources"]["limits"] == {"memory": "7", "pids": 9}
+
+
+def test_a_stopped_replica_stays_stopped_after_compose(deploy, monkeypatch):
+    shop, run = deploy("{command: [run, $A]}", {}, "A=1\n", name=".env"), []
+    stopped = another(shop.container, "app", Status="exited", Pid=0, ExitCode=0)
+    now = [shop.container, stopped]
+    monkeypatch.setattr(engine, "replicas", lambda container: [container, stopped])
+    monkeypatch.setattr(engine, "all_of", lambda engine: now)
+    started = Container("docker", another(shop.container, "app").document | {"Id": "3"})
+    monkeypatch.setattr(privileged, "run_hidden", lambda *_: now.__setitem__(1, started) or Result(0, ""))
+    monkeypatch.setattr(privileged, "run", lambda words, *_, **__: run.append(words) or Result(0, ""))
+    shop.change("A=2\n")
+    assert [words for words in run if "stop" in words] == [("docker", "stop", "3")]
