@@ -18,7 +18,7 @@ from etcd_agent.config.toml_edit import literal, with_settings
 from etcd_agent.containers.container import Container
 from etcd_agent.containers.signals import PROGRAMS
 from etcd_agent.daemon.passes import applier_of, builtin_plugins
-from etcd_agent.errors import ConfigError, FilesError
+from etcd_agent.errors import ConfigError, FilesError, StoreError
 from etcd_agent.hooks.adoption import Adoption
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Snapshot
@@ -26,6 +26,11 @@ from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.operations.held_keys import read_keys_of_group
 from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View
+from etcd_client import EtcdError, PermissionDenied
+from etcd_client._tools.sealed_text import has_plain_private_key
+from etcd_client._tools.secrets import read_public_keys, sealing_prefix
+from etcd_client.sealing import PublicKey
+from etcd_client.types import to_bytes
 from etcd_common import whole_files
 
 _PLUGINS = ("nginx", "haproxy")
@@ -110,6 +115,7 @@ def plan_adoption(draft: Draft, store: Store, request: FilesRequest) -> FilesPla
     stored = read_keys_of_group(draft.config, store, resource)
     is_first = not any(key.startswith(resource.prefix + start) for key in stored.entries)
     new_values = {resource.prefix + start + name: value for name, value in own.items()} if is_first else {}
+    new_values |= _sealed_private_keys(store, new_values)
     keys = snapshot_with(stored, new_values)
     view, links = View(resource, keys), {}
     for name, value in own.items():
@@ -126,6 +132,22 @@ def plan_adoption(draft: Draft, store: Store, request: FilesRequest) -> FilesPla
         links=tuple(links),
         left={f"{folder}/{name}": reason for name, reason in sorted(left.items())},
     )
+
+
+def _sealed_private_keys(store: Store, values: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return the sealed text of each private key whose prefix has a key pair."""
+    private = [key for key, value in values.items() if has_plain_private_key(key, value)]
+    sealed = {}
+    try:
+        published = read_public_keys(store.client) if private else {}
+        for key in private:
+            if prefix := sealing_prefix(to_bytes(key), published):
+                sealed[key] = PublicKey.parse(published[prefix], key).seal(key, values[key])
+    except PermissionDenied:  # The plan names the keys that stay plain.
+        return {}
+    except EtcdError as error:
+        raise StoreError(f"store: {error}") from error
+    return sealed
 
 
 def _files_of_others(config: AgentConfig, name: str) -> dict[str, str]:

@@ -25,8 +25,8 @@ from etcd_agent.model.results import ActionKind
 from etcd_agent.model.settings import Resource
 from etcd_agent.store.follower import Store, declared_secrets
 from etcd_agent.systemd import drop_in
+from etcd_client._tools.sealed_text import has_plain_private_key
 from etcd_common.display import printable
-from etcd_common.whole_files import has_private_key
 
 KINDS = ("folder", "file")
 OWN_OPTIONS = ("path", "unit", "check_cmd", "layer")
@@ -147,9 +147,9 @@ def _show(plan: FilesPlan, path: str) -> None:
     echo(f"{printable(path)} will follow the keys below {prefix}. {stored}".rstrip(), "")
     section("These links become copies, which follow their targets:", list(map(printable, plan.links)))
     section(
-        "These private keys would be stored unsealed, and stay in the history. Replace each with a new key, "
-        "by `etcd-pyctl put KEY --seal`:",
-        [printable(key) for key, value in plan.new_values.items() if has_private_key(key, value)],
+        "These private keys would be stored unsealed, and stay in the history. With a key pair from "
+        "`etcd-pyctl secret keygen`, adopt seals them:",
+        [printable(key) for key, value in plan.new_values.items() if has_plain_private_key(key, value)],
     )
     section("Stays as it is:", [printable(f"{each}: {reason}") for each, reason in plan.left.items()])
     section("Each change is tested:", [*plan.guards, *_own_tests(plan.resource)])

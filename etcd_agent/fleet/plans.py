@@ -36,7 +36,7 @@ from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, grant_command, read_resource
 from etcd_agent.store.keyspace import key_text
-from etcd_agent.store.public_errors import public_error
+from etcd_agent.store.public_errors import SENSITIVE, public_error
 from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing, PermissionDenied
 from etcd_client._tools.proposal_format import Proposal, decode, folder_of, stored_prefix
 from etcd_client.internal_keys import PROPOSALS
@@ -250,6 +250,11 @@ class PlanResponder:
                 )
                 preview = plan(change)
                 documents.append(document_of(preview, has_secrets=applier.has_secrets(preview.resource)))
+                if documents[-1]["error"] == SENSITIVE:  # The answer refers to the log.
+                    reason = str(preview.error or preview.held)
+                    for secrets in filter(None, (preview.hidden, preview.undeclared)):
+                        reason = secrets.masked(reason)
+                    logger.info("%s: a planned change is refused: %s", resource.name, reason)
                 if fails_anyway(preview, applier, partial(plan, Change(), probe=False)):
                     documents[-1]["fails_anyway"] = True
             return documents

@@ -84,3 +84,10 @@ def _fault(line: bytes) -> str:
     if (inner := LINE.search(line)) and _parsed(inner[0]):
         return "has a sealed line among other text: seal the whole value, or give the secret a key of its own"
     return "is sealed, but truncated or damaged: seal the secret again"
+
+
+def has_plain_private_key(name: str, content: bytes) -> bool:
+    """Whether a whole file has a private key that is not sealed. A link has only its target's name."""
+    from etcd_common.whole_files import has_private_key, link_target  # Few commands need it.
+
+    return has_private_key(name, content) and not has_sealed_text(content) and link_target(content) is None

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import re
 from base64 import b64decode
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 
@@ -140,6 +140,17 @@ def read_secrets(client: Client) -> Secrets:
     """The store's declarations. etcd raises PermissionDenied for a user who may not read PREFIX."""
     kvs = (kv for kv in read_declarations(client) if not kv.key.startswith(PUBLIC_KEYS))
     return Secrets({_pattern(kv.key): _names(kv.value) for kv in kvs})
+
+
+def read_public_keys(client: Client) -> dict[bytes, bytes]:
+    """Return the text of each public key, by its prefix. Raises EtcdError."""
+    kvs = (kv for kv in read_declarations(client) if kv.key.startswith(PUBLIC_KEYS + b"/"))
+    return {kv.key[len(PUBLIC_KEYS) :]: kv.value for kv in kvs}
+
+
+def sealing_prefix(key: bytes, prefixes: Iterable[bytes]) -> bytes | None:
+    """Return the prefix whose public key seals the key: the longest."""
+    return max((prefix for prefix in prefixes if key.startswith(prefix)), key=len, default=None)
 
 
 def read_declarations(client: Client) -> Sequence[KeyValue]:

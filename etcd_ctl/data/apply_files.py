@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from etcd_client._tools.sealed_text import has_plain_private_key
+from etcd_client._tools.secrets import sealing_prefix
 from etcd_client.changeset import KeyChange, plan, stored
+from etcd_client.client import Client
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.data.confirmation import show_plan
 from etcd_ctl.data.last_apply import LastApply, write_plan
+from etcd_ctl.data.public_keys import published
 from etcd_ctl.data.secrets import secrets_of
 from etcd_ctl.data.selection import Selection
 from etcd_ctl.data.value_diff import echo_diff
-from etcd_ctl.data.whole_files import file_diff, has_plain_private_key, read_files
+from etcd_ctl.data.whole_files import file_diff, read_files
 from etcd_ctl.fleet.options import Delivery
 from etcd_fleet.protocol.entries import key_text
 from etcd_fleet.protocol.exclusion import Exclusion
@@ -51,9 +55,7 @@ class FilesApply:
                     present = stored(client, wanted)
                 changes = plan(present, wanted)
                 last_apply = LastApply(client, prefix, is_kept=self.path.is_dir())
-            for key, value in ((printable(each.key), each.value) for each in changes):
-                if value and has_plain_private_key(key, value):
-                    echo(f"Warning: {key} has a private key; `etcd-pyctl secret seal` protects it", err=True)
+            self._check_private_keys(client, changes)
             secrets = secrets_of(client, self.show_secrets or not changes)
             diffs = {
                 each.key: list(file_diff(each, secrets, shows_private_keys=self.show_secrets))
@@ -74,6 +76,21 @@ class FilesApply:
                 last_apply.save(wanted, max((kv.mod_revision for kv in present.values()), default=0))
             delivery.after(client, (KeyChange(key, value) for key, value in wanted.items()))
             return False
+
+    def _check_private_keys(self, client: Client, changes: Iterable[KeyChange]) -> None:
+        """Refuse a plain private key where a key pair could seal it: even --check would store the key."""
+        plain = [
+            each.key
+            for each in changes
+            if each.value and has_plain_private_key(printable(each.key), each.value)
+        ]
+        prefixes = published(client, is_pinned=True) if plain else {}
+        for key in plain:
+            text = f"{printable(key)} has a private key that is not sealed"
+            if sealing_prefix(key, prefixes) and not self.delivery.is_forced:
+                cure = f"commit the output of `etcd-pyctl secret seal {printable(key)}`, or give --force"
+                raise Failure(f"{text}: {cure}; nothing was written", ARGUMENTS)
+            echo(f"Warning: {text}, so the store and its backups get it; see `etcd-pyctl secret`", err=True)
 
     def _read(self) -> tuple[dict[bytes, bytes], list[Path]]:
         """Return the values by key, and the skipped paths, which it names."""

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from etcd_client._tools.secrets import PUBLIC_KEYS, read_declarations
+from etcd_client._tools.secrets import PUBLIC_KEYS, read_public_keys, sealing_prefix
 from etcd_client.client import Client
 from etcd_client.errors import InputError, PermissionDenied
 from etcd_client.sealing import PublicKey
@@ -27,18 +27,17 @@ Published = Mapping[bytes, bytes]
 def published(client: Client, *, is_pinned: bool = False) -> Published:
     """Return the store's public keys. Raises Failure if the user may not read them, and has pinned none."""
     try:
-        kvs = read_declarations(client)
+        return read_public_keys(client)
     except PermissionDenied:
         if is_pinned:
             return {}
         text = f"this user may not read the public keys: in etcd that needs `read` on {PUBLIC_KEYS.decode()}"
         raise Failure(f"{text}/; or give --public-key") from None
-    return {kv.key[len(PUBLIC_KEYS) :]: kv.value for kv in kvs if kv.key.startswith(PUBLIC_KEYS + b"/")}
 
 
 def public_key_for(key: bytes, keys: Published, pinned: PublicKey | None = None) -> PublicKey:
     """Return the public key of the longest prefix. Raises Failure if there is none, or not the pin."""
-    prefix = max((prefix for prefix in keys if key.startswith(prefix)), key=len, default=None)
+    prefix = sealing_prefix(key, keys)
     if prefix is None:
         if pinned:
             return pinned

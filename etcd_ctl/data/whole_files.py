@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from etcd_client._tools.sealed_text import KEY_FILE_MARK, has_sealed_text
+from etcd_client._tools.sealed_text import KEY_FILE_MARK, has_plain_private_key
 from etcd_client._tools.secrets import Secrets
 from etcd_client.changeset import KeyChange
 from etcd_client.errors import InputError
@@ -96,11 +96,6 @@ def write_files(folder: Path, values: Mapping[str, bytes]) -> list[str]:
     except OSError as error:
         raise InputError(f"{error.filename}: {error.strerror}") from None
     return [name for name, value in values.items() if has_plain_private_key(name, value)]
-
-
-def has_plain_private_key(name: str, value: bytes) -> bool:
-    """Whether a file has a private key that is not sealed."""
-    return whole_files.has_private_key(name, value) and not has_sealed_text(value)
 
 
 def _obstacle(folder: Path, name: str, values: Mapping[str, bytes]) -> str:

@@ -345,6 +345,41 @@ def test_a_private_key_is_not_readable_by_all_and_in_no_diff(host):
     assert modes == {"a": 0o644, "group.pem": 0o640, "moved.pem": 0o600, "new.pem": 0o600, "sealed": 0o600}
 
 
+def test_no_plain_private_key_reaches_a_prefix_with_a_key_pair(host, client):
+    write_tree(host.files, {"tls.pem": SECRET, "a": ""})
+    pair = run_ctl(host.url, "secret", "keygen", PREFIX).stdout
+    status, said = host.adopt()
+    assert status and "secret add" in said and not client.get_prefix(PREFIX).kvs
+    write_tree(host.folder, {"etc/agent.keys/edge.key": pair})
+    assert "unsealed" not in host.begin()
+    assert (host.git / "tls.pem").read_text().startswith("etcd-py-sealed-")
+    assert (host.files / "tls.pem").read_text() == SECRET
+    revision = client.get_prefix("/").revision
+    write_tree(host.git, {"new.pem": SECRET})
+    refused = host.apply("--check", "--dry-run")
+    assert refused.returncode and f"secret seal {PREFIX}new.pem" in refused.stderr
+    assert client.get_prefix("/").revision == revision
+    assert host.apply("--yes", "--force").returncode == 0
+
+
+def test_the_log_has_the_reason_for_a_refused_check_beside_a_private_key(nginx):
+    write_tree(nginx.folder, {"etc/agent.keys/edge.key": (private := PrivateKey()).file_text()})
+    (nginx.git / "tls.pem").write_bytes(private.public.seal(f"{PREFIX}tls.pem", SECRET))
+    assert nginx.apply("--yes", "--force").returncode == 0
+    with (nginx.folder / "etc/agent.toml").open("a") as file:
+        file.write("[plan]\nenabled = true\n[report]\nenabled = true\n")
+    nginx.agent.start()
+    try:
+        nginx.agent.wait_status("edge", state="APPLIED")
+        for text in ("retrun 200;", f"include {nginx.files}/tls.pem;"):
+            write_tree(nginx.git, {"conf.d/new.conf": text})
+            refused = nginx.apply("--check", "--dry-run")
+            assert "see the agent's log" in refused.stdout + refused.stderr
+        assert "conf.d/new.conf:1" in nginx.agent.log and SECRET.split()[3] not in nginx.agent.log
+    finally:
+        nginx.agent.close()
+
+
 def test_the_plan_is_a_diff_and_a_commit_is_one_transaction(host, client):
     write_tree(host.git, {"a": "\tone\n", "b": "", "local/c": "", ".env": "", "README": ""})
     done = host.apply("--dry-run", "--exit-code")
