@@ -79,7 +79,7 @@ def rows(hosts: Sequence[HostReports], now: float) -> Iterator[tuple[str, ...]]:
 
 def _note(report: ResourceReport) -> str:
     """Return the last column: held parts, the error, a pending reload, drift and warnings."""
-    held = ", ".join(part.name for part in held_of(report))
+    held = ", ".join(dict.fromkeys(part.name for part in held_of(report)))
     notes = [held and f"held: {held}"]
     if report.get("error") and not is_only_held(report):
         notes.append(str(report["error"]))
