@@ -216,7 +216,9 @@ def _doubts_from_records(
 ) -> Iterator[Doubt]:
     """Yield the doubts about a resource's open requests, and about each living member that has it."""
     if _has_open_request(group, resource):
-        yield Doubt(f"a request for {resource} has not been carried out yet", _MOMENT_S)
+        # A host names a correction throughout its attempt, so the moment begins when the rollout ends.
+        patience_s = _DEADLINE_S if group.resources[resource].progress.is_running else _MOMENT_S
+        yield Doubt(f"a request for {resource} has not been carried out yet", patience_s)
     for member, status in group.living(resource).items():
         if doubt := _doubt_about_member(status, stored, is_stopped=is_stopped):
             yield replace(doubt, reason=f"{group.members[member].host}: {resource}: {doubt.reason}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import click
@@ -15,6 +16,8 @@ from etcd_fleet.commands.caller import Caller
 from etcd_fleet.operator.doubts import find_doubts
 from etcd_fleet.operator.following import ChangeFollower, Outcome
 from etcd_fleet.operator.undone import held_warnings
+from etcd_fleet.operator.waiting import Patience
+from etcd_fleet.protocol.records import Change
 from tests.properties.fleet_host import PATHS
 from tests.properties.fleet_parts import Parts
 from tests.properties.fleet_programs import with_steady_writer
@@ -112,3 +115,21 @@ def test_a_plain_undo_beside_a_script_takes_the_write_that_waits_for_the_next_ro
     caller = Caller("etcd-pyctl", world.client, "", "", None, lambda: "ann")
     undoing.Undo(world.client, caller, PATHS, None, None, None, keys=True, yes=True, is_forced=False).run()
     assert [(each.key, each.value) for each in put_back] == [(b"/app/a", old.encode())]
+
+
+def test_the_time_of_a_slow_correction_does_not_count_against_its_end(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The last host names the correction for a moment after the rollout."""
+    world = Parts(1)
+    world.write(a="good")
+    world.settle(30)
+    use_virtual_time(monkeypatch, world)
+    (group, stored), patience = world.operator.look(), Patience()
+    (state,) = group.resources.values()
+    member, done = next(iter(state.statuses)), state.progress
+    state.statuses[member] = replace(state.statuses[member], corrected=(Change(1, ("/app/a",)),))
+    for state.progress, looks in ((replace(done, result="", state="in progress"), 60), (done, 4)):
+        for _ in range(looks):
+            assert not patience.is_settled(list(find_doubts(group, stored, {})))
+            patience.sleep()
