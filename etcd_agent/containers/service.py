@@ -100,8 +100,9 @@ class ContainerService:
         """Return the state with what a running container shows of the files, and of its start."""
         if not container.pid:
             return state
-        # A container that was created with the present file would get the same variables again.
-        since_s = 0.0 if applied.changed else container.created_s
+        # A container that was created with the present file would get the same variables, unlike a copy.
+        is_repaired = self.resource.drift == "repair" and compose and compose.can_repair(container)
+        since_s = 0.0 if applied.changed or is_repaired else container.created_s
         outdated = self._lack_of_variables(container, applied, compose, since_s)
         # The service works with the files that it has, so only a change is worth a restart.
         old_mount = self._old_mount(container, applied.files)

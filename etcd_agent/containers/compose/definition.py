@@ -91,11 +91,16 @@ class Definition:
         return {name: declared[name] for name in names if isinstance(declared.get(name), dict)}
 
     @property
-    def references(self) -> set[str]:
-        """The variables that compose fills into the service."""
-        templates = [f"${name}" if text is None else text for name, text in self.environment.items()]
-        templates += (text for texts in self.settings.values() for text in texts)
+    def filled_in(self) -> set[str]:
+        """The variables that compose fills into the service's environment."""
+        templates = (f"${name}" if text is None else text for name, text in self.environment.items())
         return set().union(*map(interpolation.references, templates))
+
+    @property
+    def references(self) -> set[str]:
+        """The variables that compose fills into any setting of the service."""
+        templates = (text for texts in self.settings.values() for text in texts)
+        return self.filled_in.union(*map(interpolation.references, templates))
 
     @property
     def scope_files(self) -> list[str]:
@@ -125,14 +130,17 @@ class Definition:
         others = (
             Path(project_folder(self.container)).glob("*env*") if self.container.is_of_podman_compose else ()
         )
-        shown = self.container.variables.values()
-        for other in (self._scope([str(path)]) for path in others):
-            given = (
-                interpolation.text_of(other[name]) for name in self.references & other.keys() - scope.keys()
-            )
-            if any(text and text in shown for text in given):  # Probably by --env-file.
+        for path in others:
+            if self._shown_of(self._scope([str(path)])) - self._shown_of(scope):  # Probably by --env-file.
                 return {}
         return dict.fromkeys(self.scope_files, "compose")
+
+    def _shown_of(self, scope: Mapping[str, interpolation.Value]) -> set[str]:
+        """Return the variables of the scope that the service uses, and whose values the container has."""
+        shown = set(self.container.variables.values()) - {""}
+        return {
+            name for name in self.references & scope.keys() if interpolation.text_of(scope[name]) in shown
+        }
 
     def _scope(self, paths: Iterable[str]) -> dict[str, interpolation.Value]:
         scope: dict[str, interpolation.Value] = {}

@@ -79,6 +79,11 @@ class ComposeService:
             return f"compared with {dest}, the container has {found} {name}"
         return self._problem(needs, dest)
 
+    def can_repair(self, replica: Container) -> bool:
+        """Whether a deployment has given the replica other values, which nothing forbids to replace."""
+        needs = self._needs(replica, list(self._readers))
+        return self._resource.reload.unit is None and bool(needs.changes) and not needs.problems
+
     def refusal(self, dest: str, content: bytes) -> str:
         """Return why this new file cannot reach the replicas without another change, or ""."""
         self._texts[dest] = text = os.fsdecode(content)
@@ -113,7 +118,9 @@ class ComposeService:
             yield from self._program(reason).guesses if reason else ()
         except ReloadError as error:
             yield str(error)
-        if (known := (self._resource.name, self._deployment.key)) not in _sharing:
+        if (
+            known := (self._resource.name, f"{self._deployment.key} {self._deployment.shared}")
+        ) not in _sharing:
             peers = self._peers()
             _sharing[known] = [*self._other_readers(peers), *self._needless_ties(peers)]
         yield from _sharing[known]
@@ -140,7 +147,7 @@ class ComposeService:
             definition = Definition.of(other)
             for dest in self._readers:
                 is_named = os.path.realpath(dest) in map(os.path.realpath, definition.env_files([dest]))
-                is_filled_in = not definition.references.isdisjoint(self._deployment.names.get(dest, ()))
+                is_filled_in = not definition.filled_in.isdisjoint(self._deployment.names.get(dest, ()))
                 if is_named or (is_filled_in and definition.env_reader(dest)):
                     yield (
                         f"{other.name} reads {dest} too, and keeps its old variables at a change: give its "

@@ -414,6 +414,7 @@ def test_a_container_that_is_replaced_with_the_replicas_is_named(deploy, monkeyp
         ("{env_file: '${STAGE:-test}.env'}", {".env": "STAGE=app"}, "app.env"),
         ("{environment: {A: $A}}", {"prod.env": "A=1"}, None),
         ("{environment: {A: $A}}", {"prod.env": "A=1", ".env": "A=1"}, ".env"),
+        ("{environment: {A: $A}}", {"prod.env": "A=1", ".env": "A=2"}, None),
         ("{environment: {A: $A}}", {"test.env": "A=2"}, ".env"),
     ],
 )
@@ -455,3 +456,20 @@ def test_a_stopped_replica_stays_stopped_after_compose(deploy, monkeypatch):
     monkeypatch.setattr(privileged, "run", lambda words, *_, **__: run.append(words) or Result(0, ""))
     shop.change("A=2\n")
     assert [words for words in run if "stop" in words] == [("docker", "stop", "3")]
+
+
+@pytest.mark.parametrize(("template", "is_repaired"), [("$A", True), ("old", False)])
+def test_a_deployment_with_an_old_value_is_repaired_unless_its_file_states_that(
+    deploy, template, is_repaired
+):
+    shop = deploy(f"{{env_file: .env, environment: {{A: {template}}}}}", {"A": "old"}, "A=new\n", name=".env")
+    shop.container.document["Created"] = "2999-01-01T00:00:00Z"
+    (state,) = shop.service.observe(Applied(1, (str(shop.dest),), ()))
+    assert (bool(state.outdated), bool(state.drift)) == (is_repaired, not is_repaired)
+
+
+def test_a_service_that_takes_only_its_tag_from_the_file_is_not_named(deploy, monkeypatch):
+    services = "{environment: {A: $A}}\n  side: {image: 'shop:${TAG}'}"
+    shop = deploy(services, {"A": "1"}, "A=1\nTAG=2\n", name=".env", source='src = "database:env.j2"')
+    monkeypatch.setattr(engine, "all_of", lambda _: [shop.container, another(shop.container, "side")])
+    assert warnings(shop.service.resource) == ()
