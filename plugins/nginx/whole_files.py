@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import stat
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence
@@ -67,12 +68,37 @@ def unreadable_files(configuration: Configuration, applied: Applied, worker: int
     nginx opens such a file only for a login, so neither its test nor a request without a login fails.
     """
     user, own = procfs.credentials(worker), set(map(os.path.realpath, applied.files))
-    named = (each for each in configuration.directives() if each.name == "auth_basic_user_file")
-    paths = {configuration.view.real(configuration.path(word)) for each in named for word in each.arguments}
-    for path in sorted(paths & own):
+    for path in sorted(_password_files(configuration).keys() & own):
         if user and user.uid and _is_closed(path, user.uid, {user.gid, *user.groups}):
-            cure = f"on each host, create it or keep it with the group {user.gid} and the mode 0640"
+            word = shlex.quote(path)
+            cure = f"run `touch {word}; chmod 640 {word}; chgrp {user.gid} {word}` on each host, and retry"
             yield Problem(f"nginx's workers may not read it: {cure}", path, check=f"password file {path}")
+
+
+def _password_files(configuration: Configuration) -> dict[str, Directive]:
+    """Return a line that names each password file, by its real path."""
+    return {
+        configuration.view.real(configuration.path(word)): each
+        for each in configuration.directives()
+        if each.name == "auth_basic_user_file"
+        for word in each.arguments
+        if "$" not in word
+    }
+
+
+def _missing_password_files(future: Configuration, staged: Staged) -> dict[str, Directive]:
+    """Return those of ``_password_files`` that would not exist, which nginx notices only at a login.
+
+    A file of a container's image has no path on the host, and is not judged.
+    """
+    named = _password_files(future)
+    kept = {os.path.realpath(file.dest) for file in staged.files} if named else set()
+    removed = set(map(os.path.realpath, staged.removed))
+    return {
+        path: line
+        for path, line in named.items()
+        if path in removed or (os.path.isabs(path) and not (path in kept or os.path.exists(path)))
+    }
 
 
 def _is_closed(path: str, uid: int, groups: Collection[int]) -> bool:
@@ -96,7 +122,8 @@ def check_sites(conf: str, resource: Resource, staged: Staged) -> None:
     emptied = {os.path.realpath(dest) for dest, content in changed.items() if not content.strip()}
     has_empty_include = any(file.real in reals for file, _ in _empty_includes(future).values())
     plain = _on_https_port(future, has_tls=False)
-    if not (conflicts or emptied or has_empty_include or plain):
+    missing = _missing_password_files(future, staged)
+    if not (conflicts or emptied or has_empty_include or plain or missing):
         return
     try:
         present = Configuration(conf)
@@ -105,6 +132,8 @@ def check_sites(conf: str, resource: Resource, staged: Staged) -> None:
     _refuse_lost_sites(present, future, staged)
     for server in (each.server for each in SiteMap(present).listeners if each.server.file.real in emptied):
         raise CheckError(f"{server.file.path} would become empty; to switch its site off, delete the file")
+    for path in sorted(missing.keys() - _missing_password_files(present, Staged("", ())).keys()):
+        raise CheckError(f"the password file {path} in {missing[path].where} would be missing")
     for host in sorted(plain.keys() & _on_https_port(present, has_tls=True).keys()):
         raise CheckError(f"the site in {plain[host].where} would listen on port {_HTTPS} without ssl")
     counts = Counter({claim: len(servers) for claim, servers in _claims(present).items()})

@@ -197,6 +197,10 @@ def test_a_password_file_that_the_workers_cannot_read_is_rolled_back(nginx):
         "sites-available/shop": nginx.site("return 200;"),
     }
     assert nginx.merge({**plain, "nginx.conf": main})[0] == 0
+    for mistake in ({"users": None}, {"conf.d/login.conf": login.replace("/users;", "/usres;")}):
+        found, said = nginx.merge(mistake)
+        assert found == 3 and "would be missing" in said
+        assert nginx.merge(plain)[0] == 0
     for group, status, mode in (("root", 5, 0o644), ("daemon", 0, 0o640)):
         shutil.chown(users, group=group)
         (nginx.git / "users").write_bytes(private.public.seal(f"{PREFIX}users", f"a:{{PLAIN}}{group}"))
