@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from etcd_client._tools.sealed_text import has_plain_private_key
+from etcd_client._tools.sealed_text import has_plain_private_key, has_sealed_text
 from etcd_client._tools.secrets import sealing_prefix
 from etcd_client.changeset import KeyChange, plan, stored
 from etcd_client.client import Client
@@ -56,6 +56,7 @@ class FilesApply:
                 changes = plan(present, wanted)
                 last_apply = LastApply(client, prefix, is_kept=self.path.is_dir())
             self._check_private_keys(client, changes)
+            _refuse_emptied_secrets(changes)
             secrets = secrets_of(client, self.show_secrets or not changes)
             diffs = {
                 each.key: list(file_diff(each, secrets, shows_private_keys=self.show_secrets))
@@ -108,3 +109,11 @@ class FilesApply:
             raise Failure(f"{self.path}: has no files{remedy}", ARGUMENTS)
         wanted = {name: value for name, value in files.values.items() if not is_excluded(name)}
         return {prefix + os.fsencode(name): value for name, value in wanted.items()}, list(skipped)
+
+
+def _refuse_emptied_secrets(changes: Iterable[KeyChange]) -> None:
+    """Raise Failure for an empty file in place of a sealed value, as a failed `secret seal >FILE` leaves."""
+    for change in changes:
+        if change.value == b"" and has_sealed_text(change.old_value or b""):
+            text = f"{printable(change.key)} is sealed, and would become empty"
+            raise Failure(f"{text}: seal it again, or delete its file; nothing was written", ARGUMENTS)

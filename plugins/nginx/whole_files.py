@@ -134,6 +134,9 @@ def check_sites(conf: str, resource: Resource, staged: Staged) -> None:
         raise CheckError(f"{server.file.path} would become empty; to switch its site off, delete the file")
     for path in sorted(missing.keys() - _missing_password_files(present, Staged("", ())).keys()):
         raise CheckError(f"the password file {path} in {missing[path].where} would be missing")
+    for path in sorted(emptied & _password_files(future).keys() & _password_files(present).keys()):
+        if os.path.exists(path) and os.path.getsize(path):
+            raise CheckError(f"the password file {path} would become empty; to let nobody in, keep a comment")
     for host in sorted(plain.keys() & _on_https_port(present, has_tls=True).keys()):
         raise CheckError(f"the site in {plain[host].where} would listen on port {_HTTPS} without ssl")
     counts = Counter({claim: len(servers) for claim, servers in _claims(present).items()})

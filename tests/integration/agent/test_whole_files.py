@@ -197,9 +197,13 @@ def test_a_password_file_that_the_workers_cannot_read_is_rolled_back(nginx):
         "sites-available/shop": nginx.site("return 200;"),
     }
     assert nginx.merge({**plain, "nginx.conf": main})[0] == 0
-    for mistake in ({"users": None}, {"conf.d/login.conf": login.replace("/users;", "/usres;")}):
+    for mistake in (
+        {"users": None},
+        {"users": ""},
+        {"conf.d/login.conf": login.replace("/users;", "/usres;")},
+    ):
         found, said = nginx.merge(mistake)
-        assert found == 3 and "would be missing" in said
+        assert found == 3 and "the password file" in said
         assert nginx.merge(plain)[0] == 0
     for group, status, mode in (("root", 5, 0o644), ("daemon", 0, 0o640)):
         shutil.chown(users, group=group)
@@ -358,7 +362,10 @@ def test_no_plain_private_key_reaches_a_prefix_with_a_key_pair(host, client):
     assert "unsealed" not in host.begin()
     assert (host.git / "tls.pem").read_text().startswith("etcd-py-sealed-")
     assert (host.files / "tls.pem").read_text() == SECRET
-    revision = client.get_prefix("/").revision
+    revision, sealed = client.get_prefix("/").revision, (host.git / "tls.pem").read_text()
+    write_tree(host.git, {"tls.pem": ""})
+    assert "would become empty" in host.apply("--yes").stderr
+    write_tree(host.git, {"tls.pem": sealed})
     write_tree(host.git, {"new.pem": SECRET})
     refused = host.apply("--check", "--dry-run")
     assert refused.returncode and f"secret seal {PREFIX}new.pem" in refused.stderr
