@@ -310,8 +310,9 @@ def test_nothing_holds_back_a_key_in_the_command(deployment, m1, name):
         before, database = without_labels(shop.all_but_the_keys()), shop.starts("db")
         deployment.write({f"{prefix}/host": "db1"})
         options = f"--plugin files --container {shop.app} --name command-{name} --prefix {prefix}"
-        said = m1.shell(f"etcd-py-agent init {options} --yes 2>&1 && etcd-py-agent once 2>&1")
-        assert said.count("warning") == said.count("live_proxy_1 is down"), said
+        said = m1.shell(f"etcd-py-agent init {options} --yes 2>&1")
+        assert said.count("warning") == said.count("live_proxy_1 is down") == shop.is_of_podman_compose, said
+        m1.shell("etcd-py-agent once")
         m1.shell(f"{shop.engine} tag localhost/shop:latest localhost/shop:live")
         m1.write(f"{shop.folder}/compose.yaml", "services: [")
         for host in ("db2", "db1"):
