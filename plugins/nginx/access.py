@@ -40,11 +40,8 @@ def of_service(configuration: Configuration, invocation: Invocation, *others: Ac
 
 def real_directives(configuration: Configuration) -> list[Directive]:
     """Return the directives without the rows of ``map`` and its like, which only look like directives."""
-    return [
-        directive
-        for directive in configuration.directives()
-        if not any(block.name in _TABLES for block in directive.blocks)
-    ]
+    tables = {each for each in configuration.directives() if each.name in _TABLES}
+    return [each for each in configuration.directives() if tables.isdisjoint(each.blocks)]
 
 
 def _accesses(configuration: Configuration, invocation: Invocation) -> Iterator[Access]:

@@ -10,7 +10,7 @@ import os
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, cached_property
 
 from etcd_agent import CheckError, surroundings
 
@@ -108,7 +108,11 @@ class Configuration:
 
     def directives(self) -> Iterator[Directive]:
         """All directives, in nginx's order. Those of a file that is included twice come twice."""
-        return self._walk(self.main, ())
+        return iter(self._directives)
+
+    @cached_property
+    def _directives(self) -> list[Directive]:
+        return list(self._walk(self.main, ()))
 
     def missing_includes(self) -> Iterator[tuple[str, str]]:
         """The place and the path of each ``include`` that names a missing file. nginx refuses those."""

@@ -112,12 +112,15 @@ class SiteMap:
         """Return the listeners on one address, in nginx's order."""
         return self._by_address.get((host, port), [])
 
+    def has_tls(self, listener: Listener) -> bool:
+        """Whether a listener speaks TLS. An option in one server's line holds for all on that address."""
+        around = (*listener.server.blocks, listener.server)
+        return "ssl" in self._options[listener.host, listener.port] or self._words(around, "ssl") == ["on"]
+
     def origin(self, listener: Listener) -> str | None:
         """Return the scheme, address and port that reach a listener from this host; None if none does."""
-        # An option in one server's line holds for all servers on that address.
-        options = self._options[listener.host, listener.port]
+        options, is_tls = self._options[listener.host, listener.port], self.has_tls(listener)
         around = (*listener.server.blocks, listener.server)
-        is_tls = "ssl" in options or self._words(around, "ssl") == ["on"]
         if "proxy_protocol" in options or (is_tls and self._words(around, "ssl_verify_client") == ["on"]):
             return None
         hosts = [listener.host]

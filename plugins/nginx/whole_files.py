@@ -118,10 +118,11 @@ def check_sites(conf: str, resource: Resource, staged: Staged) -> None:
     future = Configuration(conf, changed, staged.removed)
     if future.main.real in map(os.path.realpath, staged.removed):
         raise CheckError(f"nginx's main file {conf} would be deleted")
-    conflicts = {claim: servers for claim, servers in _claims(future).items() if len(servers) > 1}
+    sites = SiteMap(future)
+    conflicts = {claim: servers for claim, servers in _claims(sites).items() if len(servers) > 1}
     emptied = {os.path.realpath(dest) for dest, content in changed.items() if not content.strip()}
     has_empty_include = any(file.real in reals for file, _ in _empty_includes(future).values())
-    plain = _on_https_port(future, has_tls=False)
+    plain = _on_https_port(sites, has_tls=False)
     missing = _missing_password_files(future, staged)
     if not (conflicts or emptied or has_empty_include or plain or missing):
         return
@@ -129,17 +130,18 @@ def check_sites(conf: str, resource: Resource, staged: Staged) -> None:
         present = Configuration(conf)
     except CheckError:  # The change may be the repair.
         return
+    old_sites = SiteMap(present)
     _refuse_lost_sites(present, future, staged)
-    for server in (each.server for each in SiteMap(present).listeners if each.server.file.real in emptied):
+    for server in (each.server for each in old_sites.listeners if each.server.file.real in emptied):
         raise CheckError(f"{server.file.path} would become empty; to switch its site off, delete the file")
     for path in sorted(missing.keys() - _missing_password_files(present, Staged("", ())).keys()):
         raise CheckError(f"the password file {path} in {missing[path].where} would be missing")
     for path in sorted(emptied & _password_files(future).keys() & _password_files(present).keys()):
         if os.path.exists(path) and os.path.getsize(path):
             raise CheckError(f"the password file {path} would become empty; to let nobody in, keep a comment")
-    for host in sorted(plain.keys() & _on_https_port(present, has_tls=True).keys()):
+    for host in sorted(plain.keys() & _on_https_port(old_sites, has_tls=True).keys()):
         raise CheckError(f"the site in {plain[host].where} would listen on port {_HTTPS} without ssl")
-    counts = Counter({claim: len(servers) for claim, servers in _claims(present).items()})
+    counts = Counter({claim: len(servers) for claim, servers in _claims(old_sites).items()})
     for (name, address), servers in conflicts.items():
         if len(servers) > counts[name, address]:
             raise CheckError(
@@ -148,13 +150,10 @@ def check_sites(conf: str, resource: Resource, staged: Staged) -> None:
             )
 
 
-def _on_https_port(configuration: Configuration, *, has_tls: bool) -> dict[str, Directive]:
-    """Return a site for each address whose port 443 has TLS, or lacks it. One `ssl` counts for all sites."""
-    listeners = [each for each in SiteMap(configuration).listeners if each.port == _HTTPS]
-    with_tls = {each.host for each in listeners if "ssl" in each.options}
-    if any(each.name == "ssl" and each.arguments == ["on"] for each in configuration.directives()):
-        with_tls = {each.host for each in listeners}
-    return {each.host: each.server for each in listeners if (each.host in with_tls) == has_tls}
+def _on_https_port(sites: SiteMap, *, has_tls: bool) -> dict[str, Directive]:
+    """Return a site for each address whose port 443 has TLS, or lacks it."""
+    listeners = (each for each in sites.listeners if each.port == _HTTPS)
+    return {each.host: each.server for each in listeners if sites.has_tls(each) == has_tls}
 
 
 def _empty_includes(configuration: Configuration) -> dict[str, tuple[File, int]]:
@@ -180,9 +179,9 @@ def _refuse_lost_sites(present: Configuration, future: Configuration, staged: St
             )
 
 
-def _claims(configuration: Configuration) -> dict[tuple[str, str], list[Directive]]:
+def _claims(sites: SiteMap) -> dict[tuple[str, str], list[Directive]]:
     """Return the ``server`` blocks that claim each name on each address."""
-    sites, found = SiteMap(configuration), defaultdict[tuple[str, str], list[Directive]](list)
+    found = defaultdict[tuple[str, str], list[Directive]](list)
     for listener in sites.listeners:
         for name in {name.lower() for name in sites.names_of(listener.server)}.difference(_NO_NAMES):
             found[name, f"{listener.host}:{listener.port}"].append(listener.server)
