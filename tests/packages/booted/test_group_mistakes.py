@@ -5,6 +5,7 @@ No mistake may harm more than one host. The harm must end without a further comm
 client gets on each host, and the exit statuses and output of commands. Each test ends with the right values.
 """
 
+import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -109,8 +110,11 @@ class Judge:
         print(self.site["m1"].refuses("etcd-pyctl doctor"))
 
     @contextmanager
-    def mistake(self, correction, *, harms):
-        """The mistake and its correction together make requests fail on as many hosts as `harms` says."""
+    def mistake(self, correction, *, harms, good=()):
+        """The mistake and its correction together make requests fail on as many hosts as `harms` says.
+
+        `good` are the shop's answers after good changes meanwhile. Each of those restarts it once.
+        """
         self.faults, before = [], self.answers()
         try:
             yield
@@ -118,7 +122,14 @@ class Judge:
             self.succeeds(correction)
         self.site["m1"].wait_for("etcd-pyctl doctor")
         after = self.answers()
-        harmed = {key[0] for key in after if "down" in after[key][len(before[key]) :]}
+        harmed = set()
+        for (host, service), answers in after.items():
+            new = answers[len(before[host, service]) :]
+            if good and service == "shop":
+                is_harmed = not re.fullmatch("".join(f"(down)?{each}" for each in good), "".join(new))
+            else:
+                is_harmed = "down" in new
+            harmed |= {host} if is_harmed else set()
         if len(harmed) != harms:
             self.faults.append(f"requests have failed on {sorted(harmed)}")
         assert not self.faults, "\n".join([*self.faults, self.describe()])
@@ -206,12 +217,15 @@ def test_the_wrong_revision_is_reverted(judge):
 
 
 def test_two_people_at_once(judge):
-    """Bob's mistake comes while the canary tests Ann's good change. Neither may be told of a success."""
+    """Bob's mistake comes while the canary tests Ann's good change. Only her change reaches all hosts."""
     revision = judge.site["m1"].shell("etcd-pyctl log /shop/ -n 1").split()[1]
-    with judge.mistake(f"revert /shop/ --to {revision} --yes", harms=1):
+    with judge.mistake(f"revert /shop/ --to {revision} --yes", harms=1, good=("USD", "EUR")):
         of_ann = judge.start("ann", "put /shop/currency USD")
         wait_until(lambda: judge.serving("USD"), "a host has Ann's change")
-        judge.watch(of_ann, judge.start("bob", "put /shop/cache_mb 6400"))
+        of_bob = judge.start("bob", "put /shop/cache_mb 6400")
+        output = of_ann.communicate(timeout=SCENARIO_S)[0]
+        assert of_ann.returncode == 0 and judge.serving("USD") == set(HOSTS), output
+        judge.watch(of_bob)
 
 
 def test_one_host_is_off(judge):
