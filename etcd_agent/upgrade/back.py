@@ -50,6 +50,7 @@ NEWER_SETTINGS = (
     NewerSetting("reloads.NAME.container", "0.5.0", "its resources are disabled"),
     NewerSetting("reload.container", "0.5.0", "neither check nor load", is_vital=True),
     NewerSetting("template.check_certificates", "0.6.0", "0.6.0 checks all PEM files, older releases none"),
+    NewerSetting("template.copy", "0.6.0", "not start with", is_vital=True),
     NewerSetting("resource.full_bake", "0.6.0", "a reload gets the shorter bake time"),
 )
 BESIDE_CONFD = ("probe", "health", "rollback", "rollout", "plugins")
@@ -113,13 +114,11 @@ def _unknown_to(release: str) -> list[NewerSetting]:
 
 def _harm(resource: Resource, release: str) -> str:
     """Return how the release would damage the resource's files; "" if it would not."""
-    if resource.has_whole_files:
-        return f"{release} lacks copy, and would not start with {_destinations(resource)}"
     for setting in _unknown_to(release):
         if setting.is_vital:
             *_, table, name = setting.name.split(".")
             stated = asdict(resource.reload) if table == "reload" else resource.settings(table) or {}
-            if stated.get(name):
+            if stated.get(name) or (name == "copy" and resource.has_whole_files):
                 return f"{release} lacks {name}, and would {setting.cost} {_destinations(resource)}"
     if any(settings.get("env_reader") in ("docker", "compose") for settings in resource.plugins.values()):
         return f"{release} lacks this env_reader, and would write quotes into {_destinations(resource)}"
