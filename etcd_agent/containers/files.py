@@ -10,7 +10,6 @@ import os
 import re
 from collections.abc import Mapping
 from functools import lru_cache
-from pathlib import Path
 
 from etcd_agent.containers import entry_point, privileged
 from etcd_agent.containers.container import Container
@@ -38,7 +37,8 @@ class HostFiles:
 
     def read(self, path: str) -> bytes:
         """Return a file's content. Raises OSError."""
-        return Path(path).read_bytes()
+        with open(path, "rb", buffering=0) as file:  # pathlib is slow for thousands of files.
+            return file.read()
 
     def exists(self, path: str) -> bool:
         return os.path.exists(path)
