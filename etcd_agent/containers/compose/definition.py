@@ -6,6 +6,7 @@ The files say by which way a variable comes. They may be edited later, so ``depl
 from __future__ import annotations
 
 import fnmatch
+import glob
 import json
 import os
 import re
@@ -112,10 +113,10 @@ class Definition:
         """Return the ``env_reader`` of each ``env_file``. A path with variables may be one of ``dests``."""
         scope, found = self._scope(self.scope_files), {}
         for entry in self.service.get("env_file", ()):
-            path = interpolation.text_of(interpolation.expanded(entry["path"], scope))
-            pattern = os.path.normpath(os.path.join(entry["folder"], _VARIABLE.sub("*", entry["path"])))
-            meant = [dest for dest in dests if "$" in entry["path"] and fnmatch.fnmatch(dest, pattern)]
-            for each in meant or [os.path.normpath(os.path.join(entry["folder"], path))]:
+            meant = [
+                dest for dest in dests if "$" in entry["path"] and fnmatch.fnmatch(dest, _pattern(entry))
+            ]
+            for each in meant or [_path(entry, scope)]:
                 found[each] = self._reader(entry)
         return found
 
@@ -123,8 +124,8 @@ class Definition:
         """Return the ``env_reader`` of the files with the service's variables; none if a pipeline chose."""
         scope = self._scope(self.scope_files)
         if entries := self.service.get("env_file"):
-            is_known = all(interpolation.references(entry["path"]) <= scope.keys() for entry in entries)
-            return self.env_files() if is_known else {}
+            chosen = (each for each in entries if interpolation.references(each["path"]) - scope.keys())
+            return self.env_files() if all(self._is_default_deployed(each, scope) for each in chosen) else {}
         if not self.references:
             return {}
         others = (
@@ -134,6 +135,20 @@ class Definition:
             if self._shown_of(self._scope([str(path)])) - self._shown_of(scope):  # Probably by --env-file.
                 return {}
         return dict.fromkeys(self.scope_files, "compose")
+
+    def _is_default_deployed(
+        self, entry: Mapping[str, str], scope: Mapping[str, interpolation.Value]
+    ) -> bool:
+        """Whether the container has the values of an ``env_file``'s default, and no more of a like file."""
+
+        def lines(path: str) -> set[tuple[str, str]]:
+            values = self._scope([path])
+            return {(name, interpolation.text_of(values[name])) for name in values.keys() - self.environment}
+
+        default, present = _path(entry, scope), self.container.variables
+        others = {line for path in glob.glob(_pattern(entry)) for line in lines(path)} - lines(default)
+        is_contradicted = any(present.get(name, text) != text for name, text in lines(default))
+        return os.path.isfile(default) and not is_contradicted and others.isdisjoint(present.items())
 
     def _shown_of(self, scope: Mapping[str, interpolation.Value]) -> set[str]:
         """Return the variables of the scope that the service uses, and whose values the container has."""
@@ -178,6 +193,16 @@ class Definition:
         else:
             is_verbatim = entry.get("format") == "raw"
         return "docker" if is_verbatim else "compose"
+
+
+def _path(entry: Mapping[str, str], scope: Mapping[str, interpolation.Value]) -> str:
+    path = interpolation.text_of(interpolation.expanded(entry["path"], scope))
+    return os.path.normpath(os.path.join(entry["folder"], path))
+
+
+def _pattern(entry: Mapping[str, str]) -> str:
+    """Return the path of an ``env_file`` with a wildcard for its variables."""
+    return os.path.normpath(os.path.join(entry["folder"], _VARIABLE.sub("*", entry["path"])))
 
 
 def text_in(path: str) -> str:

@@ -410,7 +410,12 @@ def test_a_container_that_is_replaced_with_the_replicas_is_named(deploy, monkeyp
 @pytest.mark.parametrize(
     ("service", "files", "expected"),
     [
-        ("{env_file: '${STAGE:-app}.env'}", {}, None),
+        ("{env_file: '${STAGE:-app}.env'}", {}, "app.env"),
+        ("{env_file: '${STAGE:-app}.env'}", {"prod.env": "A=1"}, None),
+        ("{env_file: '${STAGE:-app}.env'}", {"app.env": "A=1", "prod.env": "A=2"}, "app.env"),
+        ("{env_file: '${STAGE:-app}.env'}", {"app.env": "A=2"}, None),
+        ("{env_file: '${STAGE:-test}.env'}", {}, None),
+        ("{env_file: '${FILE:-app.env}'}", {"app.env": "A=1"}, "app.env"),
         ("{env_file: '${STAGE:-test}.env'}", {".env": "STAGE=app"}, "app.env"),
         ("{environment: {A: $A}}", {"prod.env": "A=1"}, None),
         ("{environment: {A: $A}}", {"prod.env": "A=1", ".env": "A=1"}, ".env"),
