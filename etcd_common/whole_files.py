@@ -18,6 +18,7 @@ _MOST_NAME_BYTES = 240
 _LINK = b"etcd-py-link: "
 _README = re.compile(r"(?i)readme(\.(md|txt|rst|adoc))?")
 _BACKUP = re.compile(r"(?s).*(~|\.(bak|orig|rej|swp|dpkg-\w+|ucf-\w+|rpm(new|save|orig)))|#.*#")
+_PUBLIC_KEY = re.compile(rb"-----BEGIN [A-Z0-9 ]{0,30}(PUBLIC KEY|CERTIFICATE)")
 _PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY")
 _KEY_SUFFIXES = (".key", ".p12", ".pfx", ".jks")
 
@@ -33,8 +34,12 @@ def link_target(value: bytes) -> str | None:
 
 
 def has_private_key(name: str, content: bytes) -> bool:
-    """Whether a file has a private key in PEM, or the name of a file for private keys."""
-    return name.endswith(_KEY_SUFFIXES) or _PRIVATE_KEY.search(content) is not None
+    """Whether a file has a private key in PEM, or the name of a file for keys and no public key."""
+    return has_pem_private_key(content) or (name.endswith(_KEY_SUFFIXES) and not _PUBLIC_KEY.search(content))
+
+
+def has_pem_private_key(content: bytes) -> bool:
+    return _PRIVATE_KEY.search(content) is not None
 
 
 def name_fault(name: str) -> str:

@@ -15,6 +15,7 @@ from etcd_client.client import Client
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
+from etcd_common.whole_files import has_pem_private_key
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.data.confirmation import show_plan
 from etcd_ctl.data.last_apply import LastApply, write_plan
@@ -80,15 +81,15 @@ class FilesApply:
 
     def _check_private_keys(self, client: Client, changes: Iterable[KeyChange]) -> None:
         """Refuse a plain private key where a key pair could seal it: even --check would store the key."""
-        plain = [
-            each.key
+        plain = {
+            each.key: has_pem_private_key(each.value)
             for each in changes
             if each.value and has_plain_private_key(printable(each.key), each.value)
-        ]
+        }
         prefixes = published(client, is_pinned=True) if plain else {}
-        for key in plain:
-            text = f"{printable(key)} has a private key that is not sealed"
-            if sealing_prefix(key, prefixes) and not self.delivery.is_forced:
+        for key, is_certain in plain.items():
+            text = f"{printable(key)} {'has' if is_certain else 'may have'} a private key that is not sealed"
+            if is_certain and sealing_prefix(key, prefixes) and not self.delivery.is_forced:
                 cure = f"commit the output of `etcd-pyctl secret seal {printable(key)}`, or give --force"
                 raise Failure(f"{text}: {cure}; nothing was written", ARGUMENTS)
             echo(f"Warning: {text}, so the store and its backups get it; see `etcd-pyctl secret`", err=True)
