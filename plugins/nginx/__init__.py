@@ -66,6 +66,7 @@ from . import (
     process,
     references,
     rejections,
+    site_slips,
     stream,
     upstream_health,
     whole_files,
@@ -224,7 +225,7 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
             invocation, timeout_s = _invocation(resource, settings), resource.check.timeout_s
             check.check(settings.conf, invocation, staged, timeout_s, may_be_unread=resource.has_whole_files)
         if resource.has_whole_files and (container or not resource.reload.container):
-            whole_files.check_sites(settings.conf, resource, staged)
+            site_slips.check_sites(settings.conf, resource, staged)
     except CheckError as error:
         return Problem(str(error))
     return None

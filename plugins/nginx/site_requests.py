@@ -117,6 +117,9 @@ class SiteMap:
         around = (*listener.server.blocks, listener.server)
         return "ssl" in self._options[listener.host, listener.port] or self._words(around, "ssl") == ["on"]
 
+    def has_certificate(self, server: Directive) -> bool:
+        return bool(self._words((*server.blocks, server), "ssl_certificate"))
+
     def origin(self, listener: Listener) -> str | None:
         """Return the scheme, address and port that reach a listener from this host; None if none does."""
         options, is_tls = self._options[listener.host, listener.port], self.has_tls(listener)

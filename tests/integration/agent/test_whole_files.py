@@ -4,12 +4,13 @@ import http.client
 import json
 import os
 import shutil
+import signal
 import subprocess
 from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
-from etcd_agent_plugins.nginx.whole_files import check_sites
+from etcd_agent_plugins.nginx.site_slips import check_sites
 
 from etcd_agent import CheckError, Resource, Staged, StagedFile
 from etcd_client import Client
@@ -185,6 +186,38 @@ def test_sites_come_and_go_on_purpose(nginx):
     assert (nginx.status_of("new.test"), nginx.status_of("blog.test")) == (201, 204)
 
 
+def test_good_commits_pass_beside_faults_that_are_there_already(nginx, client):
+    faults = (
+        nginx.site("return 200;", "shop.test")
+        + nginx.site("return 500;", "ill.test")
+        + nginx.site(f"auth_basic a; auth_basic_user_file {nginx.folder}/lost;", "login.test")
+        + nginx.site(f"location / {{ proxy_pass http://127.0.0.1:{nginx.dead}; }}", "dead.test")
+        + "include nothing/*;\n"
+    )
+    for folder in (nginx.files, nginx.git):
+        write_tree(folder, {"conf.d/old.conf": faults})
+    nginx.processes[0].send_signal(signal.SIGHUP)
+    wait_until(lambda: nginx.status_of("ill.test") == 500, "nginx has the faults")
+    client.put(f"{PREFIX}conf.d/old.conf", faults)
+    assert nginx.command("once")[0] == 0
+    found, said = nginx.merge({"conf.d/old.conf": faults + nginx.site("return 201;", "new.test")})
+    assert (found, nginx.status_of("new.test")) == (0, 201), said
+    assert nginx.merge({"conf.d/api.conf": nginx.site("return 500;", "api.test")})[0] == 5
+    nginx.merge({"conf.d/old.conf": faults + nginx.site("return 202;", "new.test")})
+    assert (nginx.status_of("new.test"), nginx.status_of("api.test")) == (202, 200)
+
+
+def test_a_program_registers_sites_with_a_lease(nginx, client):
+    with client.lease(60) as lease:
+        for status in (201, 202, 204):
+            text = nginx.site(f"return {status};", "preview.test")
+            client.put(f"{PREFIX}conf.d/preview.conf", text, lease=lease)
+            found, said = nginx.command("once")
+            assert (found, nginx.status_of("preview.test")) == (0, status), said
+    found, said = nginx.command("once")
+    assert found == 0 and not (nginx.files / "conf.d/preview.conf").exists(), said
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="nginx's workers must be another user")
 def test_a_password_file_that_the_workers_cannot_read_is_rolled_back(nginx):
     private, users = PrivateKey(), nginx.files / "users"
@@ -228,11 +261,16 @@ def test_whole_files_of_nginx_count_as_tested_without_any_server(nginx):
 @pytest.mark.parametrize(
     ("before", "after", "is_refused"),
     [
-        ("listen 443 ssl;", "listen 443;", True),
+        ("listen 443 ssl;", "listen 443; ssl_certificate a.pem;", True),
+        ("listen 443 ssl;", "listen 443;", False),
         ("listen 443 ssl;", "listen 80;", False),
-        ("listen 443 ssl;", "listen 443; } server { listen 443 ssl; server_name b;", False),
-        ("listen 8080 ssl;", "listen 8080;", False),
-        ("listen 443;", "listen 443; return 200;", False),
+        (
+            "listen 443 ssl;",
+            "listen 443; ssl_certificate a; } server { listen 443 ssl; server_name b;",
+            False,
+        ),
+        ("listen 8080 ssl;", "listen 8080; ssl_certificate a.pem;", False),
+        ("listen 443;", "listen 443; ssl_certificate a.pem;", False),
     ],
 )
 def test_port_443_keeps_its_tls(tmp_path, before, after, is_refused):
@@ -371,6 +409,17 @@ def test_no_plain_private_key_reaches_a_prefix_with_a_key_pair(host, client):
     assert refused.returncode and f"secret seal {PREFIX}new.pem" in refused.stderr
     assert client.get_prefix("/").revision == revision
     assert host.apply("--yes", "--force").returncode == 0
+
+
+def test_only_a_certain_private_key_is_refused(host):
+    write_tree(host.files, {"a": ""})
+    write_tree(host.folder, {"etc/agent.keys/edge.key": run_ctl(host.url, "secret", "keygen", PREFIX).stdout})
+    host.begin()
+    write_tree(host.git, {"jwt.key": SECRET.replace("PRIVATE", "PUBLIC"), "trust.jks": "certificates"})
+    applied = host.apply("--yes")
+    assert applied.returncode == 0 and "trust.jks may have a private key" in applied.stderr
+    assert "jwt.key" not in applied.stderr and host.command("once")[0] == 0
+    assert [(host.files / name).stat().st_mode & 0o777 for name in ("jwt.key", "trust.jks")] == [0o644, 0o600]
 
 
 def test_the_log_has_the_reason_for_a_refused_check_beside_a_private_key(nginx):
