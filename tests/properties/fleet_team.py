@@ -25,7 +25,6 @@ class Team(World):
         self.released = set()  # a promotion has followed its test
         settings = {"waves": (Wave(1, pause=True),), "max_concurrent": 3, "bake_s": 3.0, **settings}
         super().__init__(seed, Rollout("web", lease_ttl_s=TTL_S, **settings), 5, resources, ())
-        self.oracles = {}
         self.roll_out()
 
     def shared_layers(self, host):
@@ -48,7 +47,7 @@ class Team(World):
         }
 
     def ran(self, host, resource, files):
-        self.active_at = self.now
+        super().ran(host, resource, files)
         for value in {value for _, value in staged(files)} & self.revisions.keys():
             change = resource, value
             hosts = self.reached[change]
@@ -61,6 +60,7 @@ class Team(World):
     def promote(self, to_all=False):
         shown = {rollout.resource: rollout for rollout in rollouts_of(self.operator.look()[0])}
         for name in self.operator.promote():
+            self.oracles[name].promoted(self.now)
             listed = {change.revision for change in shown[name].changes}
             for value, revision in self.revisions.items():
                 if revision in listed and self.reached[name, value]:
@@ -84,6 +84,8 @@ def half_of_a_change_fails(world):
     world.settle(6)
     if world.policy.on_failure != "undo":
         world.operator.undo_in_console("app")
+        for oracle in world.oracles.values():
+            oracle.undone()
         world.settle(6)
     assert not world.running(good), f"half of an undone change stays: {world.operator}"
 
