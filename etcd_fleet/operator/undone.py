@@ -236,7 +236,16 @@ def _stopped_rollouts(client: Client, paths: Paths, revision: int) -> list[Progr
     found = [client.get_prefix(paths.folder(kind), revision=revision).kvs for kind in ("keys", "state")]
     group = Group(paths, chain(*found))
     rollouts = (state.progress for state in group.resources.values())
-    return [each for each in rollouts if each.is_undo_in_force or (each.is_open_or_completed and each.failed)]
+
+    def has_failure(rollout: Progress) -> bool:  # ``failed`` also has hosts that refuse, or hold it by hand.
+        prefix = paths.failure(rollout.resource, "")
+        return bool(rollout.failed and client.get_prefix(prefix, count_only=True, revision=revision).count)
+
+    return [
+        each
+        for each in rollouts
+        if each.is_undo_in_force or (each.is_open_or_completed and has_failure(each))
+    ]
 
 
 def _warning(paths: Paths, rollout: Progress, keys: Collection[str], effect: str) -> str:

@@ -258,6 +258,16 @@ def test_a_rollback_by_hand_takes_back_the_setting_and_not_the_failover(deploy, 
     assert world.lines() == ["pg1 one", "pg1 two", "pg2 two", "pg2 one", "pg3 one", "pg4 one"]
 
 
+def test_a_put_after_a_rollback_by_hand_says_only_that_the_write_stays_behind(deploy):
+    world = deploy()
+    assert world.ctl("put", "/app/password", "two", "--wait").returncode == 0
+    assert world.fleet.run("h01", "rollback", "app").returncode == 0
+    world.show("lacks the change")
+    world.client.put("/_agents/rollout/web/failed/other/h00", "{}")
+    warnings = world.ctl("put", "/app/more", " more").stderr
+    assert "Other writes go on without it" in warnings and "out again" not in warnings
+
+
 def test_a_rollback_by_hand_holds_beside_a_write_that_the_group_has_stopped(deploy):
     world = deploy(size=1, retries=0)
     world.fail("down", "bad")
