@@ -68,7 +68,7 @@ from etcd_agent.model.results import (
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource
 from etcd_agent.model.version import HostVersion
 from etcd_agent.selinux.denials import Denial, denials
-from etcd_fleet.protocol.holds import keys_of, wanted_with_write
+from etcd_fleet.protocol.holds import has_stopped_write, keys_of, wanted_with_write
 
 logger = logging.getLogger(__name__)
 
@@ -349,7 +349,7 @@ class ResourceApplier:
         held = self._versions.newest(self._versions.with_sources(resource), snapshot)
         applied = self._version_on_disk(resource)
         if number is None:
-            self._refuse_second_rollback(resource)
+            self._refuse_stopped_generation(resource)
         urgent = self._versions.urgent_keys(resource, held, snapshot)
         one_pass = self._pass(resource, snapshot, Timing.NOW, Override.NONE, urgent)
         with self._concealed(resource, snapshot):
@@ -433,19 +433,16 @@ class ResourceApplier:
         """Return the version of the applied files, if it is known."""
         return self._context.versions(resource).of(self.manifest(resource).current)
 
-    def _refuse_second_rollback(self, resource: Resource) -> None:
-        """Raise ConfigError if the previous files are those that a person has rolled back."""
-        withdrawn = [part for part in self._held_file(resource).held.parts if part.is_final]
-        writes = {write for part in withdrawn for write in part.revisions.items()}
-        generations = self._context.state(resource).generations
+    def _refuse_stopped_generation(self, resource: Resource) -> None:
+        """Raise ConfigError if the previous files have a write that a rollback or an undo has stopped."""
+        held = (*self._held_file(resource).held.parts, *self._context.memory(resource).held_parts)
+        generations, present = self._context.state(resource).generations, self.manifest(resource).current.keys
         for number in generations.numbers()[-1:]:
-            if (
-                self.record(resource).is_held_by_hand
-                or writes & generations.read(number).content.keys.items()
-            ):
+            saved = generations.read(number).content.keys
+            if self.record(resource).is_held_by_hand or has_stopped_write(saved, present, held):
                 raise ConfigError(
-                    f"{resource.name} is rolled back already. To go further back, name a generation of "
-                    f"`etcd-py-agent history {resource.name}`"
+                    f"{resource.name} is rolled back already, and its previous files are stopped. To restore "
+                    f"any files, give --to with a generation of `etcd-py-agent history {resource.name}`"
                 )
 
     def _announced(self, one_pass: Pass, run: Callable[[Pass, Manifest], PassOutcome]) -> PassResult:
@@ -499,7 +496,11 @@ class ResourceApplier:
         )
         observe = partial(self._host_files, resource, None if is_outdated else snapshot, is_stopped)
         apply = partial(self._run_step_with_holds, gate, wanted)
-        return gate.reconcile(resource, snapshot, observe, apply, force=wanted.override is Override.ALL)
+        result = gate.reconcile(resource, snapshot, observe, apply, force=wanted.override is Override.ALL)
+        held = result.held_parts if isinstance(result, AgentError) else result.findings.held_parts
+        if snapshot and held is not None:
+            self._context.memory(resource).held_parts = held
+        return result
 
     def _run_step_with_holds(self, gate: Gate, wanted: Pass, step: ApplyStep) -> PassResult:
         """Run a step without the writes that this host holds, and hold urgent writes that it rolls back."""

@@ -104,7 +104,7 @@ def rollback(load_config: LoadConfig, name: str, number: int | None) -> None:
     Restores a saved generation of all its files, with check, reload and health check. The writes that it
     takes back are stopped on this host, until their keys get other values or until apply --force.
 
-    Without --to, a second rollback is refused, because it would restore the withdrawn files. The command
+    Without --to, it refuses to restore files that a rollback or an undo has stopped. The command
     waits neither for a rollout slot nor for required resources.
 
     \b

@@ -44,6 +44,16 @@ def keys_of(holds: Iterable[HeldPart]) -> set[str]:
     return {key for part in holds for change in part.changes for key in change.keys}
 
 
+def has_stopped_write(saved: Revisions, present: Revisions, holds: Iterable[HeldPart]) -> bool:
+    """Whether going from the ``present`` keys to ``saved`` keys would bring a stopped write back."""
+    writes = (write for part in holds if part.has_verdict and saved for write in part.revisions.items())
+    # A later put of a key that is still held has the same value.
+    return any(
+        saved.get(key, 0) >= at > present.get(key, 0) if at else key in present.keys() - saved.keys()
+        for key, at in writes
+    )
+
+
 def without_keys(holds: Iterable[HeldPart], keys: Collection[str]) -> Holds:
     """Return the holds without these keys. A hold ends with its last key."""
     remaining = []

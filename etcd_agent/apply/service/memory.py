@@ -11,6 +11,7 @@ from etcd_agent.disk.record import FailedAttempts, Hold
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
 from etcd_agent.model.version import HostVersion
+from etcd_fleet.protocol.holds import Holds
 
 
 @dataclass(slots=True)
@@ -41,6 +42,8 @@ class Memory:
     """At the latest failure, the service has failed with the old value too."""
     rolled_back_span: tuple[float, float] | None = None
     """As in ``Sibling``."""
+    held_parts: Holds = ()
+    """In a group: the holds that the latest pass has reported."""
 
     # Urgent keys
     read_newest: Callable[[], Snapshot | None] | None = None

@@ -268,6 +268,19 @@ def test_a_put_after_a_rollback_by_hand_says_only_that_the_write_stays_behind(de
     assert "Other writes go on without it" in warnings and "out again" not in warnings
 
 
+@pytest.mark.parametrize("change", [("put", "/app/more", " wrong"), ("del", "/app/more")])
+def test_a_rollback_by_hand_brings_no_undone_write_back(deploy, change):
+    world = deploy(size=1)
+    for words in (("put", "/app/more", " right"), change):
+        assert world.ctl(*words, "--wait").returncode == 0
+    assert world.ctl("rollout", "undo", "web", "--no-keys").returncode == 0
+    world.until(lambda: "held" in world.fleet.run("h00", "status").stdout)
+    refused = world.fleet.run("h00", "rollback", "app")
+    assert refused.returncode and "--to" in refused.stderr and world.lines()[-1] == "pg1 one right"
+    assert world.ctl("put", "/app/password", "two", "--wait").returncode == 0
+    assert world.fleet.run("h00", "rollback", "app").returncode == 0 and world.lines()[-1] == "pg1 one right"
+
+
 def test_a_rollback_by_hand_holds_beside_a_write_that_the_group_has_stopped(deploy):
     world = deploy(size=1, retries=0)
     world.fail("down", "bad")
