@@ -22,6 +22,7 @@ class Write:
     is_urgent: bool
     parts: set
     undone_at: dict = field(default_factory=dict)
+    withdrawn: set = field(default_factory=set)  # hosts and keys of rollbacks by hand
     was_rolled_back: bool = False
     rollbacks: Counter = field(default_factory=Counter)  # by host, since the latest retry
     chances: int = 1
@@ -78,6 +79,13 @@ class StopsOracle:
             if key in self.writes and self.writes[key].number <= number:
                 self.writes[key].undone_at.setdefault(key, now)
 
+    def rolled_back_by_hand(self, host, before):
+        """A person has taken the host from these values to those that it runs."""
+        for key, value in before.items():
+            if key in self.writes and self.value_of(key) == value != self.running[host].get(key):
+                self.writes[key].withdrawn.add((host, key))
+                self.writes[key].was_rolled_back = True
+
     def resumed(self):
         for write in self.writes.values():
             write.undone_at.clear()
@@ -87,6 +95,7 @@ class StopsOracle:
         self.passing.clear()
         for write in set(self.writes.values()):
             write.chances, write.is_final = write.chances + 1, False
+            write.withdrawn.clear()
 
     def ran(self, host, values, now):
         """A service has loaded these values."""
@@ -97,6 +106,7 @@ class StopsOracle:
                 continue
             is_undone = now >= write.undone_at.get(key, math.inf) + self.delay_s
             assert not is_undone, f"{host} has loaded the undone value {value} of {key}"
+            assert (host, key) not in write.withdrawn, f"{value} is back on {host} after a rollback by hand"
             assert not is_kind(value, "typo", "invalid") or value in self.started, (
                 f"{value} has reached {host}"
             )
