@@ -5,6 +5,7 @@ upstream `app`, the database of the application `orders`, and the settings of `s
 """
 
 import json
+import re
 import time
 from contextlib import contextmanager
 
@@ -248,7 +249,18 @@ def test_a_mistake_while_a_good_change_bakes(deployment):
         correction = f"revert /shop/ --to {latest_revision(deployment, '/shop/')} --yes"
         deployment.ctl("put /shop/currency USD")
         wait_until(has_reached_canary, deployment.describe)
-        judge_mistake(deployment, "shop", "put /shop/cache_mb 6400", correction)
+        try:
+            status, output = finish(begin(deployment, "put /shop/cache_mb 6400"))
+            deployment.expect(status in STOPPED, f"--wait has exited with {status}: {output}")
+            wait_for_answers(deployment, {"shop": "USD"})
+            deployment.site["m1"].wait_for("etcd-pyctl rollout status web | grep 'files #.*DONE'")
+        finally:
+            succeed(deployment, correction)
+        wait_for_answers(deployment, ANSWERS)
+        # The good change and its revert each restart the application once.
+        answers = ["".join(answer for _, answer in deployment.record(host, "shop")) for host in MEMBERS]
+        spared = [each for each in answers if re.fullmatch(f"EUR({DOWN})?USD({DOWN})?EUR", each)]
+        deployment.expect(len(spared) >= len(MEMBERS) - 1, f"the mistake has harmed several hosts: {answers}")
 
 
 def test_a_mistake_while_one_host_is_off(deployment):
