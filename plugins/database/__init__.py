@@ -63,6 +63,7 @@ sys.modules[f"{__name__}.patroni"] = patroni  # its import path in earlier relea
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
 _PATRONI_KEY = re.compile(r"(?<!/databases)(?<!/clients)/(leader|sync|members(?=/))(?:/[^/]+)?\Z")
+_POOL_SOURCE = f"{NAME}:pgbouncer.ini.j2"
 _REPLICA_SETTLE_S = 0.25
 _RESTART_REMEMBERED_S = 90.0
 _PRIVATE = 0o077
@@ -298,6 +299,12 @@ def agent_adapt(
             contents[dest] = other_users.merged(files[dest] + former, present)
         elif former:
             contents[dest] = files[dest] + former
+    for dest in files.keys() & {each.dest for each in resource.templates if each.src == _POOL_SOURCE}:
+        if pool.mixes_further_user(os.fsdecode(files[dest]), os.fsdecode(previous.get(dest, b""))):
+            warnings.append(
+                "each client of the pool can use every database with the rights of its stored user; to keep "
+                "them apart, list the allowed pairs in pgbouncer's auth_hba_file"
+            )
     for dest, form in shared_file.formats_of(resource).items():
         present = previous.get(dest, b"")
         if dest not in files or not (settings.keep_other_lines or shared_file.is_shared(form, dest, present)):
@@ -321,7 +328,7 @@ def _former_users(
     resource = view.resource
     if resource.covers("/clients") and view.ls("/clients"):
         return b"", []
-    ini = next((each.dest for each in resource.templates if each.src == f"{NAME}:pgbouncer.ini.j2"), "")
+    ini = next((each.dest for each in resource.templates if each.src == _POOL_SOURCE), "")
     users, old_users, entries, old_entries = (
         os.fsdecode(side.get(path, b"")) for path in (dest, ini) for side in (files, previous)
     )

@@ -164,6 +164,16 @@ def userlist(databases: Iterable[Database], pool: Pool) -> str:
     return "".join(f"{user_line(name, password)}\n" for name, password in sorted(users.items()))
 
 
+def mixes_further_user(text: str, old_text: str) -> bool:
+    """Whether a new pgbouncer.ini has several forced users, and more of them than the old file."""
+    old, new = (
+        {differences.fields(entry).get("user") for entry in differences.sections(each)["databases"].values()}
+        - {None}
+        for each in (old_text, text)
+    )
+    return len(new) > max(1, len(old))
+
+
 def user_line(name: str, password: str) -> str:
     """A line of userlist.txt, without its end."""
     return " ".join('"' + text.replace('"', '""') + '"' for text in (name, password))

@@ -163,6 +163,14 @@ def test_a_pool_keeps_the_former_user_until_the_database_refuses_it(servers, tmp
     assert not host.apply(host.url("writer"), clients__web="own") and "writer" not in users.read_text()
 
 
+def test_a_further_user_of_a_pool_is_announced_once(servers, tmp_path):
+    host = Host(tmp_path, servers, "pgbouncer.ini", "userlist.txt")
+    main, reports = host.url("writer"), {"databases__reports": host.url("reader")}
+    assert not host.apply(main) and not host.apply(main, databases__same=main)
+    assert "every database with the rights" in host.apply(main, **reports)
+    assert not host.apply(main, **reports)
+
+
 def test_a_connected_client_keeps_the_former_user_in_the_pool(servers, monkeypatch):
     monkeypatch.setattr(plugin_module("database.former_users"), "_ASK_AGAIN_S", 0.0)
     (port,) = free_ports(1)
