@@ -8,12 +8,13 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-FAILS_LABEL, UNTRIED_LABEL, WARNS_LABEL = LABELS = (
+FAILS_LABEL, UNTRIED_LABEL, WARNS_LABEL, LOGINS_LABEL = LABELS = (
     "the probe fails: ",
     "cannot be tried: ",
     "the probe warns: ",
+    "logins: ",
 )
-"""A warning that begins with a label is a probe's, and so has no secret."""
+"""A warning that begins with a label has no secret: it is a probe's, or tells who can log in to a pool."""
 NO_CONTAINER = "the container is not running"
 """The cause of a probe that can be tried after the container's start."""
 

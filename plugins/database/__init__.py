@@ -63,6 +63,8 @@ sys.modules[f"{__name__}.patroni"] = patroni  # its import path in earlier relea
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
 _PATRONI_KEY = re.compile(r"(?<!/databases)(?<!/clients)/(leader|sync|members(?=/))(?:/[^/]+)?\Z")
+_LOGINS = "logins: "
+"""The agent publishes the warnings with this label, although the resource is sensitive."""
 _POOL_SOURCE = f"{NAME}:pgbouncer.ini.j2"
 _REPLICA_SETTLE_S = 0.25
 _RESTART_REMEMBERED_S = 90.0
@@ -302,8 +304,8 @@ def agent_adapt(
     for dest in files.keys() & {each.dest for each in resource.templates if each.src == _POOL_SOURCE}:
         if pool.mixes_further_user(os.fsdecode(files[dest]), os.fsdecode(previous.get(dest, b""))):
             warnings.append(
-                "each client of the pool can use every database with the rights of its stored user; to keep "
-                "them apart, list the allowed pairs in pgbouncer's auth_hba_file"
+                f"{_LOGINS}each client of the pool can use every database with the rights of its stored "
+                "user; to keep them apart, list the allowed pairs in pgbouncer's auth_hba_file"
             )
     for dest, form in shared_file.formats_of(resource).items():
         present = previous.get(dest, b"")
@@ -324,34 +326,44 @@ def agent_adapt(
 def _former_users(
     settings: Settings, view: View, dest: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]
 ) -> tuple[bytes, list[str]]:
-    """The lines to add to a list of the databases' own users, and the warnings about that list."""
+    """The lines to add to a pool's list of users, and the warnings about that list."""
     resource = view.resource
-    if resource.covers("/clients") and view.ls("/clients"):
-        return b"", []
     ini = next((each.dest for each in resource.templates if each.src == _POOL_SOURCE), "")
     users, old_users, entries, old_entries = (
         os.fsdecode(side.get(path, b"")) for path in (dest, ini) for side in (files, previous)
     )
-    kept = former_users.replaced(users, old_users, entries, old_entries)
-    if entries == old_entries:  # So no change waits for a login, and no proposed address gets a password.
-        ask = partial(_is_out_of_use, settings, view)
-        kept = [each for each in kept if not former_users.has_ended(dest, each, ask)]
-    warnings = [
-        f"/databases/{each.database}: clients can log in to the pool as its former user, until the database "
-        "refuses that user and no such client is connected; keys below /clients end that at once"
-        for each in kept
-    ]
-    if former_users.has_new_password(users, old_users):
-        warnings.append(
-            "the pool's clients need the user's new password; keys below /clients would spare them"
+    replaced, warnings = former_users.replaced(users, old_users, entries, old_entries), []
+    if resource.covers("/clients") and view.ls("/clients"):
+        kept = [each for each in replaced if _is_connected(settings, resource, each.user)]
+        end = "while such a client is connected; give it a key below /clients"
+        warnings += (
+            f"the pool no longer admits the user of /databases/{each.database}, because /clients lacks it"
+            for each in replaced
+            if each not in kept
         )
-    return os.fsencode("".join(each.line for each in kept)), warnings
+    else:
+        kept, end = replaced, "until the database refuses that user and no such client is connected"
+        if entries == old_entries:  # So no change waits for a login, and no proposed address gets a password.
+            ask = partial(_is_out_of_use, settings, view)
+            kept = [each for each in kept if not former_users.has_ended(dest, each, ask)]
+        if former_users.has_new_password(users, old_users):
+            warnings.append(
+                "the pool's clients need the user's new password; keys below /clients would spare them"
+            )
+    warnings += (f"the pool admits a former user of /databases/{each.database} {end}" for each in kept)
+    return os.fsencode("".join(each.line for each in kept)), [_LOGINS + each for each in warnings]
+
+
+def _is_connected(settings: Settings, resource: Resource, user: str) -> bool:
+    """Whether pgbouncer shows a client that has logged in as this user."""
+    timeout_s = resource.health.timeout_s
+    return bool(settings.pgbouncer) and pool.has_clients(settings.console, user, timeout_s, in_doubt=False)
 
 
 def _is_out_of_use(settings: Settings, view: View, former: former_users.Former) -> bool:
     """Whether the database refuses a former user but not the present user, and no client is connected so."""
     resource, timeout_s = view.resource, view.resource.health.timeout_s
-    if settings.pgbouncer and pool.has_clients(settings.console, former.user, timeout_s):
+    if settings.pgbouncer and pool.has_clients(settings.console, former.user, timeout_s, in_doubt=True):
         return False
     for present in (each for each in model.valid_databases(view) if each.name == former.database):
         logins = (replace(present, user=former.user, password=former.password), present)

@@ -1,4 +1,4 @@
-"""Keeps a database's former user in pgbouncer's userlist.txt, if the clients log in as the databases' users.
+"""Keeps a database's former user in pgbouncer's userlist.txt, whose clients may still log in as that user.
 
 As without a pool, the old login then works until the database refuses it. A comment at the end of its line
 names the database, so the file itself is the record.
@@ -38,11 +38,11 @@ def replaced(users: str, old_users: str, ini: str, old_ini: str) -> list[Former]
     """Return the users that the new list lacks, although their databases are still there."""
     listed = {user for user, _, _ in _lines(users)}
     entries, old_entries = (differences.sections(text)["databases"] for text in (ini, old_ini))
-    database_of = {
-        differences.fields(old_entries[name]).get("user"): name for name in entries if name in old_entries
-    }
+    logins = {name: differences.fields(old_entries[name]) for name in entries if name in old_entries}
+    # With the password, because a client of the same name is no user of a database.
+    database_of = {(each.get("user"), each.get("password")): name for name, each in logins.items()}
     found = (
-        Former(database or database_of.get(user, ""), user, password)
+        Former(database or database_of.get((user, password), ""), user, password)
         for user, password, database in _lines(old_users)
     )
     return sorted(each for each in found if each.database in entries and each.user not in listed)

@@ -301,10 +301,10 @@ def kept(console: Console, files: Files, timeout_s: float) -> str:
     return ", ".join(found[:3]) + (f" and {len(found) - 3} more" if len(found) > 3 else "")
 
 
-def has_clients(console: Console, user: str, timeout_s: float) -> bool:
-    """Whether a client is connected as this user; in doubt, True."""
+def has_clients(console: Console, user: str, timeout_s: float, *, in_doubt: bool) -> bool:
+    """Whether a client is connected as this user."""
     result = _run(console, "SHOW CLIENTS", timeout_s)
-    return not result.ok or any(row.get("user") == user for row in differences.rows(result.output))
+    return any(row.get("user") == user for row in differences.rows(result.output)) if result.ok else in_doubt
 
 
 def weak_tls(console: Console, files: Files, timeout_s: float) -> str:

@@ -13,6 +13,7 @@ import pytest
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import ProbeError, RenderError
+from etcd_agent.model.probe import LABELS
 from tests import postgres
 from tests.limits import REQUEST_S, with_agent_limits
 from tests.plugin_support import plugin_module, snapshot_of
@@ -160,7 +161,19 @@ def test_a_pool_keeps_the_former_user_until_the_database_refuses_it(servers, tmp
     finally:
         servers["primary"].execute("ALTER ROLE writer LOGIN")
     assert "former user" in host.apply(host.url("writer"))
+    assert "no longer admits" in host.apply(host.url("writer"), clients__web="own")
     assert not host.apply(host.url("writer"), clients__web="own") and "writer" not in users.read_text()
+
+
+def test_the_writer_of_a_new_password_learns_that_the_pools_clients_need_it(servers, tmp_path):
+    host = Host(tmp_path, servers, "pgbouncer.ini", "userlist.txt")
+    host.apply(host.url("caller"))
+    servers["primary"].execute("ALTER ROLE caller PASSWORD 'next one'")
+    try:
+        warning = host.apply(host.url("caller", password="next%20one"))
+    finally:
+        servers["primary"].execute("ALTER ROLE caller PASSWORD 'right'")
+    assert "need the user's new password" in warning and warning.startswith(LABELS)
 
 
 def test_a_further_user_of_a_pool_is_announced_once(servers, tmp_path):
@@ -197,6 +210,16 @@ auth_type = scram-sha-256\nauth_file = {folder}/userlist.txt\nadmin_users = admi
         assert "former user" in host.apply(rotated)
         client.close()
         wait_until(lambda: not host.apply(rotated), "the former user leaves")
+        login = f"postgresql://other_writer:right@127.0.0.1:{port}/main"
+        with psycopg.connect(login):
+            assert "give it a key below /clients" in host.apply(rotated, clients__web="own")
+            psycopg.connect(login).close()
+        wait_until(lambda: not host.apply(rotated, clients__web="own"), "the database's user leaves")
+        assert "other_writer" not in (folder / "userlist.txt").read_text()
+        host.apply(rotated, clients__web="own", clients__other_writer="revoked")
+        with psycopg.connect(login.replace("right", "revoked")):
+            host.apply(rotated, clients__web="own")
+        assert "revoked" not in (folder / "userlist.txt").read_text()
 
 
 def test_a_reader_of_patronis_replicas_returns_to_the_leader(servers, tmp_path):
