@@ -76,7 +76,7 @@ def _total(member: SecuredMember, name: str, label: str = "") -> float:
 
 
 def measure(
-    binary: Binary, folder: Path, size: int, rollouts: int, idle_s: float = 0.0
+    binary: Binary, folder: Path, size: int, rollouts: int, idle_s: float = 0.0, *, only_idle: bool = False
 ) -> Iterator[tuple[str, float]]:
     """The figures of one size. rollouts: how many follow the restart. idle_s: for each idle figure."""
     server = Server(binary, folder / "data", places(["bench"]), certificates=Certificates.create(folder))
@@ -93,8 +93,9 @@ def measure(
         with member.root_client() as client:
             client.put("/app/value", "first")
             passwords = member.add_hosts(size)
-            yield "CPU of the member for a login, ms", _login_ms(server, member, passwords)
-            yield "light hosts back after a restart, s", _light_hosts_back_s(server, folder, passwords)
+            if not only_idle:
+                yield "CPU of the member for a login, ms", _login_ms(server, member, passwords)
+                yield "light hosts back after a restart, s", _light_hosts_back_s(server, folder, passwords)
             # The first host becomes the coordinator, and has a process of its own.
             for first, end in pairwise([0, *range(1, size, HOSTS_OF_A_PROCESS), size]):
                 some = {number: passwords[number] for number in range(first, end)}
@@ -103,8 +104,11 @@ def measure(
                 processes.append(_SPAWN.Process(target=fleet_hosts.serve, args=(str(path), some, theirs)))
                 processes[-1].start()
                 seconds_until(partial(have_reported, client, end), "the first value")
-            yield from _figures(server, member, client, path, size, pipes)
-            yield from _after_a_restart(server, member, client, size, rollouts)
+            if only_idle:
+                time.sleep(idle_s)  # The first rollout ends meanwhile.
+            else:
+                yield from _figures(server, member, client, path, size, pipes)
+                yield from _after_a_restart(server, member, client, size, rollouts)
             if idle_s:
                 yield from _idle(server, member, pipes, idle_s)
     finally:
@@ -277,7 +281,7 @@ def _run_cases(options: argparse.Namespace) -> None:
         loads.build_loadgen()
         for size in options.hosts or _ROLLOUT_HOSTS:
             run = partial(measure, binary, size=size, rollouts=options.rollouts, idle_s=options.idle)
-            _print_run(size, options.directory, run)
+            _print_run(size, options.directory, partial(run, only_idle=options.only_idle))
     if "churn" in options.cases:
         for size in options.hosts or [churn.Load().hosts]:
             sizes = churn.Load(size, options.instances, options.rate, options.seconds)
@@ -296,6 +300,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--seconds", type=float, default=full.seconds, metavar="S", help="its duration")
     parser.add_argument("--rollouts", type=int, default=1, metavar="N", help="beside a busy core")
     parser.add_argument("--idle", type=float, default=60, metavar="S", help="the time of each idle figure")
+    parser.add_argument("--only-idle", action="store_true", help="leave out the other figures of a rollout")
     parser.add_argument("--server", default=str(Path(sys.executable).with_name("etcd-py")), metavar="PROGRAM")
     parser.add_argument("--directory", default="build", metavar="DIR", help="where all data go")
     options = parser.parse_args(arguments)
