@@ -23,7 +23,7 @@ def pytest_collection_modifyitems(items):
         all_ids = {item.nodeid for item in items}
         items[:] = [item for item in items if not _is_repeated_on_etcd(item.nodeid, all_ids)]
     excuses = tomllib.loads(Path(__file__).resolve().with_name("excused.toml").read_text()).get("excuse", ())
-    reasons = {test: excuse["reason"] for excuse in excuses for test in excuse["tests"]}
+    by_test = {test: excuse for excuse in excuses for test in excuse["tests"]}
     for item in items:
-        if reason := reasons.get(item.nodeid) or reasons.get(item.nodeid.partition("[")[0]):
-            item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
+        if excuse := by_test.get(item.nodeid) or by_test.get(item.nodeid.partition("[")[0]):
+            item.add_marker(pytest.mark.xfail(reason=excuse["reason"], strict=not excuse.get("may_pass")))
