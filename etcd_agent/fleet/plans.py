@@ -32,6 +32,7 @@ from etcd_agent.apply.applier import GroupHolds, ResourceApplier
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.fleet.own_faults import fails_anyway
+from etcd_agent.model.probe import LOGINS_LABEL
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, grant_command, read_resource
@@ -109,6 +110,7 @@ def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
         text = "".join(
             f"# {action.dest}: {action.kind} (sensitive, content not shown)\n" for action in plan.actions
         )
+        text += "".join(f"# warning: {each}\n" for each in plan.warnings if each.startswith(LOGINS_LABEL))
     else:
         text = preview.diff(plan)
     omitted = len(text) - MAX_DIFF

@@ -10,9 +10,11 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from etcd_agent.apply.preview import Preview
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import ProbeError, RenderError
+from etcd_agent.fleet.plans import document_of
 from etcd_agent.model.probe import LABELS
 from tests import postgres
 from tests.limits import REQUEST_S, with_agent_limits
@@ -67,6 +69,16 @@ class Host:
 
     def url(self, user, server="primary", options="", password="right"):
         return f"postgresql://{user}:{password}@127.0.0.1:{self._servers[server].port}/postgres{options}"
+
+    def answer(self, keys):
+        """Return the diff that `--check` would get for these keys."""
+        config = load(str(self.folder / "agent.toml"))
+        applier, (resource,) = applier_of(config), config.resources
+        try:
+            plan = applier.plan(resource, snapshot_of(keys))
+            return document_of(Preview(resource, plan=plan), has_secrets=True)["diff"]
+        finally:
+            applier.stop()
 
     def apply(self, main, **others):
         """Return the warnings, or why the change waits."""
@@ -161,6 +173,7 @@ def test_a_pool_keeps_the_former_user_until_the_database_refuses_it(servers, tmp
     finally:
         servers["primary"].execute("ALTER ROLE writer LOGIN")
     assert "former user" in host.apply(host.url("writer"))
+    assert "no longer admits" in host.answer({"/databases/main": host.url("writer"), "/clients/web": "own"})
     assert "no longer admits" in host.apply(host.url("writer"), clients__web="own")
     assert not host.apply(host.url("writer"), clients__web="own") and "writer" not in users.read_text()
 
