@@ -332,7 +332,8 @@ def _former_users(
     users, old_users, entries, old_entries = (
         os.fsdecode(side.get(path, b"")) for path in (dest, ini) for side in (files, previous)
     )
-    replaced, warnings = former_users.replaced(users, old_users, entries, old_entries), []
+    replaced = former_users.replaced(users, old_users, entries, old_entries)
+    warnings: list[str] = []
     if resource.covers("/clients") and view.ls("/clients"):
         kept = [each for each in replaced if _is_connected(settings, resource, each.user)]
         end = "while such a client is connected; give it a key below /clients"
