@@ -106,6 +106,10 @@ class Site:
             self._applier, self._resource, lambda _: stored, change, through_store=ProbeMemory()
         )
 
+    def check_health(self) -> PassOutcome:
+        """What the host does before a promotion."""
+        return self._applier._dry_runs.check_health(self._resource)
+
     def _runs(self) -> bool:
         """Whether a worker answers. No port of the keys is used, because limits would count that."""
         assert self._process is not None and self._process.poll() is None, (self.folder / "log").read_text()

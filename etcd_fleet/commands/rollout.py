@@ -324,7 +324,7 @@ def rollout_promote(
 ) -> None:
     """Let a paused or blocked rollout go on.
 
-    A paused rollout goes on only if the hosts that have the change still pass their health checks.
+    It goes on only if the hosts that have the change still pass their health checks.
     With --all, the hosts still change max_concurrent at a time, with checks, health check and bake time.
     With --now, only probes, checks and health checks remain, and the history records who has run it.
 
@@ -347,11 +347,11 @@ def rollout_promote(
             for each in chosen:  # The coordinator would ignore the request for a replaced rollout.
                 actions.check_is_latest(read_group(client, paths), each.resource, each.number)
         promoted = actions.promote(client, records, by=caller.signature(), to_all=to_all, is_now=now)
-        for each in (each for each in promoted if each.state == RolloutPhase.PAUSED and not now):
+        for each in (each for each in promoted if each.state != RolloutPhase.IN_PROGRESS and not now):
             if errors := actions.await_health(client, paths, each.resource, records.revision):
                 undo = command_for("undo", paths.group, each.resource, each.number)
                 raise NotApplicable(
-                    f"rollout {each.resource} #{each.number} stays paused: {errors[0]}. "
+                    f"rollout {each.resource} #{each.number} stays {each.state}: {errors[0]}. "
                     f"Mend that and promote again, or run: {caller.program} {undo} --keys"
                 )
     if not promoted:

@@ -34,12 +34,15 @@ _CLOSED_TO_AGENT = frozenset({"accept-proxy", "verify", "strict-sni", "proto", "
 
 @dataclass(slots=True)
 class _Baseline:
-    """What worked before a change. ``backends`` has the settings of their checks."""
+    """What worked before a change. ``backends`` has the settings of their checks.
+
+    ``due``: the parts that a later check judges, as before a promotion, because it is not given the keys.
+    """
 
     backends: Mapping[str, object]
     answers: Mapping[Question, Answer]
     failed_text: str | None = None
-    failed_parts: Collection[str] = ()
+    due: Collection[str] = ()
 
 
 _baselines: dict[str, _Baseline] = {}
@@ -61,12 +64,13 @@ def problems(resource: Resource, socket: str, applied: Applied) -> list[Problem]
         return []
     if before is None:
         return []
-    due = _changed_parts(applied.keys, parts) if applied.keys else before.failed_parts
+    due = _changed_parts(applied.keys, parts) if applied.keys else before.due
     if applied.changed and runtime.wanted(text) is None:  # A user's own template may use any key anywhere.
         due = [name for name, each in parts.items() if each.kind == "frontend" or _has_own_servers(each)]
     failed = _failed_backends(before, {name: parts[name] for name in due if name in parts}, socket)
     failed = failed or _failed_routes(before, parts, due, resource.health.timeout_s)
-    before.failed_text, before.failed_parts = text if failed and not applied.rollback else None, list(failed)
+    before.failed_text = text if failed and not applied.rollback else None
+    before.due = list(failed) if applied.rollback else due
     return [Problem(reason, name, check=name) for name, reason in failed.items()]
 
 

@@ -75,7 +75,8 @@ def test_the_group_is_halted_until_the_service_works_again(tmp_path, end):
         assert all(fleet.content(name).startswith("second") for name in fleet.names)
 
 
-def test_promote_asks_the_canary_whether_it_is_still_healthy(tmp_path):
+@pytest.mark.parametrize("state", ["paused", "blocked"])
+def test_promote_asks_the_canary_whether_it_is_still_healthy(tmp_path, state):
     with start_server("etcd-py", tmp_path) as server, AgentFleet(tmp_path, 2, [server.url]) as fleet:
 
         def rollout(*words):
@@ -83,6 +84,8 @@ def test_promote_asks_the_canary_whether_it_is_still_healthy(tmp_path):
 
         for name in fleet.names:
             configure(tmp_path / name, "the old files do not revive it")
+            with (tmp_path / name / "conf.d/app.toml").open("a") as resource:
+                resource.write(f'[check]\ncmd = "test ! -e {tmp_path / name}/refuses"\n')
         run_ctl(
             server.url, "group", "set", "web", "--canary", "none", "--waves", "1:0s:pause", "--bake", "0s"
         )
@@ -97,12 +100,19 @@ def test_promote_asks_the_canary_whether_it_is_still_healthy(tmp_path):
         run_ctl(server.url, "put", "/app/value", "second")
         wait_until(lambda: "PAUSED" in rollout("status").stdout, "the pause")
         (canary,) = (name for name in fleet.names if fleet.content(name).startswith("second"))
+        if state == "blocked":
+            (other,) = set(fleet.names) - {canary}
+            (tmp_path / other / "refuses").touch()
+            assert rollout("promote").returncode == 0
+            wait_until(lambda: "BLOCKED" in rollout("status").stdout, "the refusal")
         (tmp_path / canary / "alive").unlink()
         refused = rollout("promote")
-        assert refused.returncode != 0 and f"stays paused: {canary} is unhealthy" in refused.stderr
+        assert refused.returncode != 0 and f"stays {state}: {canary} is unhealthy" in refused.stderr
         shown = rollout("status").stdout
-        assert "PAUSED" in shown and f"at the last promote {canary} was unhealthy" in shown
+        assert state.upper() in shown and f"at the last promote {canary} was unhealthy" in shown
 
         (tmp_path / canary / "alive").touch()
         assert rollout("promote").returncode == 0
-        wait_until(lambda: all(fleet.content(name).startswith("second") for name in fleet.names), "all hosts")
+        wait_until(lambda: "DONE" in rollout("status").stdout, "the end of the rollout")
+        taken = [name for name in fleet.names if fleet.content(name).startswith("second")]
+        assert len(taken) == (2 if state == "paused" else 1)

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from etcd_agent import Probe, ProbeResult
-from etcd_agent.errors import ProbeError
+from etcd_agent.errors import HealthError, ProbeError
 from etcd_client.registry import dump
 from tests.limits import REQUEST_S
 from tests.plugin_load import NGINX
@@ -262,6 +262,17 @@ def test_a_route_that_loses_its_answer_is_rolled_back(site: Site) -> None:
     with pytest.raises(AssertionError, match=r"frontend web: .* answers 500"):
         site.change({"/frontends/web/routes/all": {"path": "/", "backend": "other"}})
     serves(site, "a")
+
+
+@only_haproxy
+def test_a_changed_route_is_asked_again_before_a_promotion(site: Site) -> None:
+    site.change(servers(site, a=None, b=site.b.address))
+    assert not site.check_health().error
+    site.b.status = 500
+    with pytest.raises(HealthError, match=r"backend shop: .* answers 500"):
+        site.check_health()
+    site.b.status = 200
+    assert not site.check_health().error
 
 
 @only_haproxy

@@ -109,8 +109,8 @@ def _valid_promotion(decision: Decision) -> RolloutRequest | None:
 
 
 def _are_hosts_healthy(decision: Decision, tally: Tally, request: RolloutRequest) -> bool:
-    """Whether the hosts with a paused change have passed their health checks again. Asks them otherwise."""
-    if decision.progress.state != RolloutPhase.PAUSED or request.is_now:
+    """Whether the hosts with a change at rest have passed their health checks again. Asks them otherwise."""
+    if decision.progress.state == RolloutPhase.IN_PROGRESS or request.is_now:
         return True
     statuses, members = decision.observed.statuses, decision.group.members
     asked = decision.group.revision_of(decision.paths.promotion(decision.resource))
@@ -185,7 +185,7 @@ def _pause_after(decision: Decision, stage: PresentStage) -> _Pause | None:
 
 
 def _refused_promotion(stage: PresentStage) -> str:
-    """Return the end of a pause's reason if the last promotion has found a host with the change unwell."""
+    """Return the end of a rollout's reason if the last promotion has found a host with the change unwell."""
     for member in stage.tally.tested:
         status = stage.observed.statuses[member]
         if status.health_error and status.promotion > stage.progress.revision:
@@ -213,8 +213,9 @@ def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
     if stage.has_named_canaries:
         decision.admitted += stage.admitted
     decision.wait_notice = WaitNotice(WaitReason.BLOCKED, f"blocked: {obstacle.text}")
-    advice = decision.command("promote" if _would_promotion_help(stage.tally, obstacle) else "undo")
-    text = obstacle.text
+    refusal = _refused_promotion(stage)
+    helps = not refusal and _would_promotion_help(stage.tally, obstacle)
+    advice, text = decision.command("promote" if helps else "undo"), obstacle.text + refusal
     if obstacle.reason is Reason.PROBE_FAILS:  # The advice must be harmless for a typo.
         advice = f"{decision.command('undo')} --keys"
         if OLD_IS_REFUSED in text:
