@@ -1,6 +1,6 @@
 """Whether clients would reject a new certificate although they accept the certificate in use.
 
-Dates and private keys matter for any certificate; names, chains and the purpose only for a served one.
+Damage, dates and private keys matter for any certificate; names, chains and the purpose only if it is served.
 OpenSSL verifies the chains. A host often lacks the root of a private CA; the chain in use then shows what
 clients need. Times are in seconds since the epoch. The libraries are slow to import, and so is this module.
 """
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -25,6 +26,7 @@ from OpenSSL import crypto
 _KEY = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----", re.DOTALL)
 _UNREADABLE = (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 _TLS_CURVES = ("secp256r1", "secp384r1", "secp521r1")  # RFC 8446, 4.2.3
+_NO_CERTIFICATE = "the file has no readable certificate"
 _SERVER_AUTH = ExtendedKeyUsageOID.SERVER_AUTH
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
@@ -138,6 +140,8 @@ def fault_of_change(
 ) -> Fault | None:
     """Return in what a file becomes worse, if it does. ``trusted`` loads the host's CAs."""
     old, new = watched_in(before.content), chain_in(after.content)
+    if _becomes_damaged(before.content, after.content):
+        return Fault(_NO_CERTIFICATE if new is None else "OpenSSL cannot read all of its BEGIN and END lines")
     if old is None:
         return _fault_of_added(after, now) if before.content != after.content else None
     use, had_key = use_of(old, before.with_keys), has_key(old, before.with_keys)
@@ -145,7 +149,7 @@ def fault_of_change(
         # A file of settings may well do without its embedded certificate.
         is_needed = b"-----BEGIN" in after.content or before.content.rstrip().endswith(b"-----")
         is_certain = use is Use.SERVED or had_key
-        return Fault("the file has no readable certificate", is_certain) if is_needed else None
+        return Fault(_NO_CERTIFICATE, is_certain) if is_needed else None
     if had_key and _lacks_key(new, after.with_keys, in_any_order=use is Use.TRUSTED):
         return Fault("its private key is missing, or is that of another certificate")
     if new == old:
@@ -156,6 +160,26 @@ def fault_of_change(
     if use in (Use.SERVED, Use.PERHAPS_SERVED) and (cause := _fault_of_renewal(old, new, trusted(), now)):
         return Fault(cause, is_certain=use is Use.SERVED)
     return None
+
+
+def _becomes_damaged(before: bytes, after: bytes) -> bool:
+    """Whether OpenSSL can no longer load a file of certificates. To empty the file is no damage."""
+    if before == after or not before.rstrip().endswith(b"-----"):
+        return False
+    has_text = any(not line.startswith(b"#") for line in map(bytes.strip, after.splitlines()) if line)
+    has_other_blocks_only = b"-----BEGIN" in after and b"-----BEGIN CERT" not in after
+    return has_text and not has_other_blocks_only and not _can_be_loaded(after) and _can_be_loaded(before)
+
+
+def _can_be_loaded(content: bytes) -> bool:
+    """Whether OpenSSL reads all certificates. It is stricter about lines than ``chain_in``."""
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(
+            cadata=content.decode("ascii", "ignore")
+        )
+    except (ssl.SSLError, ValueError):
+        return False
+    return True
 
 
 def was_trusted_copy(before: Pem, after: Pem, twins: Sequence[Pem], now: float) -> bool:

@@ -40,6 +40,7 @@ BAD = REJECTED | {
     "wrong key": (ONE.crt + TWO.key, "private key"),
     "rare curve": (pem(MIDDLE, MIDDLE, curve=ec.SECP256K1), "secp256k1"),
     "truncated": (IN_USE[:200], "no readable certificate"),
+    "no line break between two blocks": (IN_USE.replace("-----\n-----", "-" * 10, 1), "OpenSSL cannot read"),
     "only for clients": (pem(MIDDLE, MIDDLE, usage=ExtendedKeyUsageOID.CLIENT_AUTH), "excludes servers"),
 }
 GOOD = {
@@ -59,6 +60,11 @@ GOOD = {
     "after the expiry": (REJECTED["expired"][0], REJECTED["lost name"][0]),
     "trusted CAs": (ROOT.crt + MIDDLE.crt, STALE.crt + OTHER_ROOT.crt),
     "trusted peers": (ONE.crt + TWO.crt, TWO.crt),
+    "as saved on Windows": (ROOT.crt, f"\ufeff{OTHER_ROOT.crt}# Zürich\n".replace("\n", "\r\n")),
+    "no last line break": (ROOT.crt + MIDDLE.crt, ROOT.crt + OTHER_ROOT.crt.rstrip()),
+    "emptied list of CAs": (ROOT.crt + MIDDLE.crt, "\n# no CA yet\n"),
+    "list that OpenSSL has never read": tuple(ROOT.crt.rstrip() + each.crt for each in (MIDDLE, OTHER_ROOT)),
+    "settings without their CAs": (f"<ca>\n{ROOT.crt}{MIDDLE.crt}</ca>\n", "verify = false\n"),
 }
 
 CLIENT, SERVER = ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH
@@ -100,6 +106,11 @@ STILL_REFUSED = {
     "expired pinned server": (DB1.crt, issue("db1", names=["db1.example"], days=(-9, -1)).crt, "expired"),
     "client with another key": (ANN.crt + ANN.key, BOB.crt + ANN.key, "private key"),
     "truncated client": (ANN.crt + ANN.key, ANN.crt[:200], "no readable certificate"),
+    "truncated root": (CA1.crt, CA2.crt[:300], "no readable certificate"),
+    "text for a root": (CA1.crt, "ca2.crt\n", "no readable certificate"),
+    "truncated pinned server": (DB1.crt, DB1.crt[:300], "no readable certificate"),
+    "truncated list": (ROOT.crt + CA1.crt, ROOT.crt + CA2.crt[:300], "OpenSSL cannot read"),
+    "text for a list": (ROOT.crt + CA1.crt, "ca.pem", "no readable certificate"),
     "root with another key": (CA1.crt + CA1.key, CA2.crt + CA1.key, "private key"),
     "self-signed with its key": (DB1.crt + DB1.key, DB2.crt + DB2.key, "it lacks db1.example"),
     "key outside the resource": (ONE.crt + ROOT.crt, TWO.crt + ROOT.crt, "it lacks one.example.com"),
@@ -153,7 +164,7 @@ def test_a_worse_certificate_waits_until_it_is_forced(host, kind):
 def test_a_good_change_arrives(host, kind):
     for text in GOOD[kind]:
         host.put(shop=text)
-        assert host.file.read_text() == text
+        assert host.file.read_bytes() == text.encode()
 
 
 @pytest.mark.parametrize("kind", NOT_SERVED)
