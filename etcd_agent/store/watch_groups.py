@@ -107,6 +107,7 @@ class WatchGroups:
     _refused_at: float = float("-inf")
     _floors: dict[int, int] = field(default_factory=dict)
     _accepts_any: bool = False
+    _listed_cluster_id: int = 0
 
     def expect(self, floors: Mapping[int, int]) -> None:
         """Set the lowest acceptable revision of each cluster: keys at least that new were applied
@@ -183,6 +184,7 @@ class WatchGroups:
                 if not self._accepts(group, snapshot):
                     return ()
                 changed = group.mirror.replace(snapshot.cluster_id, snapshot.revision, snapshot.entries)
+                self._listed_cluster_id = snapshot.cluster_id
                 if not group.listed:
                     group.listed = True
                     changed = set(group.tops)
@@ -361,7 +363,8 @@ class WatchGroups:
 
     @property
     def cluster_id(self) -> int:
-        return next((group.mirror.cluster_id for group in self._groups if group.listed), 0)
+        """The cluster that has answered last. A group that it does not let the user read has an older ID."""
+        return self._listed_cluster_id if any(group.listed for group in self._groups) else 0
 
     def stop(self) -> None:
         """Stop all followers without waiting for them."""

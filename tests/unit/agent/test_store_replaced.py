@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from etcd_agent.daemon.control import Order
-from etcd_agent.errors import GuardError
+from etcd_agent.errors import GuardError, StoreError
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, State
 from etcd_agent.model.settings import AgentConfig
 from tests.unit.agent.live import LiveAgent, MemoryStore, running
-from tests.unit.agent.support import KEY, Host, configure, snapshot
+from tests.unit.agent.support import KEY, Host, configure, load_config, snapshot
 from tests.waiting import WAIT_S, wait_until
 
 RETRY = '[backend.retry]\nbackoff = "10ms"\nmax_backoff = "50ms"\n'
@@ -89,6 +89,33 @@ def test_no_cluster_is_called_accepted_while_the_store_is_away(config, monkeypat
         wait_until(lambda: live.agent.status().store_error, "the outage")
         live.agent.give(given := Order("accept-cluster"))
         assert given.answer.get(timeout=WAIT_S)["exit_status"] == 1
+
+
+@pytest.mark.parametrize("denied", ["/a", "/z"])
+def test_the_new_cluster_is_accepted_beside_keys_that_it_does_not_let_the_agent_read(
+    tmp_path, monkeypatch, denied
+):
+    class Restored(MemoryStore):
+        def read(self, tops, above=None):
+            if self.cluster_id == 8 and any(top.startswith(f"{denied}/") for top in tops):
+                raise StoreError("store: permission denied")
+            return super().read(tops, above)
+
+    def resource(prefix):
+        template = f'[[template]]\nsrc = "a.j2"\ndest = "{tmp_path}{prefix}.conf"\n'
+        return f'[resource]\nprefix = "{prefix}"\nkeys = ["/value"]\n{template}'
+
+    resources = {"app": resource("/app"), "other": resource(denied)}
+    config, store = load_config(tmp_path, resources, {"a.j2": '{{ getv("/value") }}'}, RETRY), Restored()
+    store.put({KEY: "new", f"{denied}/value": "new"})
+    with running(monkeypatch, config, store) as live:
+        wait_until(lambda: all(each.state is State.APPLIED for each in live.agent.status().resources), "both")
+        wait_until(lambda: len(store.watches) == 2, "the watches")
+        store.cluster_id = 8
+        store.restore({KEY: "old"}, 50)
+        wait_until(lambda: any(each.is_store_replaced for each in live.agent.status().resources), "a refusal")
+        assert order(live, "accept-cluster") == "cluster 8 is accepted"
+        wait_until(lambda: (tmp_path / "app.conf").read_text() == "old", "it is followed")
 
 
 def test_it_is_followed_at_once_if_so_configured(
