@@ -7,6 +7,7 @@ from functools import cache, partial
 from shlex import quote
 
 from etcd_client import Client, changelog, changeset
+from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client.changeset import KeyChange
 from etcd_client.types import to_bytes
 from etcd_fleet.operator.errors import KeysNotRestored, needing
@@ -22,7 +23,7 @@ from etcd_fleet.protocol.entries import (
 from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES, Version
-from etcd_fleet.protocol.subtrees import root_of, subtree_of
+from etcd_fleet.protocol.subtrees import root_of, subtree_of, within
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.last_good import LastGoodStore
 from etcd_fleet.state.undo_scope import (
@@ -114,7 +115,8 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
         covered_revision = _newest_revision_seen(group, resource, versions.keys(), default=revision)
     steady = _steady_keys(keys, undone, [each for each in history if each.resource == resource])
     keys = sorted(set(keys) - _overwritten_after(steady, present, covered_revision, read))
-    _refuse_later_writes(keys, present, covered_revision, read)
+    run_by_hosts = {root: group.resources[resource].good_version(root).revision for root in versions}
+    _refuse_later_writes(keys, present, covered_revision, read, run_by_hosts)
 
     if keys:  # Without a put of its trigger the hosts would not follow.
         triggers = {subtree_of(version.subtree).trigger for version in versions.values()}
@@ -196,17 +198,33 @@ def _overwritten_after(keys: Sequence[str], present: Entries, revision: int, rea
     return set(put_again).intersection(keys_with_other_values(earlier, present))
 
 
-def _refuse_later_writes(keys: Sequence[str], present: Entries, revision: int, read: ReadHistory) -> None:
+def _refuse_later_writes(
+    keys: Sequence[str], present: Entries, revision: int, read: ReadHistory, good_revisions: Revisions
+) -> None:
     """Raise KeysNotRestored if any of the keys was changed after the revision.
 
-    A put of the same value does not count, as far as the history still shows that.
+    A put of the same value does not count, as far as the history still shows that. Nor does a secret that
+    was sealed again, and has become last good without a rollout. ``good_revisions`` are by root.
     """
     earlier = _entries_before_puts(keys, present, revision, read)
     changed = {*keys_with_other_values(earlier, present), *_puts_after(earlier, revision, keys)}
+    for root, good_revision in good_revisions.items():
+        accepted = (
+            key for key, entry in within(present, [root]).items() if entry.mod_revision <= good_revision
+        )
+        changed -= {
+            key for key in accepted if key in earlier and _may_be_resealed(earlier[key], present[key])
+        }
     if names := ", ".join(sorted(changed.intersection(keys))[:MOST_NAMES]):
         raise KeysNotRestored(
             f"{names}: written after the rollout. The hosts go back, but no key was put back"
         )
+
+
+def _may_be_resealed(before: Entry, after: Entry) -> bool:
+    """Whether two values are sealed, with secrets of the same length."""
+    lines = (before.value.strip(), after.value.strip())
+    return len(lines[0]) == len(lines[1]) and all(map(has_sealed_text, lines))
 
 
 def _entries_before_puts(keys: Sequence[str], present: Entries, revision: int, read: ReadHistory) -> Entries:

@@ -134,6 +134,23 @@ def test_a_key_pair_is_replaced_without_a_reload_and_releases_no_stopped_value(s
     runs(fleet, OLD)
 
 
+@pytest.mark.parametrize("option", ["--keys", "--no-keys"])
+def test_an_undo_holds_although_the_undone_secret_was_sealed_again(site, fleet, option):
+    fleet.run("h01", "secret", "add", site.old)
+    site.ctl(f"put {KEY} --seal --wait", OLD)
+    good = site.value()
+    for _ in range(2):
+        site.ctl(f"put {KEY} --seal --wait", NEW)
+        assert "#3: DONE" in site.ctl("rollout status web --wait")
+    site.ctl(f"rollout undo web {option}")
+    runs(fleet, OLD)
+    site.ctl("put /app/other 1 --wait")
+    assert all(fleet.content(name).startswith(OLD) for name in fleet.names)
+    if option == "--no-keys":
+        site.ctl("rollout undo web --resource app --rollout 3 --keys")
+    assert site.value() == good
+
+
 def test_an_older_or_stopped_agent_counts_as_unable(site):
     with Client(site.url) as client:
         client.put("/_agents/status/old1/app", json.dumps({"state": "APPLIED", "keys": ["/app/db"]}))

@@ -163,11 +163,15 @@ def _all_writes(decision: Decision, along: Along) -> Holds:
     changed = _changed_keys(decision)
     keys = changed.keys() & progress.keys
     written = changed | {key: change.revision for change in progress.changes for key in change.keys}
+    revision = max((target.revision for target in progress.targets.values()), default=0)
+    # An undone version also has the later puts that have changed no file, which the rollout does not list.
+    undone = min(revision, progress.undo_revision)
+    written |= {key: changed[key] for key in keys if written[key] < changed[key] <= undone}
     changes = Progress().with_changes(Change(written[key], (key,)) for key in keys).changes
     common = HeldPart(
         cause=progress.cause or progress.reason,
         deleted=tuple(key for key in keys if not changed[key]),
-        revision=max((target.revision for target in progress.targets.values()), default=0),
+        revision=revision,
         along=along,
     )
     return _completed(decision, holds_of(changes, patterns_of(decision), common))
