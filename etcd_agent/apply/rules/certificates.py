@@ -149,7 +149,8 @@ def fault_of_change(
         # A file of settings may well do without its embedded certificate.
         is_needed = b"-----BEGIN" in after.content or before.content.rstrip().endswith(b"-----")
         is_certain = use is Use.SERVED or had_key
-        return Fault(_NO_CERTIFICATE, is_certain) if is_needed else None
+        is_lost = is_needed and (is_certain or not _can_be_loaded(after.content))
+        return Fault(_NO_CERTIFICATE, is_certain) if is_lost else None
     if had_key and _lacks_key(new, after.with_keys, in_any_order=use is Use.TRUSTED):
         return Fault("its private key is missing, or is that of another certificate")
     if new == old:
@@ -167,16 +168,16 @@ def _becomes_damaged(before: bytes, after: bytes) -> bool:
     if before == after or not before.rstrip().endswith(b"-----"):
         return False
     has_text = any(not line.startswith(b"#") for line in map(bytes.strip, after.splitlines()) if line)
-    has_other_blocks_only = b"-----BEGIN" in after and b"-----BEGIN CERT" not in after
+    has_other_blocks_only = b"-----BEGIN" in after and b" CERTIFICATE-" not in after
     return has_text and not has_other_blocks_only and not _can_be_loaded(after) and _can_be_loaded(before)
 
 
 def _can_be_loaded(content: bytes) -> bool:
     """Whether OpenSSL reads all certificates. It is stricter about lines than ``chain_in``."""
+    # OpenSSL reads certificates with trust settings from a file, but from text only under the plain label.
+    text = content.decode("ascii", "ignore").replace("TRUSTED CERTIFICATE-", "CERTIFICATE-")
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(
-            cadata=content.decode("ascii", "ignore")
-        )
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=text)
     except (ssl.SSLError, ValueError):
         return False
     return True

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from etcd_agent.apply.rules.certificates import Fault
 
 CERTIFICATE = b"-----BEGIN CERTIFICATE-----"
+_TRUSTED_CERTIFICATE = b"-----BEGIN TRUSTED CERTIFICATE-----"
 PRIVATE_KEY = b"PRIVATE KEY-----"
 _WAY_OUT = " (check_certificates = false in its template turns this check off)"
 
@@ -92,7 +93,7 @@ def wait_for(failures: Sequence[Probe], memory: ProbeMemory, now: float) -> Prob
 
 def is_pem(content: bytes) -> bool:
     """Whether a file has a certificate or a private key."""
-    return CERTIFICATE in content or PRIVATE_KEY in content
+    return CERTIFICATE in content or _TRUSTED_CERTIFICATE in content or PRIVATE_KEY in content
 
 
 def _faults(resource: Resource, plan: Plan, standing: Content, now: float) -> Iterator[tuple[str, Fault]]:

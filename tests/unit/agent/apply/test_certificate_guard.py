@@ -76,6 +76,9 @@ ANN = issue("ann", MIDDLE, names=["ann.example"], usage=CLIENT)
 BOB = issue("bob", OTHER, names=["bob.example"], usage=CLIENT)
 APP, JOB = issue("app", MIDDLE, ca=False), issue("job", ca=False)
 NAMED, RENAMED = (issue(f"{name}.example", ROOT, ca=False) for name in ("old", "new"))
+WITH_TRUST = ssl.DER_cert_to_PEM_cert(  # openssl x509 -addtrust serverAuth
+    ssl.PEM_cert_to_DER_cert(CA2.crt) + bytes.fromhex("300c300a06082b06010505070301")
+).replace("CERTIFICATE", "TRUSTED CERTIFICATE")
 NOT_SERVED = {
     "new root in front": ({"shop": CA1.crt}, {"shop": CA2.crt + CA1.crt}),
     "expired root in front": ({"shop": CA1.crt}, {"shop": STALE.crt + CA1.crt}),
@@ -110,6 +113,9 @@ STILL_REFUSED = {
     "text for a root": (CA1.crt, "ca2.crt\n", "no readable certificate"),
     "truncated pinned server": (DB1.crt, DB1.crt[:300], "no readable certificate"),
     "truncated list": (ROOT.crt + CA1.crt, ROOT.crt + CA2.crt[:300], "OpenSSL cannot read"),
+    "truncated after trust settings": (WITH_TRUST, CA1.crt[:300], "no readable certificate"),
+    "text after trust settings": (WITH_TRUST, "ca.pem", "no readable certificate"),
+    "truncated with trust settings": (CA1.crt, WITH_TRUST[:300], "no readable certificate"),
     "text for a list": (ROOT.crt + CA1.crt, "ca.pem", "no readable certificate"),
     "root with another key": (CA1.crt + CA1.key, CA2.crt + CA1.key, "private key"),
     "self-signed with its key": (DB1.crt + DB1.key, DB2.crt + DB2.key, "it lacks db1.example"),
@@ -188,6 +194,12 @@ def test_evidence_of_harm_stops_a_change(tmp_path, kind):
     host, (old, new, cause) = Host(tmp_path), STILL_REFUSED[kind]
     host.put(shop=old)
     host.refuses(f"{cause}.*check_certificates = false", shop=new)
+
+
+def test_a_root_with_trust_settings_is_readable(tmp_path):
+    host = Host(tmp_path)
+    for text in (CA1.crt, WITH_TRUST, CA1.crt + WITH_TRUST, CA1.crt):
+        assert not host.put(shop=text).findings.warnings and host.file.read_text() == text
 
 
 def test_a_self_signed_certificate_with_a_separate_key_is_served(tmp_path):
