@@ -88,6 +88,10 @@ class Host:
         self.folder = folder
         self.config = configuration(folder)
         self.files = KillingFileSystem()
+        self.restart()
+
+    def restart(self) -> None:
+        """Forget all that is not on the disk."""
         self.applier, _ = make_applier(self.config, Service(), self.files)
 
     def do(self, work: Work) -> list[str]:
@@ -173,23 +177,26 @@ def each_kill(
     prepare: Work | None,
     work: Work,
     allowed: list[dict[str, str]],
-    last: tuple[dict[str, str], dict[str, str]],
+    last: tuple[dict[str, str], dict[str, str] | None],
     lasting: set[str] = LASTING,
 ) -> int:
     """Kill ``work`` before each of its steps. Then the files must be one of ``allowed``, and after a pass
-    with the keys ``last[0]`` they must be ``last[1]``."""
+    with the keys ``last[0]`` they must be ``last[1]``; with None, that pass must leave them alone."""
     host = Host(tmp_path / "host")
     if prepare is not None:
         prepare(host.applier, host.config)
     shutil.copytree(host.folder, tmp_path / "prepared")
+    host.restart()
     steps = host.do(work)
     for number, step in enumerate(steps):
         shutil.rmtree(host.folder)
         shutil.copytree(tmp_path / "prepared", host.folder)
+        host.restart()
         assert host.is_killed(work, number), step
         check_resume(host, allowed, step)
+        resumed = disk(host.folder)
         host.do(apply(last[0], 31))
-        assert disk(host.folder) == expected(last[1]), step
+        assert disk(host.folder) == (expected(last[1]) if last[1] else resumed), step
         state = host.folder / "state/resources/app"
         left = {path.name for path in state.iterdir()} - lasting
         assert not left and not list(state.glob("generations/.*")), f"{step}: {left} was not removed"
@@ -212,7 +219,8 @@ def test_a_kill_at_any_step_with_a_stage_that_is_kept(
 
 
 def test_a_kill_at_any_step_of_a_rollback_ends_wholly_old(tmp_path: Path) -> None:
-    assert each_kill(tmp_path, apply(OLD, 10), apply(BAD, 20), [expected(OLD)], (BAD, OLD)) >= 75
+    lasting = {*LASTING, "held.json"}
+    assert each_kill(tmp_path, apply(OLD, 10), apply(BAD, 20), [expected(OLD)], (BAD, OLD), lasting) >= 75
 
 
 def test_a_kill_at_any_step_of_the_first_apply(tmp_path: Path) -> None:
@@ -227,12 +235,14 @@ def test_a_kill_at_any_step_while_a_reload_waits_for_its_time(tmp_path: Path) ->
 
 
 def test_a_kill_at_any_step_of_a_manual_rollback(tmp_path: Path) -> None:
+    """Once the old files are back, puts of the same values do not bring the new files back."""
+
     def go_back(applier: ResourceApplier, config: AgentConfig) -> object:
         return applier.roll_back(config.resources[0], None)
 
     allowed = [expected(OLD), expected(NEW)]
     prepare = both(apply(OLD, 10), apply(NEW, 20))
-    assert each_kill(tmp_path, prepare, go_back, allowed, (NEW, NEW)) >= 50
+    assert each_kill(tmp_path, prepare, go_back, allowed, (NEW, None), {*LASTING, "held.json"}) >= 50
 
 
 def test_a_second_kill_during_the_resume(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from etcd_agent.daemon.passes import answer_of
 from etcd_agent.errors import GuardError, StoreError
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING, Entry, Snapshot
+from etcd_agent.model.results import APPLIED, ROLLED_BACK, UNCHANGED, WAITING, Entry, PassOutcome, Snapshot
 from etcd_agent.systemd.unit_state import UnitState
 from etcd_client import PermissionDenied
 from etcd_fleet.protocol.codes import WaitNotice, WaitReason
@@ -157,6 +157,7 @@ def test_no_plugin_is_called_under_the_lock_of_the_gate(tmp_path):
     class Gate:
         def reconcile(self, resource, snapshot, observe, apply, force):
             calls.extend(["lock", observe().is_service_stopped])
+            return PassOutcome(UNCHANGED, snapshot.revision)
 
     config = configure(tmp_path, head='[rollout]\ngroup = "web"')
     applier, context = make_applier(config, Stopped())
