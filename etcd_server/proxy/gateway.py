@@ -89,6 +89,7 @@ class _Gateway:
         self._members = find()
         self._failed: set[Endpoint] = set()
         self._none_is_left = asyncio.Event()
+        self._connections: set[asyncio.Task[None]] = set()
         self._turns = count()
         self._random = Random()
         self._log = SparingLog()
@@ -98,7 +99,7 @@ class _Gateway:
         loop.set_exception_handler(self._report)
         for own in addresses:
             try:
-                await asyncio.start_server(self._join, own.host, own.port, backlog=BACKLOG)
+                await asyncio.start_server(self._accept, own.host, own.port, backlog=BACKLOG)
             except OSError as error:
                 raise ConfigError(f"cannot listen on {own}: {error.strerror}") from None
         checking = asyncio.create_task(self._check_members())
@@ -113,6 +114,15 @@ class _Gateway:
     def _report(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Log an error of the event loop. For example, no descriptor is left for a further client."""
         self._log.write(logging.WARNING, context["message"], {"error": str(context.get("exception", ""))})
+
+    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Start a client's task, and keep it from the garbage collector.
+
+        asyncio itself has no reference to the task once the client has closed its direction.
+        """
+        task = asyncio.create_task(self._join(reader, writer))
+        self._connections.add(task)
+        task.add_done_callback(self._connections.discard)
 
     async def _join(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve one client until both directions have ended, one has failed, or the gateway stops."""

@@ -9,7 +9,7 @@ import ssl
 import subprocess
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from tests import proxies
@@ -72,6 +72,28 @@ def test_members_take_turns_fail_and_return(tmp_path: Path) -> None:
             assert {ask(gateway), ask(gateway)} == {a, b}
         idle = connect(gateway)  # it does not delay the end
     idle.close()
+
+
+def test_clients_that_have_sent_all_get_late_answers(tmp_path: Path) -> None:
+    """So many connections make the gateway's garbage collector run while the first ones wait."""
+    (port,) = free_ports(1)
+    with (
+        socket.create_server(("127.0.0.1", port)) as slow_member,
+        Proxy("gateway", tmp_path, f"--endpoints=127.0.0.1:{port}") as gateway,
+        ExitStack() as opened,
+    ):
+        slow_member.settimeout(WAIT_S)
+        pairs = []
+        for _ in range(100):
+            client = opened.enter_context(connect(gateway))
+            client.shutdown(socket.SHUT_WR)
+            served = opened.enter_context(slow_member.accept()[0])
+            served.settimeout(WAIT_S)
+            assert served.recv(1) == b""
+            pairs.append((client, served))
+        for client, served in pairs:
+            served.sendall(b"!")
+            assert client.recv(1) == b"!"
 
 
 @needs_dnsmasq
