@@ -24,11 +24,11 @@ from etcd_fleet.commands.undoing import Undo
 from etcd_fleet.operator import actions
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.groups import readable_groups
-from etcd_fleet.operator.held import command_for, held_by
+from etcd_fleet.operator.held import command_for, held_by, release
 from etcd_fleet.operator.queries import check_group_exists, read_group, read_history, with_authors
 from etcd_fleet.operator.reach import hosts_by_warning
 from etcd_fleet.operator.status import GroupView
-from etcd_fleet.operator.undone import failed_hosts, resume_warnings
+from etcd_fleet.operator.undone import failed_hosts, resume_warning, undos_in_force
 from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.advice import advice_for
 from etcd_fleet.protocol.codes import RolloutPhase
@@ -271,17 +271,24 @@ def rollout_resume(
 
 def _resume_all(client: Client, caller: Caller, paths: Paths, *, retry: bool) -> None:
     """End each undo, and a halt after failures."""
-    for warning in resume_warnings(client, paths):
-        echo(warning, err=True)
+    undone = undos_in_force(client, paths)
+    for each in undone:
+        echo(resume_warning(paths, each), err=True)
     has_released = _review_resume(client, caller, paths, retry=retry, ends_undo=True)
     if retry:
         actions.resume_and_retry(client, paths, by=caller.signature())
-        echo(f"group {paths.group} goes on, and its hosts try again what they have refused")
-        return
-    if hosts := failed_hosts(client, paths):
-        echo(f"these hosts keep their old files unless you add --retry: {', '.join(hosts)}", err=True)
-    was_stopped = actions.resume_group(client, paths) or has_released
-    echo(f"group {paths.group} goes on" if was_stopped else f"group {paths.group} was not halted")
+        result = "goes on, and its hosts try again what they have refused"
+    else:
+        if hosts := failed_hosts(client, paths):
+            echo(f"these hosts keep their old files unless you add --retry: {', '.join(hosts)}", err=True)
+        result = (
+            "goes on" if actions.resume_group(client, paths) or has_released or undone else "was not halted"
+        )
+    # Another write may have overtaken an undo meanwhile, so that its writes are held by now.
+    for each in (each for each in undone if each.blamed):
+        with suppress(PermissionDenied):
+            release(client, Group(paths, ()), each.resource, each.number, by=caller.signature())
+    echo(f"group {paths.group} {result}")
 
 
 def _review_resume(client: Client, caller: Caller, paths: Paths, *, retry: bool, ends_undo: bool) -> bool:

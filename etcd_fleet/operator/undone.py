@@ -31,12 +31,16 @@ _MOST_REPORTS = 1000
 """Each put reads the reports, so a large fleet gives only a sample."""
 
 
-def resume_warnings(client: Client, paths: Paths) -> Iterator[str]:
-    """Yield a line for each undone rollout that resuming the group begins again."""
+def undos_in_force(client: Client, paths: Paths) -> list[Progress]:
+    """Return the undone rollouts that resuming the group begins again, as far as the user may read them."""
     with suppress(EtcdError):
-        for rollout in _stopped_rollouts(client, paths, 0):
-            if rollout.is_undo_in_force:
-                yield _warning(paths, rollout, rollout.keys, "sends its values")
+        return [each for each in _stopped_rollouts(client, paths, 0) if each.is_undo_in_force]
+    return []
+
+
+def resume_warning(paths: Paths, undone: Progress) -> str:
+    """Return the line that says what resuming the group sends out."""
+    return _warning(paths, undone, undone.keys, "sends its values")
 
 
 def failed_hosts(client: Client, paths: Paths) -> list[str]:

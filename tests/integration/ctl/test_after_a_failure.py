@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from etcd_client import Client, ops
+from etcd_fleet.operator import actions
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.servers import start_server
@@ -77,6 +78,23 @@ def test_a_second_author_is_told_of_the_failed_value(shop, tmp_path):
     assert "go on without it. To retry it: etcd-pyctl rollout resume web --resource app" in said
     assert (tmp_path / "app.conf").read_text() == "first1"
     assert "stays held (/shop/value)" in shop.ctl("rollout undo web --no-keys")
+
+
+def test_a_resume_ends_an_undo_that_another_write_overtakes_meanwhile(shop, tmp_path, monkeypatch):
+    file, resume_group = tmp_path / "app.conf", actions.resume_group
+
+    def resume_late(client, paths):
+        client.put("/shop/more", "1")
+        wait_until(lambda: file.read_text() == "first1", "the other write")
+        return resume_group(client, paths)
+
+    shop.ctl("put /shop/value second --wait")
+    shop.ctl("rollout undo web --no-keys")
+    shop.await_status("a write is held")
+    monkeypatch.setattr(actions, "resume_group", resume_late)
+    said = shop.ctl("rollout resume web")
+    assert "out again" in said and "group web goes on" in said
+    wait_until(lambda: file.read_text() == "second1", "the undone write")
 
 
 def test_a_failed_change_of_many_keys_is_listed_with_each_note_and_put_back(shop):

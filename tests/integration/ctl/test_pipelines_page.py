@@ -165,5 +165,6 @@ def test_each_command_of_the_page(tmp_path, monkeypatch):
         assert "may write /_agents/rollout/shop-staging/halt" in ctl("rollout halt shop-staging", 1)
         ctl("rollout undo shop-production --no-keys")
         ctl("rollout status shop-production --wait", 6)
-        for command in ("put /shop/production/unread 1", "rollout resume shop-production"):
-            assert "out again: /shop/production/pool, /shop/production/ttl" in ctl(command)
+        assert "held (/shop/production/pool, /shop/production/ttl" in ctl("put /shop/production/unread 1")
+        assert "out again" in ctl("rollout resume shop-production")
+        wait_until(lambda: "pool=50 ttl=5" in fleet.content("h01") + fleet.content("h02"), "the retry")
