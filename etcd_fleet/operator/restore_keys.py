@@ -24,7 +24,7 @@ from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES, Version
 from etcd_fleet.protocol.subtrees import root_of, subtree_of, within
-from etcd_fleet.state.group import Group
+from etcd_fleet.state.group import Group, ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
 from etcd_fleet.state.undo_scope import (
     UndoTargets,
@@ -115,8 +115,7 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
         covered_revision = _newest_revision_seen(group, resource, versions.keys(), default=revision)
     steady = _steady_keys(keys, undone, [each for each in history if each.resource == resource])
     keys = sorted(set(keys) - _overwritten_after(steady, present, covered_revision, read))
-    run_by_hosts = {root: group.resources[resource].good_version(root).revision for root in versions}
-    _refuse_later_writes(keys, present, covered_revision, read, run_by_hosts)
+    _refuse_later_writes(keys, present, covered_revision, read, group.resources[resource])
 
     if keys:  # Without a put of its trigger the hosts would not follow.
         triggers = {subtree_of(version.subtree).trigger for version in versions.values()}
@@ -199,16 +198,17 @@ def _overwritten_after(keys: Sequence[str], present: Entries, revision: int, rea
 
 
 def _refuse_later_writes(
-    keys: Sequence[str], present: Entries, revision: int, read: ReadHistory, good_revisions: Revisions
+    keys: Sequence[str], present: Entries, revision: int, read: ReadHistory, state: ResourceState
 ) -> None:
     """Raise KeysNotRestored if any of the keys was changed after the revision.
 
     A put of the same value does not count, as far as the history still shows that. Nor does a secret that
-    was sealed again, and has become last good without a rollout. ``good_revisions`` are by root.
+    was sealed again, and has become last good without a rollout.
     """
     earlier = _entries_before_puts(keys, present, revision, read)
     changed = {*keys_with_other_values(earlier, present), *_puts_after(earlier, revision, keys)}
-    for root, good_revision in good_revisions.items():
+    for root in state.last_good:
+        good_revision = state.good_version(root).revision
         accepted = (
             key for key, entry in within(present, [root]).items() if entry.mod_revision <= good_revision
         )
