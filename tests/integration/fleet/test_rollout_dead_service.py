@@ -102,6 +102,8 @@ def test_promote_asks_the_canary_whether_it_is_still_healthy(tmp_path, state):
         (canary,) = (name for name in fleet.names if fleet.content(name).startswith("second"))
         if state == "blocked":
             (other,) = set(fleet.names) - {canary}
+            # The news of the pause starts a pass, whose refusal would block the rollout before the promotion.
+            wait_until(lambda: "paused" in fleet.log(other).splitlines()[-1], "that pass")
             (tmp_path / other / "refuses").touch()
             assert rollout("promote").returncode == 0
             wait_until(lambda: "BLOCKED" in rollout("status").stdout, "the refusal")
