@@ -1,4 +1,4 @@
-"""Creates a copy of a compose container with other variables, and proves that nothing else differs.
+"""Copies a compose container with other variables or arguments, and proves that nothing else differs.
 
 The copy is made from the running container, so it needs neither the deployment's shell nor its files.
 podman has recorded the command of podman-compose; other containers are sent back to the API as described.
@@ -37,6 +37,7 @@ class Copy:
 
     ``successors``: the containers that replace others, by the IDs of those. ``injected``: the paths of the
     files that compose has copied into the container. ``is_trial``: the copy belongs to no project.
+    ``command``: the words in place of the original's command, if these differ.
     """
 
     original: Container
@@ -44,6 +45,12 @@ class Copy:
     successors: Mapping[str, Container] = field(default_factory=dict)
     injected: Collection[str] = ()
     is_trial: bool = False
+    command: Sequence[str] = field(default=(), repr=False)
+
+    @property
+    def differs(self) -> bool:
+        """Whether the copy gets other variables or another command."""
+        return bool(self.changes or self.command)
 
     def create(self, name: str) -> Container:
         """Return the copy, which is not started. After a ReloadError there is none."""
@@ -59,7 +66,7 @@ class Copy:
         except ReloadError as error:
             privileged.run((original.engine, "rm", name))
             kind = BusyError if isinstance(error, BusyError) else ReloadError
-            reason = environment.masked(str(error), self.variables.values())
+            reason = environment.masked(str(error), (*self.variables.values(), *self.command))
             raise kind(f"{original.name} cannot be copied: {reason}") from None
         return copy
 
@@ -106,7 +113,7 @@ class Copy:
             words = [
                 *(original.engine, *before, "create", f"--name={name}", *options, "--pull=never"),
                 *(f"--env-file={path}", *(f"--env={variable}" for variable in exported)),
-                *(engine.image_of(original), *command),
+                *(engine.image_of(original), *(self.command or command)),
             ]
             result = privileged.run_hidden(words, exported, _CREATE_LIMIT_S)
         if not result.ok:
@@ -140,7 +147,7 @@ class Copy:
                 api.call(program, "PUT", f"/containers/{name}/archive?path=/", archive)
 
     def _config(self, described: Container) -> dict[str, Any]:
-        config = dict(described.get("Config"))
+        config = dict(described.get("Config")) | ({"Cmd": list(self.command)} if self.command else {})
         if not _has_own_hostname(described):
             config |= {"Hostname": "", "Domainname": ""}
         if str(described.get("HostConfig", "NetworkMode")).startswith("container:"):
@@ -193,6 +200,9 @@ class Copy:
         if _has_own_hostname(old) and old.get("Config", "Hostname") != copy.get("Config", "Hostname"):
             yield "host name"
         was, now = _summary(old), _summary(copy)
+        if self.command:  # It has as many words as the original's command, and follows the entry point.
+            was["command"] = [*was["command"][: -len(self.command)], *self.command]
+            was |= {"Cmd": list(self.command)} if "Cmd" in was else {}
         for name in was.keys() | now.keys():
             expected = self._shared(was.get(name)) if name in SHARED_NAMESPACES else was.get(name)
             if expected != now.get(name):

@@ -1,4 +1,4 @@
-"""Lets compose itself create a service again, if a copy cannot do: as when a key is a part of ``command``.
+"""Lets compose itself create a service again, if a copy cannot do: as when a key is a part of ``image``.
 
 compose does not get the project's files, which may have been edited. The agent writes a file with this one
 service: its definition as it was deployed, and over that all that the running container shows.

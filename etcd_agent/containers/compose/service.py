@@ -77,12 +77,15 @@ class ComposeService:
             found = "no variable" if name not in replica.variables else "another value of"
             found = "the removed variable" if text is None else found
             return f"compared with {dest}, the container has {found} {name}"
+        if dest in self._readers and self._new_command(replica):
+            return f"compared with {dest}, the container has another command"
         return self._problem(needs, dest)
 
     def can_repair(self, replica: Container) -> bool:
         """Whether a deployment has given the replica other values, which nothing forbids to replace."""
         needs = self._needs(replica, list(self._readers))
-        return self._resource.reload.unit is None and bool(needs.changes) and not needs.problems
+        differs = bool(needs.changes or self._new_command(replica))
+        return self._resource.reload.unit is None and differs and not needs.problems
 
     def refusal(self, dest: str, content: bytes) -> str:
         """Return why this new file cannot reach the replicas without another change, or ""."""
@@ -98,7 +101,7 @@ class ComposeService:
         needs = self._needs(lead, [dest])
         if problem := self._problem(needs, dest):
             return problem
-        return self.obstacle() if needs.changes or self._changed_setting() else ""
+        return self.obstacle() if needs.changes or self._new_command(lead) or self._changed_setting() else ""
 
     def obstacle(self) -> str:
         """Return why the replicas cannot get other variables without another change, or ""."""
@@ -114,7 +117,7 @@ class ComposeService:
         if not self._definition.service:
             yield "its compose files cannot be read, so only variables with the same names follow the keys"
         try:
-            reason = self._reason_for_compose() or next(map(_KEY_IN.format, self._settings_with_keys()), "")
+            reason = self._reason_for_compose() or next(map(_KEY_IN.format, self._settings_for_compose()), "")
             yield from self._program(reason).guesses if reason else ()
         except ReloadError as error:
             yield str(error)
@@ -165,17 +168,27 @@ class ComposeService:
             lock.release()
 
     def _recreate(self, replicas: Sequence[Container], dests: Sequence[str]) -> list[Container]:
-        injected, others = self._definition.injected, replacement.Replacement(self._resource, self._replicas)
-        copies = [Copy(each, self._needs(each, dests).changes, injected=injected) for each in replicas]
-        copies = [copy for copy in copies if copy.changes]
+        copies, others = (
+            self._copies(replicas, dests),
+            replacement.Replacement(self._resource, self._replicas),
+        )
         stopped = [each for each in self._replicas if each not in replicas and each.status in _STOPPED]
         if not (copies or self._changed_setting()) or not (reason := self._reason_for_compose()):
+            if any(copy.command for copy in copies):  # It is no longer the command that compose has given.
+                self._note_settings(self._deployment.settings | {"command": ""})
             others.replace(copies, _injected)
-            of_stopped = (Copy(each, self._needs(each, dests).changes, injected=injected) for each in stopped)
-            others.replace_stopped([copy for copy in of_stopped if copy.changes])
+            others.replace_stopped(self._copies(stopped, dests))
             return [copy.original for copy in copies]
         others.replace_by(partial(self._run, self._program(reason)), _injected, stopped)
         return list(self._replicas)
+
+    def _copies(self, replicas: Sequence[Container], dests: Sequence[str]) -> list[Copy]:
+        """Return a copy for each of these replicas that lacks a value."""
+        copy = partial(Copy, injected=self._definition.injected)
+        copies = (
+            copy(each, self._needs(each, dests).changes, command=self._new_command(each)) for each in replicas
+        )
+        return [each for each in copies if each.differs]
 
     def _run(self, program: Program, before: Sequence[str]) -> None:
         timeout_s = self._resource.reload.timeout_s
@@ -236,11 +249,25 @@ class ComposeService:
             if any(part.origin is Origin.OWN for each in templates for part in expanded(each, scope))
         ]
 
+    def _settings_for_compose(self) -> list[str]:
+        """Return the settings with keys, but not a command whose words each replica shows."""
+        names = self._settings_with_keys()
+        is_shown = "command" in names and None not in map(self._command, self._replicas)
+        return [name for name in names if not (is_shown and name == "command")]
+
+    def _command(self, replica: Container) -> list[str] | None:
+        return self._variables(replica, self._readers).command(replica.get("Config", "Cmd") or [])
+
+    def _new_command(self, replica: Container) -> list[str]:
+        """Return the replica's command with the keys; nothing if it has that, or only compose can tell."""
+        command = self._command(replica) if "command" in self._definition.settings else None
+        return command if command and command != replica.get("Config", "Cmd") else []
+
     def _changed_setting(self) -> str:
-        """Return a setting that a key has changed since the containers were created, or ""."""
+        """Return a setting for compose that a key has changed since the containers were created, or ""."""
         settings, created_with = self._settings(), self._deployment.settings
         return next(
-            (name for name in self._settings_with_keys() if settings[name] != created_with.get(name)), ""
+            (name for name in self._settings_for_compose() if settings[name] != created_with.get(name)), ""
         )
 
     def _note_settings(self, settings: dict[str, str]) -> None:

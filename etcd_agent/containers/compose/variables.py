@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
+import shlex
 from collections import ChainMap
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
-from etcd_agent.containers.compose.definition import Definition, text_in
+from etcd_agent.containers.compose.definition import Definition, scalar, text_in
 from etcd_agent.containers.compose.interpolation import (
     Origin,
     Part,
@@ -26,6 +28,7 @@ from etcd_agent.containers.compose.interpolation import (
 )
 
 _MOST_SPLITS = 10_000
+_ONE_WORD = re.compile(r"""[^\s'"\\]+""")
 _OF_OTHERS = (Origin.ASSUMED, Origin.UNKNOWN)
 
 
@@ -132,15 +135,33 @@ class Variables:
         best = max(map(likelihood, found), default=None)
         return [pieces for pieces in found if likelihood(pieces) == best]
 
+    def command(self, present: Sequence[str]) -> list[str] | None:
+        """Return a container's command with the agent's parts; None if only compose can tell its words."""
+        given = self._definition.service.get("command") or []
+        try:
+            templates = shlex.split(given) if isinstance(given, str) else map(scalar, given)
+            pairs = list(zip((expanded(str(each), self.scope) for each in templates), present, strict=True))
+        except ValueError:
+            return None
+        own = (part.text for value, _ in pairs for part in value if part.is_own)
+        if isinstance(given, str) and not all(map(_ONE_WORD.fullmatch, own)):  # Compose splits afterwards.
+            return None
+        words = [self._with_own_parts(value, word) if has_own(value) else {word} for value, word in pairs]
+        return [each.pop() for each in words] if all(len(each) == 1 for each in words) else None
+
+    def _with_own_parts(self, value: Value, text: str | None) -> set[str]:
+        """Return what a container's text can become with the agent's parts of this value."""
+        return {
+            "".join(part.text if part.is_own else piece for part, piece in zip(value, pieces, strict=True))
+            for pieces in self.pieces(value, text)
+        }
+
     def _filled(self, name: str, value: Value, needs: Needs) -> str | None:
         """Return the value with the agent's parts, and with the container's other parts."""
         others = [part for part in value if part.origin in _OF_OTHERS]
         if not others:
             return text_of(value)
-        texts = {
-            "".join(part.text if part.is_own else piece for part, piece in zip(value, pieces, strict=True))
-            for pieces in self.pieces(value, self._present.get(name))
-        }
+        texts = self._with_own_parts(value, self._present.get(name))
         if len(texts) == 1:
             return texts.pop()
         unknown = [each.name for each in others if each.origin is Origin.UNKNOWN]

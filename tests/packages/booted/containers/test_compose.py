@@ -203,6 +203,7 @@ services:
     volumes: ["/usr:/usr:ro", ".:/project:ro", "data:/data", "/unnamed", {type: tmpfs, target: /scratch}]
     networks: {front: {aliases: [other]}, back: {}}
     hostname: own
+    labels: {zone: "${ZONE:-a}"}
     user: "77"
     ulimits: {nofile: 500, nproc: 500}
     extra_hosts: ["db:10.0.0.9"]
@@ -247,8 +248,14 @@ def test_a_copy_has_all_that_compose_gave(deployment, m1, name):
         assert shop.all_but_the_keys() == before
         assert_one_network()
 
-        # Only compose can put a key into the command. It gets the tag and the user from the container.
         deployment.write({f"{prefix}/word": "given"})
+        assert after_a_pass("cat /run/secrets/token") == TOKEN
+        before[shop.app]["command"][-1] = "given"
+        assert shop.all_but_the_keys() == before
+        assert_one_network()
+
+        # Only compose can put a key into a label. It gets the tag and the user from the container.
+        deployment.write({f"{prefix}/zone": "b"})
         if shop.engine == "podman":
             assert "live-beside-1" in m1.refuses("etcd-py-agent once")
             m1.shell("podman rm -f live-beside-1")
@@ -256,7 +263,6 @@ def test_a_copy_has_all_that_compose_gave(deployment, m1, name):
         assert "${TOKEN}, whose value is not known" in m1.refuses("etcd-py-agent once")
         deployment.write({f"{prefix}/token": "new"})
         assert after_a_pass("echo $URL; cat /version /run/secrets/token") == "db://a@b@db2/shop\n1.4\nnew"
-        before[shop.app]["command"][-1] = "given"
         assert without_labels(shop.all_but_the_keys()) == without_labels(before)
         assert_one_network()
     finally:
@@ -281,6 +287,7 @@ services:
     image: localhost/shop:${TAG}
     command: [sh, -c, 'trap exit TERM; sleep 999 & wait', "${HOST}"]
     environment: {TOKEN: "${TOKEN}"}
+    labels: {zone: "${ZONE}"}
     volumes: ["/usr:/usr:ro", "./data:/data:z"]
     privileged: false
     restart: ${POLICY:-no}
@@ -295,12 +302,12 @@ networks: {inner: {}}
 
 
 @pytest.mark.parametrize("name", PROGRAMS)
-def test_nothing_holds_back_a_key_in_the_command(deployment, m1, name):
+def test_nothing_holds_back_a_key_in_the_command_or_a_label(deployment, m1, name):
     """Neither a moved tag, nor a broken edit, nor the containers on both sides of `depends_on`."""
     shop, prefix = Shop(m1, name), f"/app/command-{name}"
     shop.folder, shop.command = f"/srv/command-{name}", shop.command.replace("prod.env", ".env")
     m1.write(f"{shop.folder}/compose.yaml", IN_COMMAND)
-    m1.write(f"{shop.folder}/.env", "HOST=db1\n")
+    m1.write(f"{shop.folder}/.env", "HOST=db1\nZONE=a\n")
     m1.shell(f"mkdir {shop.folder}/data && {shop.engine} tag localhost/shop:1.4 localhost/shop:live")
     if shop.is_of_podman_compose:
         m1.shell(f"ln -sf {PROGRAMS[name][1]} /usr/bin/podman-compose")
@@ -308,15 +315,15 @@ def test_nothing_holds_back_a_key_in_the_command(deployment, m1, name):
         shop.command = f"POLICY=always PAY=10.0.0.9 SHM=2m {shop.command}"
         shop.compose("up -d", "live")
         before, database = without_labels(shop.all_but_the_keys()), shop.starts("db")
-        deployment.write({f"{prefix}/host": "db1"})
+        deployment.write({f"{prefix}/host": "db1", f"{prefix}/zone": "a"})
         options = f"--plugin files --container {shop.app} --name command-{name} --prefix {prefix}"
         said = m1.shell(f"etcd-py-agent init {options} --yes 2>&1")
         assert said.count("warning") == said.count("live_proxy_1 is down") == shop.is_of_podman_compose, said
         m1.shell("etcd-py-agent once")
         m1.shell(f"{shop.engine} tag localhost/shop:latest localhost/shop:live")
         m1.write(f"{shop.folder}/compose.yaml", "services: [")
-        for host in ("db2", "db1"):
-            deployment.write({f"{prefix}/host": host})
+        for host, zone in (("db2", "a"), ("db1", "b")):  # First by copies, and then by compose.
+            deployment.write({f"{prefix}/host": host, f"{prefix}/zone": zone})
             m1.shell("etcd-py-agent once")
             for each in (each for title, each in before.items() if "app" in title):
                 each["command"][-1] = host

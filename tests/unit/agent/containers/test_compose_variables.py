@@ -71,7 +71,7 @@ def deploy(tmp_path, monkeypatch):
         service.observe(applied)
 
         def change(new_text):
-            """Return the refusal, the variables that change, or what compose gets if it runs."""
+            """Return the refusal, the command or the variables of a copy, or what compose gets if it runs."""
             if refusal := service.obstacle([str(dest)]) or service.overridden(str(dest), new_text.encode()):
                 return refusal
             return reload(new_text)
@@ -80,7 +80,9 @@ def deploy(tmp_path, monkeypatch):
             dest.write_text(new_text)
             made.clear()
             service.reload(applied, "reload")
-            return (dict(made[0].changes) if isinstance(made[0], Copy) else made[0]) if made else {}
+            if made and isinstance(made[0], Copy):
+                return made[0].command or dict(made[0].changes)
+            return made[0] if made else {}
 
         return SimpleNamespace(
             change=change, reload=reload, container=container, service=service, applied=applied, dest=dest
@@ -266,9 +268,20 @@ def test_compose_runs_only_for_a_key_in_another_setting_and_gets_the_shells_vari
 
 @pytest.mark.parametrize("command", ["[run, $MODE, '--db=${HOST}']", "'run $MODE --db=${HOST}'"])
 def test_the_rest_of_a_command_stays_as_the_container_has_it(deploy, command):
-    shop = deploy(f"{{command: {command}}}", {}, "HOST=db1\n", name=".env")
+    shop = deploy(f"{{command: {command}, mem_limit: $MOST}}", {}, "HOST=db1\n", name=".env")
     shop.container.document["Config"]["Cmd"] = ["run", "fast", "--db=db1"]
-    assert shop.change("HOST=db2\n").app["command"] in (["run", "fast", "--db=db2"], "run fast --db=db2")
+    assert warnings(shop.service.resource) == () and not shop.service.health_problem(shop.applied)
+    assert shop.change("HOST=db2\n") == ["run", "fast", "--db=db2"]
+    assert "another command" in shop.service.health_problem(shop.applied)
+
+
+def test_compose_splits_a_command_whose_value_has_several_words(deploy):
+    shop = deploy("{command: 'run \"${FLAGS}\"'}", {}, "FLAGS='-a -b'\n", name=".env")
+    config = shop.container.document["Config"]
+    config["Cmd"] = ["run", "-a -b"]
+    config["Cmd"] = shop.change("FLAGS=-c\n")
+    assert config["Cmd"] == ["run", "-c"]
+    assert shop.change("FLAGS='-a -b'\n").app["command"] == 'run "-a -b"'
 
 
 def test_compose_does_not_run_without_a_value_of_the_shell(deploy):
