@@ -13,7 +13,7 @@ from dataclasses import dataclass, fields, replace
 
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.manifest import Content
-from etcd_agent.disk.record import Hold
+from etcd_agent.disk.record import SETTINGS_OF, Hold
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.model.settings import AgentConfig, Resource, Template
 from etcd_fleet.protocol.entries import in_subtree
@@ -21,7 +21,6 @@ from etcd_fleet.protocol.entries import in_subtree
 _KEYS = "keys"
 _RANGE = "range "
 _TEXT = "text of "
-_SETTINGS = "settings of "
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +98,7 @@ class Holds:
         }
         for each in resource.templates:
             parts[f"{_TEXT}{each.dest}"] = [each.src, each.contents, each.for_each, each.delimiters]
-            parts[f"{_SETTINGS}{each.dest}"] = _given_settings(each)
+            parts[f"{SETTINGS_OF}{each.dest}"] = _given_settings(each)
         return {name: _hash(part) for name, part in parts.items()}
 
     def _was_edited_since(self, time: float, resource: Resource, own_templates: Mapping[str, str]) -> bool:

@@ -19,6 +19,8 @@ from etcd_agent.model.service import Owed
 _MOST_FAILED_CONTENTS = 8
 # After quick changes, a rollback returns to files that are on probation too.
 _MOST_PROBATIONS = 20
+SETTINGS_OF = "settings of "
+"""In the ``inputs`` of a hold, it stands before a template's ``dest``."""
 
 
 class HoldCause(enum.StrEnum):
@@ -45,6 +47,11 @@ class Hold:
         error = f"rolled back to generation {generation} by hand"
         inputs = content.inputs if isinstance(content, Hold) else {}
         return cls(content.data_revision, content.hash, error, HoldCause.OPERATOR, inputs)
+
+    @property
+    def destinations(self) -> set[str]:
+        """The ``dest`` of each template that has last rendered the held keys."""
+        return {name.removeprefix(SETTINGS_OF) for name in self.inputs or () if name.startswith(SETTINGS_OF)}
 
     @property
     def is_by_hand(self) -> bool:

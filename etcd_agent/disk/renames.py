@@ -82,7 +82,7 @@ class Renames:
                     if hold is not None:
                         self._held.append((folder, set(manifest.owned), hold))
                     if folder not in self._resources:
-                        candidates += self._successors(folder, manifest)
+                        candidates += self._successors(folder, manifest, hold)
         former: dict[str, str] = {}
         for *_, name, folder in sorted(candidates, reverse=True):
             if name not in former and folder not in former.values():
@@ -98,10 +98,13 @@ class Renames:
                 record = read_service(json.loads(stored.content), manifest, record)
         return manifest, record.hold
 
-    def _successors(self, folder: str, manifest: Manifest) -> list[tuple[float, int, str, str]]:
+    def _successors(
+        self, folder: str, manifest: Manifest, hold: Hold | None
+    ) -> list[tuple[float, int, str, str]]:
         """Return each possible successor: time of the last apply, shared files, name and folder."""
         new = {name: each for name, each in self._resources.items() if not self._has_manifest(name)}
         dests, keys = self._files_of(folder, manifest) if new else set(), manifest.on_disk.keys
+        dests |= hold.destinations if hold else set()  # A held resource writes no file for an edited `dest`.
         found = []
         for name, resource in new.items():
             shared = sum(resource.template_of(dest) is not None for dest in dests)

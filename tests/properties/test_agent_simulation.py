@@ -146,9 +146,11 @@ def test_edits_of_a_resource_harm_neither_files_nor_service(
         simulate_edits(seed)
 
 
-@pytest.mark.parametrize("seed", [111, 1346, 1786])
+@pytest.mark.parametrize("seed", [111, 1346, 1786, 2043])
 def test_rare_edits_of_a_held_resource(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An unused key is deleted; one edit breaks a template and changes the unit; a rename drops a file."""
+    """An unused key is deleted; one edit breaks a template and changes the unit; a rename drops a file;
+    a resource without files gets new destinations, and then a new name.
+    """
     monkeypatch.setattr("etcd_agent.hooks.loader._entry_points", list)
     simulate_edits(seed)
 
