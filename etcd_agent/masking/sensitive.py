@@ -11,7 +11,7 @@ from etcd_agent.disk.manifest import Manifest
 from etcd_agent.masking.redact import Index, Secrets
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource, minimal_ranges
-from etcd_agent.render.sealed import Opener, sealed_keys
+from etcd_agent.render.sealed import Opener
 from etcd_agent.store.keyspace import in_subtree
 
 
@@ -46,7 +46,7 @@ class SensitiveKeys:
         If neither is known, the contents of its files are used.
         Sealed text in the snapshot makes the resource sensitive, before any of it is opened.
         """
-        if snapshot is not None and not resource.secrecy.is_on and (snapshot.opened or sealed_keys(snapshot)):
+        if snapshot is not None and not resource.secrecy.is_on and self._opener.has_secrets(snapshot):
             resource.secrecy.switch_on()
         if not self.concern(resource):
             return None

@@ -91,6 +91,17 @@ class Opener:
             opened = replace(opened, entries=entries, opened=opened.opened - left_out)
         return opened, sorted(left_out)
 
+    def has_secrets(self, snapshot: Snapshot) -> bool:
+        """Whether the snapshot has opened values or sealed text. It opens nothing."""
+        return bool(snapshot.opened) or self._has_sealed_text(snapshot)
+
+    def _has_sealed_text(self, snapshot: Snapshot) -> bool:
+        values = {entry.value for entry in snapshot.entries.values()}
+        if any(map(has_sealed_text, values - self._plain)):  # Each search of whole files takes long.
+            return True
+        self._plain = values
+        return False
+
     def partly_opened(self, snapshot: Snapshot) -> Snapshot:
         """As ``opened``, but leave out the keys that do not open."""
         return self._attempt(snapshot)[0]
@@ -100,9 +111,7 @@ class Opener:
         for stored, entries, keys in self._recent:  # A pass asks several times.
             if stored == snapshot.entries:
                 return replace(snapshot, entries=entries, opened=snapshot.opened | keys), {}
-        values = {entry.value for entry in snapshot.entries.values()}
-        if not any(map(has_sealed_text, values - self._plain)):  # Each search of whole files takes long.
-            self._plain = values
+        if not self._has_sealed_text(snapshot):
             return snapshot, {}
         secrets, errors = {}, {}
         for key, entry in snapshot.entries.items():

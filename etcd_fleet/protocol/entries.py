@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from base64 import b64decode, b64encode
+from base64 import b64decode
+from binascii import b2a_base64
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
@@ -94,7 +95,7 @@ def is_leased(key: str, *tables: Entries) -> bool:
 def rows_of(entries: Entries) -> list[Any]:
     """Return the entries in the form in which they are saved as JSON."""
     return [
-        (key, b64encode(entry.value).decode(), entry.mod_revision, entry.leased)
+        (key, b2a_base64(entry.value, newline=False).decode(), entry.mod_revision, entry.leased)
         for key, entry in entries.items()
     ]
 
