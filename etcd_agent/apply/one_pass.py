@@ -173,6 +173,7 @@ class Pass:
         self.on_rendered(plan.target.hash)
         self._planned = plan.target
         if urgent := self.installer.work.urgent:
+            urgent.recall_failure(self._state.record(), self._state.manifest().current)
             urgent.saved.note(plan.target, urgent.version)
             self.restore_hold()
         self._update_hold()
@@ -189,8 +190,9 @@ class Pass:
         work.inspector.end_pass()
         if work.urgent is not None and self._planned is not None:
             with contextlib.suppress(AgentError):  # the pass has reported a state that cannot be read
-                work.urgent.note_failure(self._state.record(), self._planned, self._state.manifest().current)
-                work.urgent.saved.save(self._state.manifest())
+                record, manifest = self._state.record(), self._state.manifest()
+                work.urgent.note_failure(record, self._planned, manifest.current)
+                work.urgent.saved.save(manifest, record.hold)
 
     def _update_hold(self) -> None:
         """If the planned keys are held, store which files and templates they have now."""

@@ -1,4 +1,4 @@
-"""``versions/HASH``: the templates and values behind a resource's present files and its generations.
+"""``versions/HASH``: the templates and values behind a resource's files, its generations and its hold.
 
 With them, a rollback renders the old settings with the present urgent keys. The keys that a host holds by
 itself take their values from them. Without its file, a rollback restores the saved files, and a failure holds
@@ -13,6 +13,7 @@ from collections import deque
 
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.manifest import Content, Manifest
+from etcd_agent.disk.record import Hold
 from etcd_agent.errors import FilesError
 from etcd_agent.model.definitions import definition_of, with_definition
 from etcd_agent.model.settings import Resource
@@ -42,7 +43,7 @@ class SavedVersions:
         oldest_first = sorted(self._versions, key=lambda name: self._versions[name].revision)
         self._of_generations = deque(oldest_first, maxlen=2 * most + 2)  # A rollback renews its generation.
 
-    def of(self, content: Content) -> HostVersion | None:
+    def of(self, content: Content | Hold) -> HostVersion | None:
         """Return the version that these files were last rendered from; None if it is not known."""
         return self._versions.get(content.hash)
 
@@ -58,9 +59,9 @@ class SavedVersions:
         if content.hash not in self._of_generations:
             self._of_generations.append(content.hash)
 
-    def save(self, manifest: Manifest) -> None:
-        """Forget what neither the files nor a generation needs, and bring the folder up to date."""
-        needed = {manifest.current.hash, manifest.on_disk.hash, *self._of_generations}
+    def save(self, manifest: Manifest, hold: Hold | None = None) -> None:
+        """Forget what neither the files, a generation nor the hold needs, and bring the folder up to date."""
+        needed = {manifest.current.hash, manifest.on_disk.hash, *self._of_generations, hold and hold.hash}
         self._versions = {name: version for name, version in self._versions.items() if name in needed}
         wanted = set(self._versions if self._keeps_values else ())
         with contextlib.suppress(FilesError):  # The next pass tries again.

@@ -116,6 +116,18 @@ class UrgentKeys:
 
     # --- failures ---
 
+    def recall_failure(self, record: ServiceRecord, current: Content) -> None:
+        """Remember the staged keys of the record's hold, which an earlier process may have rolled back."""
+        held = self.saved.of(record.hold) if record.hold and self.memory.failed is None else None
+        if held and self._may_outlast_urgent_keys(held, record, current):
+            self.memory.failed = held, record.hold, None
+
+    def _may_outlast_urgent_keys(self, failed: HostVersion, record: ServiceRecord, current: Content) -> bool:
+        """Whether staged keys have caused a failure, and urgent keys can change their files."""
+        running = self.saved.of(current)
+        is_staged = not running.equals_except_urgent(failed) if running else record.is_held_by_hand
+        return is_staged and (failed.expects_urgent_keys or self.version.expects_urgent_keys)
+
     def with_earlier_failure(self, record: ServiceRecord, target: Content) -> ServiceRecord:
         """Return the record with the hold and the attempts of these staged keys, whatever the urgent keys."""
         if self.memory.failed is None:
@@ -132,9 +144,8 @@ class UrgentKeys:
     def note_failure(self, record: ServiceRecord, target: Content, current: Content) -> None:
         """Remember what the record holds against the pass's staged keys, or forget an ended failure."""
         hold = record.hold if record.hold is not None and record.hold.is_of(target) else None
-        attempts, running = record.attempts_with_keys_of(target), self.saved.of(current)
-        is_staged = not running.equals_except_urgent(self.version) if running else record.is_held_by_hand
-        if (hold or attempts) and is_staged and self.version.expects_urgent_keys:
+        attempts = record.attempts_with_keys_of(target)
+        if (hold or attempts) and self._may_outlast_urgent_keys(self.version, record, current):
             self.memory.failed = self.version, hold, attempts
         elif self.memory.failed is not None and self.memory.failed[0].has_same_staged_writes(self.version):
             self.memory.failed = None

@@ -460,3 +460,25 @@ def test_a_wait_ends_at_once_beside_a_stopped_write(deploy, in_group):
     assert again.returncode == 8 and "is held (/app/password)" in again.stdout, again.stdout
     assert "\nnext: etcd-pyctl " in again.stdout and world.lines().count("pg2 typo") == 0
     assert world.ctl("doctor").stdout.count("unhealthy") == 1
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+def test_a_rolled_back_value_outlasts_a_resume_between_failovers(deploy, is_down):
+    world = deploy(size=1, retries=0)
+    assert world.ctl("group", "set", "web", "--on-failure", "halt").returncode == 0
+    world.fail("down", "two")
+    world.client.put("/app/password", "two")
+    world.show("halted")
+    if is_down:
+        world.fleet.kill("h00")
+    world.lead("pg2")
+    if is_down:
+        world.fleet.start("h00")
+    world.reach("pg2 one")
+    world.ctl("rollout", "resume", "web")
+    world.lead("pg3")
+    world.reach("pg3 one")
+    world.show("refuses it")
+    world.lead("pg4")
+    world.reach("pg4 one")
+    assert [line for line in world.lines() if "two" in line] == ["pg1 two"]
