@@ -13,8 +13,8 @@ import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from etcd_fleet.protocol.codes import Along
-from etcd_fleet.protocol.entries import Entries, Entry, Revisions, with_keys_from
+from etcd_fleet.protocol.codes import Along, State
+from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, with_keys_from
 from etcd_fleet.protocol.parts import part_of
 from etcd_fleet.protocol.records import HeldPart, PartPattern
 
@@ -23,6 +23,7 @@ Patterns = tuple[PartPattern, ...]
 
 NEWEST = sys.maxsize
 """The revision of a write that is newer than all holds, such as a deletion without a date."""
+_MOST_OVERWRITTEN = 1000
 
 
 def wanted(store: Entries, good: Entries, holds: Iterable[HeldPart]) -> Entries:
@@ -101,10 +102,10 @@ def _moved(holds: Holds, chosen: Sequence[HeldPart], along: Along, revision: int
 
 
 def failed_along(holds: Holds, blamed: Holds) -> list[HeldPart]:
-    """Return the rolled-back holds that have gone along, unless the evidence is against other parts."""
-    names, keys = {part.name for part in blamed}, keys_of(blamed)
+    """Return the rolled-back holds that have gone along, unless the evidence is against other writes."""
+    keys = keys_of(blamed)
     along = (part for part in holds if part.along == Along.NOW and part.has_verdict)
-    return [part for part in along if not blamed or part.name in names or not keys.isdisjoint(part.keys)]
+    return [part for part in along if not blamed or not keys.isdisjoint(part.keys)]
 
 
 def after_failure(holds: Holds, blamed: Holds, revision: int) -> Holds:
@@ -151,6 +152,14 @@ def after_success(holds: Holds, applied: Revisions, patterns: Patterns) -> Holds
     return _moved(holds, [part for part in outdone if part.has_verdict], Along.NEVER)
 
 
+def after_undo(holds: Holds, keys: Collection[str]) -> Holds:
+    """Make the holds of these keys final, because a person has undone their rollout."""
+    return tuple(
+        part if set(part.keys).isdisjoint(keys) else replace(part, state=State.ROLLED_BACK, along=Along.NEVER)
+        for part in holds
+    )
+
+
 class HeldValues:
     """Tells a new value of a held key from a put of the same value, also after a compaction.
 
@@ -159,6 +168,16 @@ class HeldValues:
 
     def __init__(self, digests: Mapping[str, str]) -> None:
         self.digests = dict(digests)
+        self._overwritten: dict[str, str] = {}
+
+    def note_overwritten(self, before: Entries, after: Entries) -> None:
+        """Note the values that were replaced. An undo can stop a write that the history has lost by then."""
+        if before != after:
+            replaced = (key for key in differing_keys(before, after) if key in before)
+            self._overwritten |= {
+                f"{before[key].mod_revision} {key}": _digest(before[key]) for key in replaced
+            }
+            self._overwritten = dict(list(self._overwritten.items())[-_MOST_OVERWRITTEN:])
 
     def remember(self, holds: Iterable[HeldPart], store: Entries) -> None:
         """Note the values that the store still has from the held writes."""
@@ -177,7 +196,8 @@ class HeldValues:
         corrected = []
         for key, at in _dates_of(part).items():
             if (name := f"{at} {key}") not in self.digests:
-                self.digests[name] = _held_digest(key, at, store.get(key), read, key in part.deleted)
+                seen = self._overwritten.get(name)
+                self.digests[name] = seen or _held_digest(key, at, store.get(key), read, key in part.deleted)
             if self.digests[name] != _digest(store.get(key)):
                 corrected.append(key)
         return corrected

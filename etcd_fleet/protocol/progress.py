@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult
@@ -52,6 +52,8 @@ class Progress:
     """The note of that write."""
     changes: tuple[Change, ...] = field(default=(), kw_only=True)
     """All writes that it carries, oldest first, with those of the rollouts that it has replaced."""
+    deleted: tuple[str, ...] | None = field(default=None, kw_only=True)
+    """The keys whose last write in ``changes`` is a deletion. None if too many, or from before 0.7.0."""
     key_list: str = field(default="", kw_only=True)
     """The name of the ``KeyList`` that completes ``keys`` and ``changes`` in the store."""
 
@@ -197,6 +199,10 @@ class Progress:
         """The index of the stage of all hosts."""
         return self.stages - 1
 
+    def may_delete(self, key: str) -> bool:
+        """Whether its last write to the key is a deletion, as far as the record tells."""
+        return self.deleted is None or key in self.deleted
+
     def is_touched_by(self, keys: Iterable[str]) -> bool:
         """Whether any of these keys or prefixes is in a subtree that it changes."""
         return any(
@@ -222,7 +228,7 @@ class Progress:
 
         If this one is still open, its exposed hosts stay exposed, so the next one keeps its bounds for them.
         """
-        replaced = self if self.is_open else Progress(inherited=0)
+        replaced = self if self.is_open else Progress(inherited=0, deleted=())
         held = {each.revision for each in self.changes if set(each.keys) <= set(self.overtaken)}
         carried = tuple(each.revision for each in self.changes[-MOST_CHANGES:] if each.revision not in held)
         # A held change returns with a later write to its part, perhaps after many other rollouts.
@@ -233,6 +239,7 @@ class Progress:
             revision=revision,
             has_all_keys=True,
             changes=tuple(change for change in replaced.changes if change.revision not in held),
+            deleted=replaced.deleted,
             stopped_changes=tuple(sorted({*self.stopped_changes, *stopped})[-MOST_CHANGES:]),
             writes=replaced.writes,
             started=now,
@@ -269,6 +276,12 @@ class Progress:
         listed = _without_overwritten(list(by_revision.values()))
         own = by_revision.get(self.revision, self)
         return replace(self, changes=listed, author=own.author or self.author, note=own.note or self.note)
+
+    def with_deletions(self, keys: Collection[str] | None, *, put: Iterable[str] = ()) -> Progress:
+        """Add to the deleted keys, None if unknown, and take out those that were put again."""
+        deleted = None if keys is None or self.deleted is None else {*self.deleted, *keys}.difference(put)
+        is_known = deleted is not None and len(deleted) <= MOST_NAMES
+        return replace(self, deleted=tuple(sorted(deleted or ())) if is_known else None)
 
     def at_next_stage(self, *, living_hosts: int) -> Progress:
         """Begin the next stage, because the present one is over."""

@@ -252,7 +252,7 @@ class HostStatus(SparseRecord):
     keys: tuple[str, ...] = ()
     """The keys whose values differ from the last good state, without writes that its layers override."""
     changes: tuple[Change, ...] = field(default=(), kw_only=True)
-    """The puts of such keys, without authors. A deleted key has no revision, and is in none."""
+    """The first and the latest put of each such value, without authors. A deleted key is in none."""
     key_list: str = field(default="", kw_only=True)
     """The name of the ``KeyList`` that completes the last two fields in the store."""
     shadowed: tuple[str, ...] = ()

@@ -30,7 +30,7 @@ from etcd_fleet.protocol.parts import HeldParts
 from etcd_fleet.protocol.paths import Paths, copies_folder
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Version
-from etcd_fleet.protocol.subtrees import KeySubtree, by_root, root_of, subtree_of
+from etcd_fleet.protocol.subtrees import KeySubtree, by_root, root_of, split_urgent, subtree_of
 from etcd_fleet.state.batches import read_all, subtree_reads
 from etcd_fleet.state.group import Group, ResourceState
 
@@ -113,15 +113,15 @@ class LastGoodStore:
         for entries in (no_keys, present, running):
             if _is_version(entries, version):
                 return entries
-        entries = self.history([root_of(version.subtree)], version.revision)
-        if _is_version(entries, version):
-            return entries
+        stored = self.history([root_of(version.subtree)], version.revision)
+        if _is_version(stored, version):
+            return stored
         subtree = subtree_of(version.subtree)
-        for entries in (present, running, self._read_copy(version)):  # Their leased keys are of another time.
-            if _is_version(entries, version) or (
-                entries is not None and subtree.version(entries).has_same_lasting_keys(version)
-            ):
+        for entries in (present, running, self._read_copy(version)):
+            if _is_version(entries, version):
                 return entries
+            if entries is not None and subtree.version(entries).has_same_lasting_keys(version):
+                return _with_leased_keys_of(version, entries, present if stored is None else stored)
         return self._piece_together(version)
 
     def _piece_together(self, version: Version) -> Entries | None:
@@ -211,6 +211,16 @@ def _is_version(entries: Entries | None, version: Version) -> bool:
         return False
     found = subtree_of(version.subtree).version(entries)
     return found.name == version.name and version.urgent in ("", found.urgent)
+
+
+def _with_leased_keys_of(version: Version, entries: Entries, stored: Entries) -> Entries:
+    """Return entries whose leased keys may be older than the version, with those that the store had then."""
+    urgent = split_urgent(stored, subtree_of(version.subtree).urgent).urgent
+    then = {
+        key: each for key, each in urgent.items() if each.leased and each.mod_revision <= version.revision
+    }
+    newer = (key for key in then if key not in entries or entries[key].leased)
+    return {**entries, **{key: then[key] for key in newer}}
 
 
 def _copy_name(version: Version) -> str:

@@ -65,6 +65,7 @@ class Disk:
     current: Content | None = None
     target: Content | None = None
     held: tuple = ()
+    failed: HostVersion | None = None  # rolled back, whatever the urgent keys
     before_crash: tuple[Content, ...] = ()  # the ways back from files with which the service will crash
     crashes_at: float = math.inf
     is_held_by_hand: bool = False
@@ -76,6 +77,12 @@ class Disk:
 
     def write(self, content):
         self.version = content
+
+    def has_failed_with(self, version):
+        """As `UrgentKeys.with_earlier_failure`."""
+        running = self.current and self.current.version
+        is_staged = self.failed and running and not running.equals_except_urgent(self.failed)
+        return bool(is_staged and version and self.failed.has_same_staged_writes(version))
 
     def observe(self):
         current, is_unfinished = self.current, self.target is not None
@@ -273,8 +280,6 @@ class Host:
         try:
             if self.coordinator is None and world.random.random() < 0.3:
                 self.coordinator, self.renews_at = Coordinator.campaign(self.client, self.config), 0.0
-                if self.coordinator is not None:
-                    self.coordinator._find_writes = lambda wanted: {}
             coordinator = self.coordinator
             if coordinator is None or self.client.is_cut:
                 return
@@ -346,9 +351,8 @@ class Host:
             if step.is_present or step.kind is not ApplyKind.REPAIR:
                 disk.current, disk.held = content, ()
             return PassOutcome(UNCHANGED, snapshot.revision).with_findings(service=service)
-        if (
-            disk.held == (files, newest(content)) or (disk.is_held_by_hand and step.is_present)
-        ) and not step.force:
+        is_held = disk.held == (files, newest(content)) or disk.has_failed_with(step.version)
+        if (is_held or (disk.is_held_by_hand and step.is_present)) and not step.force:
             return PassOutcome(HELD, snapshot.revision, error="unhealthy")
         if is_gated and disk.old_files_fail and self.world.is_outage(disk.files):
             return PassOutcome(HELD, snapshot.revision, error="unhealthy", verdict=Verdict.SUSPECT)
@@ -357,7 +361,9 @@ class Host:
         records, failing = self.member.tracked[name].records, self.world.failing(disk.files)
         if step.kind is ApplyKind.CHANGE:
             records.note_failing({"the site"} if self.has_broken_reload else failing)
-            if (error := self.world.probe(self, files)) and not self._is_forced(name, error.targets):
+            if isinstance(error := self.world.probe(self, files), CheckError):
+                return error
+            if error and not self._is_forced(name, error.targets):
                 turn = None if records.status.waits_for else (yield from self._acquire(name, 0, claims=False))
                 return turn or error
         if is_gated and (refusal := (yield from self._acquire(name, snapshot.revision))):
@@ -377,6 +383,7 @@ class Host:
         if disk.old_files_fail or (has(files, "bad") and not service and files["a"] not in self.world.mended):
             disk.current = disk.current and self._with_urgent_keys(step.resource, disk.current)
             disk.held = () if disk.old_files_fail else (files, newest(content))
+            disk.failed = None if disk.old_files_fail else step.version
             disk.files = disk.current and disk.current.files
             self.world.went_back(self, name, disk.files)
             if disk.files:

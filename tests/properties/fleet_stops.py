@@ -32,8 +32,7 @@ def put_all_again(world):
 
 
 def undo(world):
-    world.operator.undo(keys=world.random.random() < 0.2)
-    world.changed()
+    world.undo(keys=world.random.random() < 0.2)
 
 
 def start_script(world):

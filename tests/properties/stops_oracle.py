@@ -24,6 +24,7 @@ class Write:
     undone_at: dict = field(default_factory=dict)
     withdrawn: set = field(default_factory=set)  # hosts and keys of rollbacks by hand
     was_rolled_back: bool = False
+    has_failed: bool = False
     rollbacks: Counter = field(default_factory=Counter)  # by host, since the latest retry
     chances: int = 1
     is_final: bool = False
@@ -130,9 +131,14 @@ class StopsOracle:
             if key in self.writes and self.value_of(key) == value != restored.get(key)
         }
         # A new write that has taken a rolled-back write along is still due alone.
-        for write in {write for write in failed if write.was_rolled_back} or failed:
+        along = {write for write in failed if write.was_rolled_back}
+        for write in along or failed:
             write.rollbacks[host] += 1
             write.was_rolled_back = True
+        # A wrong write to another part has taken nothing along, and its own health check may name it.
+        for write in failed:
+            is_apart = all(write.parts.isdisjoint(each.parts) for each in along)
+            write.has_failed |= is_apart and any(is_kind(value, "bad") for value in write.values.values())
         self.passing.clear()
 
     def look(self, hosts, now, settled_s):
@@ -159,7 +165,7 @@ class StopsOracle:
     def _may_stay_back(self, key):
         """A refused write waits with the other writes to its parts, and these with their transactions."""
         write, writes = self.writes[key], set(self.writes.values())
-        if key in write.undone_at or write.was_rolled_back:
+        if key in write.undone_at or write.was_rolled_back or write.has_failed:
             return True
         values = (
             (each, value) for each in writes for value in each.values.values() if value not in self.started

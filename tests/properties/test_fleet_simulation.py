@@ -305,6 +305,41 @@ def test_stopped_values_stay_stopped(seed):
     stopped_values_stay_stopped(seed)
 
 
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(1246, id="an undo lists a write whose value was put again"),
+        pytest.param(1216, id="an undo comes together with the correction of a held key"),
+        pytest.param(1043, id="a put of the same value takes no write along"),
+        pytest.param(927, id="an undone write is overwritten and compacted before it is held"),
+        pytest.param(813, id="the same, while all agents restart"),
+        pytest.param(821, id="an undone key is deleted before it is held"),
+        pytest.param(714, id="a deletion and a later transaction reach the coordinator together"),
+        pytest.param(583, id="an undo spares a write that no rollout has listed"),
+        pytest.param(511, id="a write that has passed along is no excuse for a later mistake"),
+        pytest.param(1207, id="a completed deletion is undone after a compaction"),
+        pytest.param(1204, id="an undo lists the deletion of a key that its rollout has put"),
+    ],
+)
+def test_rare_orders_of_stops(seed):
+    stopped_values_stay_stopped(seed)
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(384, id="the copy of the last good keys has an earlier leader"),
+        pytest.param(392, id="the rollback of a template takes a new leader along"),
+    ],
+)
+def test_rare_orders_of_failovers(seed):
+    fleet_programs.failovers_come_at_any_time(seed)
+
+
+def test_a_rolled_back_write_goes_along_to_the_host_that_it_has_harmed():
+    fleet_programs.a_steady_writer_spreads_no_mistake(406)
+
+
 def test_the_oracle_finds_that_any_write_releases_its_part(monkeypatch):
     monkeypatch.setattr(holds, "after_writes", release_written_parts)
     with pytest.raises(AssertionError, match="has loaded the undone value"):

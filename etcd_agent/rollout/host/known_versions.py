@@ -55,6 +55,7 @@ class KnownVersions:
         """The group has a last good state, but its values can be found nowhere."""
         self._good_names: dict[str, str] = {}
         """The names that the group's records give to the parts of ``good``, by root."""
+        self._seen: tuple[HostVersion, ...] = ()
         self._open_file = open_file
         self._is_file_open = False
 
@@ -107,6 +108,9 @@ class KnownVersions:
         """Make the present version from the keys that were taken. Returns the names for the status."""
         taken, holds = self.taken, self.holds
         if self.has_parts:
+            for earlier in filter(None, self._seen or (self.saved.current, self.saved.target)):
+                self.saved.held_values.note_overwritten(earlier.staged, taken.staged)
+            self._seen = (taken,)
             holds.update(taken, self.saved.current, blamed, self.saved.held_values)
         elif holds.revision:
             holds = self.holds = GroupHolds(self.store)
@@ -138,8 +142,11 @@ class KnownVersions:
         if files.hash == saved.files_hash:
             return
         saved.files_hash = files.hash
-        if files.hash and saved.target and revisions_of(saved.target.entries) == files.keys:
-            saved.current = saved.target
+        target = saved.target
+        # The rollback of templates alone, if it takes urgent keys along, leaves the keys of the target too.
+        has_other_templates = target and files.version and files.version.template != target.template
+        if files.hash and target and revisions_of(target.entries) == files.keys and not has_other_templates:
+            saved.current = target
         elif files.version and saved.current and files.version.equals_except_urgent(saved.current):
             # A rollback has taken urgent keys along. The history since the former version shows the rest.
             saved.current = replace(saved.current, entries=files.version.entries)

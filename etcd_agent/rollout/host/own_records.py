@@ -28,6 +28,7 @@ from etcd_agent.rollout.host.outcomes import (
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState
 from etcd_fleet.protocol.entries import (
+    Entries,
     Revisions,
     in_subtree,
     keys_with_other_values,
@@ -36,6 +37,7 @@ from etcd_fleet.protocol.entries import (
     values_of,
 )
 from etcd_fleet.protocol.parts import part_checked_by, writes_of
+from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import (
     MOST_NAMES,
     Change,
@@ -97,6 +99,8 @@ class OwnRecords:
         self._last_rendered_hash = ""
         self._present: HostVersion | None = None
         self._names: Mapping[str, Version] = {}
+        self._first_puts: Entries = {}
+        """The keys that are not last good. A put of the same value must not hide who has changed them."""
 
     # --- requests and grants ---
 
@@ -345,9 +349,14 @@ class OwnRecords:
         if baseline:
             shadowed = _shadowed_roots(present, keys)
             keys = _without_overridden_writes(keys, baseline, present)
-        self.status = replace(
-            self.status, keys=tuple(keys), changes=writes_of(present.entries, keys), shadowed=shadowed
-        )
+        latest = {key: present.entries[key] for key in keys if key in present.entries}
+        self._first_puts = latest | {
+            key: first
+            for key, first in self._first_puts.items()
+            if key in latest and first.value == latest[key].value and first.mod_revision <= present.revision
+        }
+        changes = Progress().with_changes([*writes_of(self._first_puts, keys), *writes_of(latest, keys)])
+        self.status = replace(self.status, keys=tuple(keys), changes=changes.changes, shadowed=shadowed)
 
     def note_rendered(self, present: HostVersion, files_hash: str) -> None:
         """Update ``Version.since`` if the present version gives other files than the one rendered before.

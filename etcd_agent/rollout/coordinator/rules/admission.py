@@ -24,7 +24,11 @@ class Admission:
         self._observed = decision.observed
         self._members = decision.group.members
         self._progress = decision.progress
-        self._preferred = decision.context.preferred
+        # A rolled-back write that goes along must not harm a second host.
+        harmed = {part.host for part in decision.stored.held.going_along if part.has_verdict}
+        self._preferred = decision.context.preferred | {
+            member for member in decision.observed.statuses if self._members[member].host in harmed
+        }
         self._exposures = decision.observed.exposures
         self._tally = tally
         self._is_first_rollout = not decision.stored.last_good

@@ -170,7 +170,7 @@ def _all_writes(decision: Decision, along: Along) -> Holds:
     changes = Progress().with_changes(Change(written[key], (key,)) for key in keys).changes
     common = HeldPart(
         cause=progress.cause or progress.reason,
-        deleted=tuple(key for key in keys if not changed[key]),
+        deleted=tuple(key for key in keys if not changed[key] and progress.may_delete(key)),
         revision=revision,
         along=along,
     )
@@ -193,7 +193,7 @@ def _completed(decision: Decision, parts: Sequence[HeldPart]) -> Holds:
         return ()
     # A host that has run the earlier writes blames fewer.
     by_name = {part.name: part for part in sorted(parts, key=lambda part: len(part.changes))[::-1]}
-    deleted = {key for key, revision in _changed_keys(decision).items() if not revision}
+    deleted = {key for key, at in _changed_keys(decision).items() if not at and progress.may_delete(key)}
     first = by_name | {part.name: part for part in progress.blamed}
     return tuple(
         replace(

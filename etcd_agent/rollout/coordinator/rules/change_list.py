@@ -31,7 +31,8 @@ def list_changes(decision: Decision, asking: Sequence[HostStatus]) -> None:
     for (_, revision), write in decision.context.find_writes(new).items():
         if write.revision == revision:
             found.append(write)
-    decision.progress = decision.progress.with_changes(found)
+    put = {key for change in puts for key in change.keys}.difference(undated)
+    decision.progress = decision.progress.with_changes(found).with_deletions(undated, put=put)
 
 
 def keys_without_revision(status: HostStatus) -> set[str]:
@@ -42,15 +43,20 @@ def keys_without_revision(status: HostStatus) -> set[str]:
 def _date_keys(decision: Decision, undated: dict[str, int]) -> list[Change]:
     """Return the writes of the keys that are new in the rollout. ``undated`` has an upper bound for each."""
     seen = set(() if decision.has_begun_rollout else decision.stored.progress.keys)
-    listed = {key for change in decision.progress.changes for key in change.keys}
-    wanted = [(key, undated[key]) for key in decision.progress.keys if undated.get(key) and key not in seen]
+    progress, latest = decision.progress, decision.observed.latest.values()
+    listed = {key for change in progress.changes for key in change.keys if progress.may_delete(key)}
+    # The read that begins a rollout can have a deletion after its last put.
+    read_at = max((version.revision for version in latest), default=0) if decision.has_begun_rollout else 0
+    wanted = [
+        (key, max(undated[key], read_at)) for key in progress.keys if undated.get(key) and key not in seen
+    ]
     found = decision.context.find_writes(wanted)
     writes = []
     for key, bound in wanted:
         if write := found.get((key, bound)):
             writes.append(write)
-        elif key not in listed:  # Without a log, the bound is the nearest revision.
-            writes.append(Change(bound, (key,)))
+        elif key not in listed:  # Without a history, the last write that changed a file is the nearest.
+            writes.append(Change(undated[key], (key,)))
     # For a deletion after the bound, the search finds an old write, which an undo must not take back.
     return [write for write in writes if not _is_in_last_good(decision, write)]
 

@@ -35,14 +35,14 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     _record_settings(decision)
     # Each changes the versions or the exposed hosts, which the other rules must first see in the store.
     first = (
-        held_parts.update,
         held_parts.hold_if_overtaken,
         undo.begin_if_requested,
         late_failures.undo_earlier,
         undo.cancel_if_refused,
         undo.end_if_over,
     )
-    if not any(rule(decision) for rule in first):
+    have_holds_changed = held_parts.update(decision)
+    if not (have_holds_changed or any(rule(decision) for rule in first)):
         changes.follow(decision)
         failures.update_failures_and_halt(decision)
         if decision.progress.is_open:
@@ -57,7 +57,8 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
         cleanup.list_lagging_hosts(decision)
     guidance.guide_members(decision)
     decision.put_progress()
-    cleanup.delete_outdated_records(decision)
+    if not have_holds_changed:  # Otherwise no rule has looked at the requests yet.
+        cleanup.delete_outdated_records(decision)
     return decision
 
 

@@ -40,7 +40,7 @@ def update(decision: Decision) -> bool:
     readers = [member for member in observed.up_to_date if within(held, observed.roots([member]))]
     kept = holds.after_writes(
         holds.after_failure_alone(kept, decision.progress.blamed),
-        _dated(decision, observed.changed_keys(readers)),
+        _dated(decision, observed.changed_keys(readers, by_first_put=True)),
         _corrected(decision),
         _patterns(decision),
         is_edited=any(map(observed.new_template_text, observed.up_to_date)),

@@ -151,10 +151,14 @@ class ObservedState:
             statuses[status.key_list or member, status.last_effective_write] = status
         return list(statuses.values())
 
-    def changed_keys(self, members: Iterable[str]) -> dict[str, int]:
-        """Return the revision of each key that is not last good on these members; 0 for a deleted key."""
+    def changed_keys(self, members: Iterable[str], *, by_first_put: bool = False) -> dict[str, int]:
+        """Return the revision of each key that is not last good on these members; 0 for a deleted key.
+
+        ``by_first_put``: a later put of the same value does not count.
+        """
         statuses = self.one_for_each_key_list(members)
-        puts = {key: change.revision for each in statuses for change in each.changes for key in change.keys}
+        writes = sorted((it.revision, it.keys) for each in statuses for it in each.changes)
+        puts = {key: at for at, keys in (reversed(writes) if by_first_put else writes) for key in keys}
         return {key: puts.get(key, 0) for each in statuses for key in each.keys}
 
     def subtree_ids(self, members: Iterable[str]) -> set[str]:

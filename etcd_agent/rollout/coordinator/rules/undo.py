@@ -16,7 +16,7 @@ from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
-from etcd_fleet.protocol.holds import Holds
+from etcd_fleet.protocol.holds import Holds, after_undo
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import HostStatus, RolloutRequest, Version
 from etcd_fleet.protocol.subtrees import root_of, subtree_of
@@ -42,11 +42,14 @@ def begin_if_requested(decision: Decision) -> bool:
     dropped = _move_last_good_back(decision, to)
     if not dropped and not progress.is_open:
         return False
-    held_parts.put(decision, decision.stored.held.holds, is_read_again=bool(dropped))
+    listed = progress.overtaken if request.is_by_person and progress.is_open else ()
+    held_parts.put(decision, after_undo(decision.stored.held.holds, listed), is_read_again=bool(dropped))
     decision.progress = _describing(_reopened(decision, dropped, request_revision), request)
     for rollout in rollouts_after(decision.stored.rollouts(), decision.resource, to):
         if is_undoable(decision.group, rollout):
-            decision.progress = decision.progress.with_changes(rollout.changes)
+            decision.progress = decision.progress.with_changes(rollout.changes).with_deletions(
+                rollout.deleted
+            )
     if _may_be_cancelled(progress, request, dropped):
         decision.progress = replace(decision.progress, dropped=tuple(chain(*dropped.values())))
     decision.set_phase(RolloutPhase.IN_PROGRESS, Reason.UNDOING, f"being undone by {request.by}")
@@ -156,7 +159,8 @@ def send_members_back(decision: Decision) -> None:
 def _absorb_writes_without_effect(decision: Decision) -> None:
     """Count later writes as part of the undone change, once all members show that they revise nothing."""
     observed, progress = decision.observed, decision.progress
-    if observed.have_all_looked and not (progress.blamed or progress.dropped or _is_revised(decision)):
+    is_settled = progress.blamed or progress.dropped or blame.of_undo(decision)
+    if observed.have_all_looked and not (is_settled or _is_revised(decision)):
         targets = {subtree_id: observed.latest[subtree_id] for subtree_id in progress.targets}
         decision.progress = replace(progress, targets=targets)
 
