@@ -47,6 +47,7 @@ _MAY_VETO = re.compile("|".join((*_VETOES, r"import\s*\*")).encode())
 _OUR_PACKAGE = "etcd_agent_plugins."
 _end_process = os._exit
 _here = threading.local()
+_ABOUT_SERVICES = ("agent_observe", "agent_health", "agent_reload")
 
 
 @dataclass(slots=True)
@@ -67,6 +68,10 @@ class PluginRecord:
     is_ours: bool = False
     """It comes with the agent: it is built in, or a first-party plugin."""
     is_builtin: bool = False
+
+    def may_know_service_of(self, resource: Resource) -> bool:
+        """Whether it is worth a call. A first-party plugin knows only the resources that attach it."""
+        return self.is_builtin or not self.is_ours or self.name in resource.plugins
 
 
 class PluginSet:
@@ -324,11 +329,14 @@ class PluginSet:
         callers = self._callers
         if hook not in callers:
             callers[hook] = list(self._single_callers(hook))
-        if callers[hook]:
+        due = callers[hook]
+        if hook in _ABOUT_SERVICES:
+            due = [pair for pair in due if pair[0].may_know_service_of(arguments["resource"])]
+        if due:
             arguments = {name: self._opened(argument) for name, argument in arguments.items()}
         if not surroundings.involves_container(arguments.get("resource")):
-            return ((record, partial(alone, **arguments)) for record, alone in callers[hook])
-        return ((record, partial(_in_surroundings, alone, **arguments)) for record, alone in callers[hook])
+            return ((record, partial(alone, **arguments)) for record, alone in due)
+        return ((record, partial(_in_surroundings, alone, **arguments)) for record, alone in due)
 
     def _opened(self, argument: Any) -> Any:
         """Return the argument of a hook without sealed text."""
@@ -371,7 +379,7 @@ def _in_surroundings(hook: Any, /, **arguments: Any) -> Any:
 class _Contained:
     """Wraps a plugin's code: an attempt to end the agent becomes a RuntimeError.
 
-    A pass has about 80 calls of hooks, and a generator would cost more than most of them.
+    A pass has dozens of calls of hooks, and a generator would cost more than most of them.
     """
 
     def __enter__(self) -> None:
