@@ -13,14 +13,14 @@ from dataclasses import dataclass, fields, replace
 
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.manifest import Content
-from etcd_agent.disk.record import SETTINGS_OF, Hold
+from etcd_agent.disk.record import RANGE, Hold
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.model.settings import AgentConfig, Resource, Template
 from etcd_fleet.protocol.entries import in_subtree
 
 _KEYS = "keys"
-_RANGE = "range "
 _TEXT = "text of "
+_SETTINGS = "settings of "
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class Holds:
         inputs = self._inputs(target, resource, own_templates)
         if hold.is_of(target):
             return replace(hold, inputs=inputs)
-        if hold.inputs and _ranges(hold.inputs) != _ranges(inputs):
+        if hold.inputs and hold.ranges != set(resource.ranges):
             return self.moved(hold, target, resource, own_templates, state) or hold
         if hold.hash == target.hash:  # Puts of the same values are no new change.
             return replace(hold, data_revision=target.data_revision, inputs=inputs)
@@ -77,7 +77,7 @@ class Holds:
         None if it would apply none of the held keys, if one was put since, or a template's text was edited.
         """
         before, inputs = hold.inputs or {}, self._inputs(target, resource, own_templates)
-        applied, tops = state.manifest().current.keys, _ranges(before)
+        applied, tops = state.manifest().current.keys, hold.ranges
         due = [
             revision
             for key, revision in target.keys.items()
@@ -93,12 +93,12 @@ class Holds:
         """Return a hash of each thing that people have put into the files. No upgrade changes them."""
         parts: dict[str, object] = {
             _KEYS: [target.cluster_id, target.keys, resource.plugins, resource.prefixes, self.config.labels],
-            **{f"{_RANGE}{top}": None for top in resource.ranges},
+            **{f"{RANGE}{top}": None for top in resource.ranges},
             **{f"{_TEXT}{name}": text for name, text in own_templates.items()},
         }
         for each in resource.templates:
             parts[f"{_TEXT}{each.dest}"] = [each.src, each.contents, each.for_each, each.delimiters]
-            parts[f"{SETTINGS_OF}{each.dest}"] = _given_settings(each)
+            parts[f"{_SETTINGS}{each.dest}"] = _given_settings(each)
         return {name: _hash(part) for name, part in parts.items()}
 
     def _was_edited_since(self, time: float, resource: Resource, own_templates: Mapping[str, str]) -> bool:
@@ -116,11 +116,6 @@ def _are_same_for(hold: Hold, before: Mapping[str, str], now: Mapping[str, str])
     if not hold.is_by_hand or _KEYS not in before:
         return before == now
     return before[_KEYS] == now[_KEYS] and _have_same_texts(before, now)
-
-
-def _ranges(inputs: Mapping[str, str]) -> set[str]:
-    """Return the subtrees of keys that the resource has read."""
-    return {name.removeprefix(_RANGE) for name in inputs if name.startswith(_RANGE)}
 
 
 def _have_same_texts(before: Mapping[str, str], now: Mapping[str, str]) -> bool:

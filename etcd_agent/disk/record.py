@@ -19,8 +19,8 @@ from etcd_agent.model.service import Owed
 _MOST_FAILED_CONTENTS = 8
 # After quick changes, a rollback returns to files that are on probation too.
 _MOST_PROBATIONS = 20
-SETTINGS_OF = "settings of "
-"""In the ``inputs`` of a hold, it stands before a template's ``dest``."""
+RANGE = "range "
+"""In the ``inputs`` of a hold, it stands before a subtree of keys."""
 
 
 class HoldCause(enum.StrEnum):
@@ -49,9 +49,9 @@ class Hold:
         return cls(content.data_revision, content.hash, error, HoldCause.OPERATOR, inputs)
 
     @property
-    def destinations(self) -> set[str]:
-        """The ``dest`` of each template that has last rendered the held keys."""
-        return {name.removeprefix(SETTINGS_OF) for name in self.inputs or () if name.startswith(SETTINGS_OF)}
+    def ranges(self) -> set[str]:
+        """The subtrees of keys that the resource has read."""
+        return {name.removeprefix(RANGE) for name in self.inputs or () if name.startswith(RANGE)}
 
     @property
     def is_by_hand(self) -> bool:

@@ -104,7 +104,6 @@ class Renames:
         """Return each possible successor: time of the last apply, shared files, name and folder."""
         new = {name: each for name, each in self._resources.items() if not self._has_manifest(name)}
         dests, keys = self._files_of(folder, manifest) if new else set(), manifest.on_disk.keys
-        dests |= hold.destinations if hold else set()  # A held resource writes no file for an edited `dest`.
         found = []
         for name, resource in new.items():
             shared = sum(resource.template_of(dest) is not None for dest in dests)
@@ -112,7 +111,8 @@ class Renames:
             is_successor = (shared and (has_its_keys or not keys)) or (
                 has_its_keys and _prunes_beside(resource, dests)
             )
-            if is_successor:
+            # A rollback has left no file, and the hold keeps an edited `dest` from getting one.
+            if is_successor or (not keys and hold is not None and hold.ranges == set(resource.ranges)):
                 found.append((manifest.applied_at, shared, name, folder))
         return found
 

@@ -15,7 +15,7 @@ from typing import TypeVar
 
 from etcd_agent.disk import record_file, side_files
 from etcd_agent.disk.file_cache import FileCache
-from etcd_agent.disk.files import FileSystem, temporary_path
+from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.generations import Generation, Generations
 from etcd_agent.disk.manifest import Manifest
 from etcd_agent.disk.ownership import Owners
@@ -261,10 +261,8 @@ class StateFolder:
         if not keeps_stage:
             self.stage.remove()
         self._files.remove_directory(f"{self._path}/overlay")
-        present = self._files.names(self._path)
         for name in (_MANIFEST, _SERVICE, "leased", "acls", "held.json"):
-            if temporary_path(name) in present:
-                self._files.discard(f"{self._path}/{name}")
+            self._files.discard(f"{self._path}/{name}")
         self.generations.keep(generations)
 
     def _write(self, name: str, content: bytes) -> None:

@@ -40,6 +40,7 @@ from etcd_fleet.operator.stored_keys import StoredKeys
 from etcd_fleet.operator.undo import plan_undo, request_undo
 from etcd_fleet.protocol.entries import revisions_of
 from etcd_fleet.protocol.paths import Paths, host_key, resource_key
+from etcd_fleet.state.undo_scope import undoable_rollouts
 from tests.properties.fleet_oracle import has, render
 from tests.properties.memory_client import MemoryClient
 
@@ -528,6 +529,13 @@ class Operator:
                 if key in rollout.keys
             }
             world.stops[rollout.resource].undone(numbers, world.now)
+
+    def has_held_last_change(self):
+        """The command then takes back only that change, which no host has."""
+        group = read_group(self._client, PATHS)
+        rollouts, stops = undoable_rollouts(group), held.latest_stops(group).values()
+        latest = max((*rollouts, *stops), key=lambda each: each.revision, default=None)
+        return latest in stops and not any(each.is_open for each in rollouts)
 
     def undo(self, *, keys, to=None, resource=None, is_forced=False):
         """Returns whether there was something to undo."""

@@ -474,7 +474,8 @@ def a_change_and_its_undo(world):
     world.happen(HARMLESS, 4)
     world.settle()
     world.check_calm()
-    world.undo()
+    if not world.operator.has_held_last_change():
+        world.undo()
     world.happen(HARMLESS, 1)
     world.settle()
     for name, earlier in before.items():

@@ -47,8 +47,9 @@ from tests.properties.fleet_world import World, simulate
 SEEDS = int(os.environ.get("FLEET_SEEDS", "50"))
 FIRST_SEED = int(os.environ.get("FLEET_FIRST_SEED", "0"))
 """Only for the longest test, which `make test-night` runs in two parts."""
-RARE_SEEDS = (4932, 4973)
-"""A write for one exposed host during a pause; a deployment to a host that has no files yet."""
+RARE_SEEDS = (4891, 4932, 4973)
+"""A held key with several transactions in one rollout; a write for one exposed host during a pause; a
+deployment to a host that has no files yet."""
 RESTARTS_AT_A_RETRY = (504, 966)
 
 

@@ -17,7 +17,7 @@ from etcd_fleet.protocol.logins import OLD_IS_REFUSED
 from etcd_fleet.protocol.parts import holds_of
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Change, HeldPart, HostFailure, HostStatus, PartPattern
-from etcd_fleet.protocol.subtrees import within
+from etcd_fleet.protocol.subtrees import is_urgent, subtree_of, within
 
 _REFUSED = (Reason.PROBE_FAILS, Reason.HOST_REFUSES)
 
@@ -211,7 +211,14 @@ def _with_writes(part: HeldPart, progress: Progress, deleted: set[str]) -> HeldP
     last = {key: change for change in progress.changes for key in change.keys}
     revisions = {key: at or last.get(key, Change()).revision for key, at in part.revisions.items()}
     own = set(revisions.values())
-    further = {key: last[key].revision for key in progress.keys if key in last and last[key].revision in own}
+    # A held key goes back past its earlier writes too, and the urgent keys of those must go with it.
+    earlier = {change.revision for change in progress.changes if not revisions.keys().isdisjoint(change.keys)}
+    urgent = tuple(pattern for subtree_id in progress.targets for pattern in subtree_of(subtree_id).urgent)
+    further = {
+        key: last[key].revision
+        for key in last.keys() & progress.keys
+        if last[key].revision in (own | earlier if is_urgent(key, urgent) else own)
+    }
     writes = [Change(at, (key,)) for key, at in (further | revisions).items()]
     authors = [replace(change, keys=()) for change in progress.changes if change.revision in own]
     changes = Progress().with_changes([*writes, *authors]).changes
