@@ -252,6 +252,7 @@ def _each_once(
     was not applied.
     """
     from etcd_agent.apply.applier import exit_status
+    from etcd_agent.model.results import HELD
 
     status = 0
     unapplied: set[str] = set()
@@ -263,7 +264,9 @@ def _each_once(
         else:
             try:
                 with progress(f"applying {resource.name}"):
-                    ended = exit_status(_once(config, applier, store, resource))
+                    outcome = _once(config, applier, store, resource)
+                held = f"keys are held: {outcome.error}" if outcome.kind is HELD else ""
+                reason, ended = "; ".join(map(str, outcome.findings.held_parts)) or held, exit_status(outcome)
             except AgentError as error:
                 reason, ended = str(error), exit_status(error)
             except Exception as error:  # an error must not prevent the other resources

@@ -146,9 +146,12 @@ class World:
     def tell_writes(self):
         new, self.writes_told = self.store.history[self.writes_told :], len(self.store.history)
         for revision, events in groupby(new, key=lambda event: event.kv.mod_revision):
-            values = {each.kv.key.decode(): each.kv.value.decode() or None for each in events}
-            is_urgent = all(key.startswith((*URGENT, "/app/leader")) for key in values)
-            for oracle in self.stops.values():
+            values = {
+                each.kv.key.decode(): each.kv.value.decode() if each.kv.version else None for each in events
+            }
+            for resource, oracle in self.stops.items():
+                urgent = URGENT if resource == "app" else URGENT[:1]  # Only "app" lists its servers.
+                is_urgent = all(key.startswith((*urgent, "/app/leader")) for key in values)
                 oracle.has_new_templates = self.has_new_resource_file or any(
                     disk.files and disk.files["template"] != host.template
                     for host in self.hosts

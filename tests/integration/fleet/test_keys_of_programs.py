@@ -482,3 +482,17 @@ def test_a_rolled_back_value_outlasts_a_resume_between_failovers(deploy, is_down
     world.lead("pg4")
     world.reach("pg4 one")
     assert [line for line in world.lines() if "two" in line] == ["pg1 two"]
+
+
+def test_once_says_why_it_fails_after_it_has_applied_other_writes(deploy):
+    world = deploy(size=1, in_group=False, retries=0)
+    world.fail("down", "two")
+    world.client.put("/app/password", "two")
+    world.until(
+        lambda: world.lines()[-2:] == ["pg1 two", "pg1 one"] and "rolled back" in world.fleet.log("h00")
+    )
+    world.fleet.kill("h00")
+    world.lead("pg2")
+    done = world.fleet.run("h00", "once")
+    assert (done.returncode, world.fleet.content("h00")) == (5, "pg2 one\n")
+    assert re.search(r"(?m)^app: .* held.*unhealthy", done.stderr)
