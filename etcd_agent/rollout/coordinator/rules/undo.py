@@ -45,15 +45,19 @@ def begin_if_requested(decision: Decision) -> bool:
     listed = progress.overtaken if request.is_by_person and progress.is_open else ()
     held_parts.put(decision, after_undo(decision.stored.held.holds, listed), is_read_again=bool(dropped))
     decision.progress = _describing(_reopened(decision, dropped, request_revision), request)
-    for rollout in rollouts_after(decision.stored.rollouts(), decision.resource, to):
-        if is_undoable(decision.group, rollout):
-            decision.progress = decision.progress.with_changes(rollout.changes).with_deletions(
-                rollout.deleted
-            )
+    _list_undone_writes(decision, to)
     if _may_be_cancelled(progress, request, dropped):
         decision.progress = replace(decision.progress, dropped=tuple(chain(*dropped.values())))
     decision.set_phase(RolloutPhase.IN_PROGRESS, Reason.UNDOING, f"being undone by {request.by}")
     return True
+
+
+def _list_undone_writes(decision: Decision, to: int) -> None:
+    """Add the writes of the rollouts after ``to`` to the record of the undo."""
+    for rollout in rollouts_after(decision.stored.rollouts(), decision.resource, to):
+        if is_undoable(decision.group, rollout):
+            progress = decision.progress.with_changes(rollout.changes)
+            decision.progress = progress.with_deletions(rollout.deleted)
 
 
 def _describing(progress: Progress, request: RolloutRequest) -> Progress:
