@@ -13,6 +13,7 @@ import pytest
 
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon.http import present_status
+from etcd_agent.disk.locks import is_locked
 from etcd_client import Client
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
@@ -263,6 +264,7 @@ def test_a_put_after_a_rollback_by_hand_says_only_that_the_write_stays_behind(de
     assert world.ctl("put", "/app/password", "two", "--wait").returncode == 0
     assert world.fleet.run("h01", "rollback", "app").returncode == 0
     world.show("lacks the change")
+    world.until(lambda: b"by hand" in world.client.get("/_agents/status/h01/app").value)  # It comes later.
     world.client.put("/_agents/rollout/web/failed/other/h00", "{}")
     warnings = world.ctl("put", "/app/more", " more").stderr
     assert "Other writes go on without it" in warnings and "out again" not in warnings
@@ -492,6 +494,7 @@ def test_once_says_why_it_fails_after_it_has_applied_other_writes(deploy):
         lambda: world.lines()[-2:] == ["pg1 two", "pg1 one"] and "rolled back" in world.fleet.log("h00")
     )
     world.fleet.kill("h00")
+    world.until(lambda: not is_locked(str(world.fleet.folder / "h00" / "state")))
     world.lead("pg2")
     done = world.fleet.run("h00", "once")
     assert (done.returncode, world.fleet.content("h00")) == (5, "pg2 one\n")
