@@ -264,7 +264,8 @@ def test_a_put_after_a_rollback_by_hand_says_only_that_the_write_stays_behind(de
     assert world.ctl("put", "/app/password", "two", "--wait").returncode == 0
     assert world.fleet.run("h01", "rollback", "app").returncode == 0
     world.show("lacks the change")
-    world.until(lambda: b"by hand" in world.client.get("/_agents/status/h01/app").value)  # It comes later.
+    # The warning comes from the report, which names the write only after the next pass.
+    world.until(lambda: b"/app/password" in world.client.get("/_agents/status/h01/app").value)
     world.client.put("/_agents/rollout/web/failed/other/h00", "{}")
     warnings = world.ctl("put", "/app/more", " more").stderr
     assert "Other writes go on without it" in warnings and "out again" not in warnings
