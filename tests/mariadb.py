@@ -33,8 +33,9 @@ class MariaDB:
             shutil.copytree(origin.folder, folder)
             return
         install = ["mariadb-install-db", "--no-defaults", f"--datadir={folder}", "--skip-test-db", *_SMALL]
+        # A server that starts meanwhile deletes the temporary tables in /tmp.
         subprocess.run(
-            [*install, "--auth-root-authentication-method=normal"],
+            [*install, f"--tmpdir={folder.parent}", "--auth-root-authentication-method=normal"],
             check=True,
             timeout=SCENARIO_S,
             capture_output=True,
