@@ -33,7 +33,7 @@ class SavedVersions:
         self._outdated: set[str] = set()
         with contextlib.suppress(FilesError):
             self._stored.update(files.names(directory))
-        for name in self._stored:
+        for name in filter(str.isalnum, self._stored):  # Not the temporary file that a kill has left.
             with contextlib.suppress(FilesError, ValueError, KeyError, TypeError, AttributeError):
                 state = files.read(f"{directory}/{name}")
                 saved = json.loads(state.content if state else b"")

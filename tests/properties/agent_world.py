@@ -335,7 +335,10 @@ class Host:
         texts = [self.world.files.files[file.path].content for file in staged.files]
         if resource.name == "other" and snapshot.entries:
             self.world.inspect_stage(staged, snapshot)
-        return Problem("bad") if self.refuses_all or any(b"BAD" in text for text in texts) else None
+        if not self.refuses_all and not any(b"BAD" in text for text in texts):
+            return None
+        self.world.note_refused(resource, texts[0].decode() if texts else "")
+        return Problem("bad")
 
     @hookimpl
     def agent_reload(self, resource: Resource, applied: Applied) -> str:
@@ -450,18 +453,28 @@ class Agent:
             world.applied_revision.pop(resource.name, None)
         ended: list[passes.Finished] = []
         rollbacks = world.host.rollbacks
-        passes.run(
-            world.config,
-            self.applier,
-            resource,
-            lambda: snapshot,
-            defer=defer,
-            order=order,
-            report=ended.append,
-        )
+        try:
+            passes.run(
+                world.config,
+                self.applier,
+                resource,
+                lambda: snapshot,
+                defer=defer,
+                order=order,
+                report=ended.append,
+            )
+        except Killed:
+            if order is not None:  # The next process completes the rollback.
+                world.interrupted_rollbacks.add(resource.name)
+            raise
         (done,) = ended
         assert "unexpected" not in str(done.result) and "a bug" not in str(done.result), done.result
-        if done.went_back or world.host.rollbacks != rollbacks:
+        if (
+            done.went_back
+            or world.host.rollbacks != rollbacks
+            or resource.name in world.interrupted_rollbacks
+        ):
+            world.interrupted_rollbacks.discard(resource.name)
             world.note_stopped(resource, snapshot)
         world.check(resource, done)
         number, edits = world.agent_number, world.edits
@@ -509,6 +522,8 @@ class World:
         self.applied_revision: dict[str, int] = {}
         self.held: dict[str, set[str | None]] = {}
         self.stopped: defaultdict[str, set[tuple[str, str | None]]] = defaultdict(set)
+        self.failed_along: defaultdict[str, set[tuple[str, str | None]]] = defaultdict(set)
+        self.interrupted_rollbacks: set[str] = set()
         self.watchers: list[Watcher] = []
         self.agent_number = 0
         self.agent = Agent(self)
@@ -740,6 +755,11 @@ class World:
         for keys in (texts(each.entries) for each in (snapshot, self.true_store.snapshot()) if each):
             shown, own = self.text(resource).split(), [key for key in KEYS if key.startswith(resource.ranges)]
             self.stopped[resource.name] |= {(key, keys.get(key)) for key in own if keys.get(key) not in shown}
+
+    def note_refused(self, resource: Resource, text: str) -> None:
+        """A check has refused this text, so the stopped values in it have gone along and failed."""
+        stopped = self.stopped[resource.name]
+        self.failed_along[resource.name] |= {(key, value) for key, value in stopped if value in text.split()}
 
 
 def texts(entries: Mapping[str, Entry]) -> dict[str, str]:
