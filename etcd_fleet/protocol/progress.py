@@ -269,13 +269,10 @@ class Progress:
 
     def with_changes(self, changes: Iterable[Change]) -> Progress:
         """Add changes to those that it lists, and take author and note from the one that began it."""
-        parts: dict[int, list[Change]] = {}
-        for change in (*changes, *self.changes):
-            parts.setdefault(change.revision, []).append(change)
-        by_revision = {revision: _merged(parts[revision]) for revision in sorted(parts)}
-        listed = _without_overwritten(list(by_revision.values()))
-        own = by_revision.get(self.revision, self)
-        return replace(self, changes=listed, author=own.author or self.author, note=own.note or self.note)
+        parts = (*changes, *self.changes)
+        first = [part for part in parts if part.revision == self.revision]
+        own = _merged([*first, Change(author=self.author, note=self.note)])
+        return replace(self, changes=merge_changes(parts), author=own.author, note=own.note)
 
     def with_deletions(self, keys: Collection[str] | None, *, put: Iterable[str] = ()) -> Progress:
         """Add to the deleted keys, None if unknown, and take out those that were put again."""
@@ -368,6 +365,14 @@ class Progress:
     def for_history(self) -> Progress:
         """Drop what matters only while it is the latest rollout."""
         return replace(self, reason="", reason_code=Reason.NONE, targets={}, writes=None)
+
+
+def merge_changes(changes: Iterable[Change]) -> tuple[Change, ...]:
+    """Return one write for each revision, oldest first, without the oldest of those that were overwritten."""
+    parts: dict[int, list[Change]] = {}
+    for change in changes:
+        parts.setdefault(change.revision, []).append(change)
+    return _without_overwritten([_merged(parts[revision]) for revision in sorted(parts)])
 
 
 def _merged(parts: Sequence[Change]) -> Change:

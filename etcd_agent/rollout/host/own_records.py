@@ -37,7 +37,7 @@ from etcd_fleet.protocol.entries import (
     values_of,
 )
 from etcd_fleet.protocol.parts import part_checked_by, writes_of
-from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.progress import merge_changes
 from etcd_fleet.protocol.records import (
     MOST_NAMES,
     Change,
@@ -355,8 +355,8 @@ class OwnRecords:
             for key, first in self._first_puts.items()
             if key in latest and first.value == latest[key].value and first.mod_revision <= present.revision
         }
-        changes = Progress().with_changes([*writes_of(self._first_puts, keys), *writes_of(latest, keys)])
-        self.status = replace(self.status, keys=tuple(keys), changes=changes.changes, shadowed=shadowed)
+        changes = merge_changes([*writes_of(self._first_puts, keys), *writes_of(latest, keys)])
+        self.status = replace(self.status, keys=tuple(keys), changes=changes, shadowed=shadowed)
 
     def note_rendered(self, present: HostVersion, files_hash: str) -> None:
         """Update ``Version.since`` if the present version gives other files than the one rendered before.

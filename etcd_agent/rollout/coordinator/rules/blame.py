@@ -15,7 +15,7 @@ from etcd_fleet.protocol.codes import Along, HostState, Reason, State
 from etcd_fleet.protocol.holds import Holds, keys_of, without_keys
 from etcd_fleet.protocol.logins import OLD_IS_REFUSED
 from etcd_fleet.protocol.parts import holds_of
-from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.progress import Progress, merge_changes
 from etcd_fleet.protocol.records import Change, HeldPart, HostFailure, HostStatus, PartPattern
 from etcd_fleet.protocol.subtrees import is_urgent, subtree_of, within
 
@@ -167,7 +167,7 @@ def _all_writes(decision: Decision, along: Along) -> Holds:
     # An undone version also has the later puts that have changed no file, which the rollout does not list.
     undone = min(revision, progress.undo_revision)
     written |= {key: changed[key] for key in keys if written[key] < changed[key] <= undone}
-    changes = Progress().with_changes(Change(written[key], (key,)) for key in keys).changes
+    changes = merge_changes(Change(written[key], (key,)) for key in keys)
     common = HeldPart(
         cause=progress.cause or progress.reason,
         deleted=tuple(key for key in keys if not changed[key] and progress.may_delete(key)),
@@ -221,7 +221,7 @@ def _with_writes(part: HeldPart, progress: Progress, deleted: set[str]) -> HeldP
     }
     writes = [Change(at, (key,)) for key, at in (further | revisions).items()]
     authors = [replace(change, keys=()) for change in progress.changes if change.revision in own]
-    changes = Progress().with_changes([*writes, *authors]).changes
+    changes = merge_changes([*writes, *authors])
     return replace(
         part,
         changes=changes,
