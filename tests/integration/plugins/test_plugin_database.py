@@ -306,7 +306,9 @@ def test_a_reload_command_without_effect_is_rolled_back(world: World) -> None:
     world.point("two")
     error = world.agent.wait_status("pool", state="ROLLED_BACK")["error"]
     assert "pgbouncer has not loaded the new files" in error
-    assert world.ini.read_text() == good and world.answer() == "one"
+    # Nothing speaks against the keys, so their second attempt may be under way.
+    wait_until(lambda: world.ini.read_text() == good, "the old file")
+    assert world.answer() == "one"
 
 
 HARD = ["p@ss:w/ord?#&=%+", "it's", 'say "hi"', "back\\slash\\", "'\"'", "$HOME `id`", " lead and trail ",
