@@ -335,10 +335,7 @@ class Host:
         texts = [self.world.files.files[file.path].content for file in staged.files]
         if resource.name == "other" and snapshot.entries:
             self.world.inspect_stage(staged, snapshot)
-        if not self.refuses_all and not any(b"BAD" in text for text in texts):
-            return None
-        self.world.note_refused(resource, texts[0].decode() if texts else "")
-        return Problem("bad")
+        return Problem("bad") if self.refuses_all or any(b"BAD" in text for text in texts) else None
 
     @hookimpl
     def agent_reload(self, resource: Resource, applied: Applied) -> str:
@@ -522,7 +519,6 @@ class World:
         self.applied_revision: dict[str, int] = {}
         self.held: dict[str, set[str | None]] = {}
         self.stopped: defaultdict[str, set[tuple[str, str | None]]] = defaultdict(set)
-        self.failed_along: defaultdict[str, set[tuple[str, str | None]]] = defaultdict(set)
         self.interrupted_rollbacks: set[str] = set()
         self.watchers: list[Watcher] = []
         self.agent_number = 0
@@ -755,11 +751,6 @@ class World:
         for keys in (texts(each.entries) for each in (snapshot, self.true_store.snapshot()) if each):
             shown, own = self.text(resource).split(), [key for key in KEYS if key.startswith(resource.ranges)]
             self.stopped[resource.name] |= {(key, keys.get(key)) for key in own if keys.get(key) not in shown}
-
-    def note_refused(self, resource: Resource, text: str) -> None:
-        """A check has refused this text, so the stopped values in it have gone along and failed."""
-        stopped = self.stopped[resource.name]
-        self.failed_along[resource.name] |= {(key, value) for key, value in stopped if value in text.split()}
 
 
 def texts(entries: Mapping[str, Entry]) -> dict[str, str]:

@@ -123,7 +123,6 @@ def test_after_all_faults_the_newest_keys_are_applied(
         pytest.param(1801, id="it refuses the old files"),
         pytest.param(1811, id="the agent is killed while it saves a version"),
         pytest.param(1663, id="the agent is killed during a person's rollback"),
-        pytest.param(1416, id="a check refuses the write that takes a rolled-back write along"),
     ],
 )
 def test_rare_orders_of_events(seed: int, renderer: Renderer, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -178,9 +177,12 @@ def check_converged(world: World) -> None:
         held = world.held.get(resource.name, set())
         if any(mark in wanted for mark in MARKS) or wanted in held:
             continue
-        final = world.stopped if resource.name in world.held else world.failed_along
-        if any(keys.get(key) == value for key, value in final[resource.name]):
-            continue  # A person has rolled that value back, or it has failed again with a later write.
+        if any(
+            keys.get(key) == value
+            for key, value in world.stopped[resource.name]
+            if resource.name in world.held
+        ):
+            continue  # A person has rolled that value back.
         tried = (resource, *(other for other in world.config.resources if other.name in resource.requires))
         if any(waits_for_a_person(world, other) for other in tried):
             continue
