@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from typing import NamedTuple
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
@@ -49,8 +49,9 @@ def assignments_of(
         key=lambda wanted: (wanted.member not in pool.promised, wanted.grant.verdict != GrantVerdict.BACK)
     )
     grants: defaultdict[str, dict[str, Grant]] = defaultdict(dict)
+    going_back = {member for member, _, grant in queue if grant.is_undo and grant.has_slot}
     for member, resource, grant in queue:
-        notice = _take_slot(pool, member, grant, decisions[resource]) if grant.has_slot else None
+        notice = _take_slot(pool, member, grant, decisions[resource], going_back) if grant.has_slot else None
         grants[member][resource] = grant.deferred(notice) if notice else grant
     guidance: defaultdict[str, dict[str, Guidance]] = defaultdict(dict)
     for resource, decision in decisions.items():
@@ -71,14 +72,18 @@ def assignments_of(
     }
 
 
-def _take_slot(pool: _SlotPool, member: str, grant: Grant, decision: Decision) -> WaitNotice | None:
+def _take_slot(
+    pool: _SlotPool, member: str, grant: Grant, decision: Decision, going_back: Set[str]
+) -> WaitNotice | None:
     """Give a member its slot, or return why it must wait. An undo waits for no other resource's change."""
     if member in decision.hurried:
         pool.give(member)
         return None
     group = decision.group
     changing = {name for name, state in group.resources.items() if grant.is_undo and not state.undo}
-    others = sum(slot.resource in changing - {decision.resource} for slot in group.slots.values())
+    # A member has one slot for all resources, so the slot of a change may serve the undo too.
+    slots = group.slots.keys() - {index for holder, index in pool.held.items() if holder in going_back}
+    others = sum(group.slots[index].resource in changing - {decision.resource} for index in slots)
     return pool.reserve(member, decision.max_slots + others)
 
 
@@ -87,10 +92,10 @@ class _SlotPool:
 
     def __init__(self, group: Group, published: Mapping[str, Assignment]) -> None:
         self._members = group.members
-        held = _held_slots(group)
-        self.promised = _promised_slots(group, published, held)
+        self.held = _held_slots(group)
+        self.promised = _promised_slots(group, published, self.held)
         self.given: dict[str, int] = {}
-        self._owned = {**self.promised, **held}
+        self._owned = {**self.promised, **self.held}
         self._taken = {*group.slots, *self.promised.values()}
         self._zone_sizes = Counter(member.zone for member in group.members.values())
         self._busy_in_zone = Counter(
