@@ -12,7 +12,7 @@ from dataclasses import replace
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import Along, HostState, Reason, State
-from etcd_fleet.protocol.holds import Holds, keys_of, without_keys
+from etcd_fleet.protocol.holds import NEWEST, Holds, keys_of, without_keys
 from etcd_fleet.protocol.logins import OLD_IS_REFUSED
 from etcd_fleet.protocol.parts import holds_of
 from etcd_fleet.protocol.progress import Progress, merge_changes
@@ -162,10 +162,12 @@ def _all_writes(decision: Decision, along: Along) -> Holds:
         return ()
     changed = _changed_keys(decision)
     keys = changed.keys() & progress.keys
-    written = changed | {key: change.revision for change in progress.changes for key in change.keys}
+    last_seen = _last_write_seen(decision)
+    listed = (change for change in progress.changes if change.revision <= last_seen)
+    written = changed | {key: change.revision for change in listed for key in change.keys}
     revision = max((target.revision for target in progress.targets.values()), default=0)
     # An undone version also has the later puts that have changed no file, which the rollout does not list.
-    undone = min(revision, progress.undo_revision)
+    undone = min(revision, progress.undo_revision, last_seen)
     written |= {key: changed[key] for key in keys if written[key] < changed[key] <= undone}
     changes = merge_changes(Change(written[key], (key,)) for key in keys)
     common = HeldPart(
@@ -175,6 +177,17 @@ def _all_writes(decision: Decision, along: Along) -> Holds:
         along=along,
     )
     return _completed(decision, holds_of(changes, patterns_of(decision), common))
+
+
+def _last_write_seen(decision: Decision) -> int:
+    """Return the revision up to which a person's undo stops writes. Its sender has seen no later write."""
+    request = decision.stored.undo
+    if request is None or not request.is_by_person:
+        return NEWEST
+    shown = (each for each in decision.stored.rollouts() if each.number <= request.rollout)
+    seen = {change.revision for each in shown for change in each.changes}
+    unseen = (change.revision for change in decision.progress.changes if change.revision not in seen)
+    return min(unseen, default=NEWEST) - 1
 
 
 def _can_be_held(decision: Decision, parts: Sequence[HeldPart]) -> bool:
