@@ -520,4 +520,7 @@ def _last_effective_write(
         return known
     has_only_deletions = previous and old.keys() - new.keys() and newest_put(new) <= previous.revision
     # A deleted key leaves no revision; that of the read is the nearest one.
-    return present.revision if has_only_deletions else newest_put(new)
+    if has_only_deletions:
+        return present.revision
+    # A new hold gives keys older values. An earlier deletion is then still the last write.
+    return known if known > newest_put({**old, **new}) and new.keys() == old.keys() else newest_put(new)
