@@ -101,11 +101,21 @@ def _moved(holds: Holds, chosen: Sequence[HeldPart], along: Along, revision: int
     )
 
 
+def going_along(holds: Holds) -> list[HeldPart]:
+    """Return the rolled-back holds whose writes hosts are trying once more."""
+    return [part for part in holds if part.along == Along.NOW and part.has_verdict]
+
+
+def named_writes(writes: Iterable[HeldPart], names: Collection[str], holds: Holds) -> list[HeldPart]:
+    """Return the writes to the parts of these names, with all that a write to such a part has taken along."""
+    along = keys_of(part for part in going_along(holds) if part.name in names)
+    return [part for part in writes if part.name in names or not along.isdisjoint(part.keys)]
+
+
 def failed_along(holds: Holds, blamed: Holds) -> list[HeldPart]:
     """Return the rolled-back holds that have gone along, unless the evidence is against other writes."""
     keys = keys_of(blamed)
-    along = (part for part in holds if part.along == Along.NOW and part.has_verdict)
-    return [part for part in along if not blamed or not keys.isdisjoint(part.keys)]
+    return [part for part in going_along(holds) if not blamed or not keys.isdisjoint(part.keys)]
 
 
 def after_failure(holds: Holds, blamed: Holds, revision: int) -> Holds:
@@ -152,8 +162,8 @@ def after_success(holds: Holds, applied: Revisions, patterns: Patterns) -> Holds
     return _moved(holds, [part for part in outdone if part.has_verdict], Along.NEVER)
 
 
-def after_undo(holds: Holds, keys: Collection[str]) -> Holds:
-    """Make the holds of these keys final, because a person has undone their rollout."""
+def as_final(holds: Holds, keys: Collection[str]) -> Holds:
+    """Stop these keys until they get other values, as after a person's undo."""
     return tuple(
         part if set(part.keys).isdisjoint(keys) else replace(part, state=State.ROLLED_BACK, along=Along.NEVER)
         for part in holds

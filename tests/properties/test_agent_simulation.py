@@ -123,6 +123,8 @@ def test_after_all_faults_the_newest_keys_are_applied(
         pytest.param(1801, id="it refuses the old files"),
         pytest.param(1811, id="the agent is killed while it saves a version"),
         pytest.param(1663, id="the agent is killed during a person's rollback"),
+        pytest.param(1268, id="a check refuses everything while a write goes along"),
+        pytest.param(1416, id="the same, and the attempt without that write comes in a later pass"),
     ],
 )
 def test_rare_orders_of_events(seed: int, renderer: Renderer, monkeypatch: pytest.MonkeyPatch) -> None:

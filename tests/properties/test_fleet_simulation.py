@@ -320,6 +320,16 @@ def test_stopped_values_stay_stopped(seed):
         pytest.param(511, id="a write that has passed along is no excuse for a later mistake"),
         pytest.param(1207, id="a completed deletion is undone after a compaction"),
         pytest.param(1204, id="an undo lists the deletion of a key that its rollout has put"),
+        pytest.param(726, id="a hold comes after a deletion that is compacted"),
+        pytest.param(2009, id="a correction comes just before the undo of a completed rollout"),
+        pytest.param(3950, id="a correction comes just before the undo of an open rollout"),
+        pytest.param(1924, id="a host changes one resource and takes another resource back"),
+        pytest.param(2736, id="a host that bakes one resource takes another resource back"),
+        pytest.param(2115, id="the rest of a transaction goes along with a wrong correction"),
+        pytest.param(2053, id="a write that only puts keys back takes a write along"),
+        pytest.param(2300, id="a write that goes along is corrected during a pinned rollout"),
+        pytest.param(4067, id="an undo interrupts the canary of a newer write"),
+        pytest.param(3576, id="the undo of another resource interrupts the canary"),
     ],
 )
 def test_rare_orders_of_stops(seed):

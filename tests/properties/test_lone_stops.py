@@ -55,6 +55,14 @@ def test_a_write_goes_along_once_and_then_needs_a_retry():
     assert host.run(force=True) == 0 and host.running[A1] == value
 
 
+def test_a_write_that_puts_a_key_back_has_passed_alone():
+    host = LoneHost()
+    old, value = host.running[A2], host.write({A1: "bad", A2: "good"})[A1]
+    host.put({A2: old})
+    host.run()
+    assert host.write({B1: "good"}).items() <= host.running.items() and loads_of(host, value) == 2
+
+
 def test_a_leased_write_over_a_setting_is_stopped_but_a_failover_is_not():
     host = LoneHost()
     old, value = host.running[A1], host.write({A1: "bad"}, leased=True)[A1]

@@ -31,6 +31,7 @@ from etcd_fleet.protocol.holds import (
     after_success,
     failed_along,
     keys_of,
+    named_writes,
     without_keys,
 )
 from etcd_fleet.protocol.records import HeldPart
@@ -100,6 +101,7 @@ class LonePass:
                 self._apply_keys_of_programs(one_pass)
                 return result
             if not self._is_more_to_apply(holds.base):
+                self._note_success(dict(holds.put_back) if isinstance(result, PassOutcome) else {})
                 return None
 
     def _is_held_by_record(self) -> bool:
@@ -145,7 +147,7 @@ class LonePass:
         if has_gone_along and holds.has_new_settings:
             blamed = ()
         if has_gone_along or blamed:
-            holds.add(blamed)
+            holds.add(blamed, is_refusal=isinstance(result, AgentError))
             holds.save(self.find_writes)
         return has_gone_along or bool(blamed)
 
@@ -154,7 +156,7 @@ class LonePass:
         holds, version = self.holds, self.keys.version
         of_programs = version.keys_of_programs(holds.base or version)
         suspects = [part for part in writes if not part.is_urgent] or without_keys(writes, of_programs)
-        named = _named(suspects, outcome.findings.failing_checks)
+        named = named_writes(suspects, outcome.findings.failing_checks, holds.parts)
         blamed = named or ([] if holds.has_new_settings else suspects)
         return tuple(holds.stopped(part, outcome, is_final=self._record.is_held_by_hand) for part in blamed)
 
@@ -168,7 +170,9 @@ class LonePass:
         waiting = tuple(self._waiting(part, cause) for part, cause in refused)
         if self.wanted.resource.parts or failed_along(self.holds.parts, waiting):
             return waiting
-        self.holds.parts = after_failure_alone(self.holds.parts, waiting)
+        self.holds.parts = after_failure_alone(
+            self.holds.parts, tuple(replace(part, revision=0) for part in waiting)
+        )
         return ()  # Each later write waits too, so no hold is needed.
 
     def _waiting(self, part: HeldPart, error: AgentError) -> HeldPart:
@@ -313,9 +317,5 @@ def _is_verdict(result: PassResult) -> bool:
 def _with_failed_targets(writes: Holds, error: AgentError) -> list[HeldPart]:
     """Return the writes to the parts whose probes have failed; urgent writes only if there is no other."""
     names = [name for name, _, _ in error.failures] if isinstance(error, ProbeError) else []
-    return _named([part for part in writes if not part.is_urgent], names) or _named(writes, names)
-
-
-def _named(parts: Sequence[HeldPart], names: Collection[str]) -> list[HeldPart]:
-    """Return the parts that have the name of a failed target or check."""
-    return [part for part in parts if part.name in names]
+    named = [part for part in writes if part.name in names]
+    return [part for part in named if not part.is_urgent] or named

@@ -42,6 +42,8 @@ class PartHolds:
         self._values = HeldValues(file.held.values)
         self.parts: Holds = (*file.held.parts, *self._earlier_holds()) if newest.patterns else ()
         self.definition = file.held.definition
+        self.put_back: Revisions = {}
+        """The held keys that have just got their applied values again."""
 
     def _earlier_holds(self) -> Iterable[HeldPart]:
         for hold in (each for each in self._file.held.holds if each.report.changes):
@@ -149,6 +151,7 @@ class PartHolds:
         if not self.parts:
             return False
         corrected, pending = self.free_corrected_keys(), self.pending()
+        self.put_back = {key: at for key, at in corrected.items() if key not in pending}
         earlier, self.definition = self.definition, definition()
         is_edited = earlier not in ("", self.definition)
         parts = holds.after_writes(self.parts, pending, corrected, self._newest.patterns, is_edited=is_edited)
@@ -183,9 +186,9 @@ class PartHolds:
         """Return an error as reports may show it."""
         return public_error(error, sensitive=self._newest.resource.sensitive, is_store_replaced=False)
 
-    def add(self, blamed: Holds) -> None:
-        """Hold the writes that a failure speaks against."""
-        self.parts = holds.after_failure(self.parts, blamed, self._newest.revision)
+    def add(self, blamed: Holds, *, is_refusal: bool = False) -> None:
+        """Hold the writes that a failure speaks against. A refusal uses up no attempt of going along."""
+        self.parts = holds.after_failure(self.parts, blamed, 0 if is_refusal else self._newest.revision)
 
     def withdraw(self, error: str, before: Content, applied: HostVersion | None, restored: Content) -> None:
         """Stop the keys that a person's rollback has changed. ``applied``: the version before."""

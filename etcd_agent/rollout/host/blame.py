@@ -11,7 +11,7 @@ from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.outcomes import failure_text, is_refusal
 from etcd_fleet.protocol.codes import Along, State
 from etcd_fleet.protocol.entries import keys_with_other_values
-from etcd_fleet.protocol.holds import Holds
+from etcd_fleet.protocol.holds import Holds, named_writes
 from etcd_fleet.protocol.parts import (
     OTHER_KEYS,
     holds_of,
@@ -62,7 +62,7 @@ def stopped_by(result: PassResult, part: HeldPart, version: HostVersion) -> Held
     return replace(part, cause=cause, along=Along.WITH_NEXT_WRITE)
 
 
-def rolled_back(changed: Holds, result: PassResult, version: HostVersion) -> Holds:
+def rolled_back(changed: Holds, result: PassResult, version: HostVersion, holds: Holds) -> Holds:
     """Return those of the changed parts whose health checks have failed; without such evidence, all."""
-    named = [part for part in changed if part.name in names_in(result)]
+    named = named_writes(changed, names_in(result), holds)
     return tuple(stopped_by(result, part, version) for part in named or changed)

@@ -6,7 +6,7 @@ from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_fleet.protocol.codes import Along, HostState
-from etcd_fleet.protocol.holds import keys_of
+from etcd_fleet.protocol.holds import going_along, keys_of
 
 
 def choose_present(
@@ -36,7 +36,8 @@ def _take_keys(records: OwnRecords, versions: KnownVersions, intake: Intake, now
         return False
     # A further write can replace the status before the coordinator has read it and pinned the next rollout.
     had_deferred = versions.named is not versions.present or (status.has_deferred and is_open and not up_to)
-    if intake.defers(versions.taken, versions.newest, status.keys):
+    along = keys_of(going_along(versions.holds.parts))
+    if intake.defers(versions.taken, versions.newest, status.keys, along):
         versions.take_up_to(up_to)
     else:
         versions.take_newest()

@@ -17,6 +17,16 @@ from etcd_fleet.protocol.codes import GrantVerdict
 from etcd_fleet.protocol.policy import Wave
 
 
+def _earlier_testers(decision: Decision) -> set[str]:
+    """Return the hosts that have gone back from a write of the rollout, which must not harm a second host."""
+    hosts = {part.host for part in decision.stored.held.going_along if part.has_verdict and part.host}
+    carried = {change.revision for change in decision.progress.changes}
+    for undone in (each for each in decision.stored.rollouts() if each.is_undone and not hosts):
+        if any(change.revision in carried for change in undone.changes):
+            hosts.update(undone.exposed)
+    return hosts
+
+
 class Admission:
     """The places in the present stage of a rollout, and who gets them. It changes nothing."""
 
@@ -24,10 +34,9 @@ class Admission:
         self._observed = decision.observed
         self._members = decision.group.members
         self._progress = decision.progress
-        # A rolled-back write that goes along must not harm a second host.
-        harmed = {part.host for part in decision.stored.held.going_along if part.has_verdict}
+        testers = _earlier_testers(decision)
         self._preferred = decision.context.preferred | {
-            member for member in decision.observed.statuses if self._members[member].host in harmed
+            member for member in decision.observed.statuses if self._members[member].host in testers
         }
         self._exposures = decision.observed.exposures
         self._tally = tally

@@ -220,6 +220,10 @@ def hold(decision: Decision, blamed: Iterable[HeldPart]) -> None:
     blamed = tuple(_with_suspects(part, progress.suspects) for part in blamed)
     revision = max((target.revision for target in progress.targets.values()), default=0)
     parts = holds.after_failure(recorded, blamed, revision)
+    along = keys_of(holds.failed_along(recorded, blamed))
+    if not progress.templates and along.issuperset(progress.keys):
+        # The later write has only put keys back, so the hosts run that write alone already.
+        parts = holds.as_final(parts, along)
     put(decision, parts)
     for host in decision.stored.failures:
         decision.delete(paths.failure(decision.resource, host), is_guarded=True)

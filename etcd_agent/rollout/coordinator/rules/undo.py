@@ -16,7 +16,7 @@ from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
-from etcd_fleet.protocol.holds import Holds, after_undo
+from etcd_fleet.protocol.holds import Holds, as_final
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import HostStatus, RolloutRequest, Version
 from etcd_fleet.protocol.subtrees import root_of, subtree_of
@@ -43,7 +43,7 @@ def begin_if_requested(decision: Decision) -> bool:
     if not dropped and not progress.is_open:
         return False
     listed = progress.overtaken if request.is_by_person and progress.is_open else ()
-    held_parts.put(decision, after_undo(decision.stored.held.holds, listed), is_read_again=bool(dropped))
+    held_parts.put(decision, as_final(decision.stored.held.holds, listed), is_read_again=bool(dropped))
     decision.progress = _describing(_reopened(decision, dropped, request_revision), request)
     _list_undone_writes(decision, to)
     if _may_be_cancelled(progress, request, dropped):
@@ -278,8 +278,9 @@ def end_if_over(decision: Decision) -> bool:
             extend_to_other_resources(decision)
             held_parts.hold(decision, blamed)
     decision.clear_exposures(observed.exposures)
+    exposed = observed.some_hosts(observed.exposures) or decision.progress.exposed
     decision.progress = replace(
-        decision.progress, done=len(away), dead=observed.some_hosts(observed.exposed_dead)
+        decision.progress, done=len(away), exposed=exposed, dead=observed.some_hosts(observed.exposed_dead)
     )
     decision.end_rollout(RolloutResult.UNDONE, Reason.UNDONE, f"undone by {request.by}")
     return True
