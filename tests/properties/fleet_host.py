@@ -386,7 +386,7 @@ class Host:
             disk.held = () if disk.old_files_fail else (files, newest(content))
             disk.failed = None if disk.old_files_fail else step.version
             disk.files = disk.current and disk.current.files
-            self.world.went_back(self, name, disk.files)
+            self.world.went_back(self, name, disk.files, self.world.failing_checks(files))
             if disk.files:
                 self.world.loaded(self, name, disk.files)
             verdict = Verdict.SUSPECT if disk.old_files_fail else None

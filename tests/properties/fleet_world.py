@@ -171,9 +171,10 @@ class World:
         self.stops[resource].ran(host.label, self.values_in(resource, files), self.now)
         self.ran(host, resource, files)
 
-    def went_back(self, host, resource, files):
+    def went_back(self, host, resource, files, checks=()):
         self.tell_writes()
-        self.stops[resource].rolled_back(host.label, self.values_in(resource, files or {}))
+        unwell = {f"/app/{name}" for name in checks}
+        self.stops[resource].rolled_back(host.label, self.values_in(resource, files or {}), unwell)
         self.has_undone |= self.policy.on_failure == "undo"
         self.rolled_back(host, resource)
 

@@ -24,7 +24,6 @@ class Write:
     undone_at: dict = field(default_factory=dict)
     withdrawn: set = field(default_factory=set)  # hosts and keys of rollbacks by hand
     was_rolled_back: bool = False
-    has_failed: bool = False
     rollbacks: Counter = field(default_factory=Counter)  # by host, since the latest retry
     chances: int = 1
     is_final: bool = False
@@ -123,22 +122,19 @@ class StopsOracle:
         is_early = self.bake_s is not None and host != canary and now - since < self.bake_s
         assert not is_early, f"{value} has met no canary on its way to {host}"
 
-    def rolled_back(self, host, restored):
-        """The host goes back from the values that it runs to these."""
+    def rolled_back(self, host, restored, checks=()):
+        """The host goes back from the values that it runs to these. `checks`: the parts that are unwell."""
         failed = {
             self.writes[key]
             for key, value in self.running[host].items()
             if key in self.writes and self.value_of(key) == value != restored.get(key)
         }
+        failed = {write for write in failed if not write.parts.isdisjoint(checks)} or failed
         # A new write that has taken a rolled-back write along is still due alone.
         along = {write for write in failed if write.was_rolled_back}
         for write in along or failed:
             write.rollbacks[host] += 1
             write.was_rolled_back = True
-        # A wrong write to another part has taken nothing along, and its own health check may name it.
-        for write in failed:
-            is_apart = all(write.parts.isdisjoint(each.parts) for each in along)
-            write.has_failed |= is_apart and any(is_kind(value, "bad") for value in write.values.values())
         self.passing.clear()
 
     def look(self, hosts, now, settled_s):
@@ -165,7 +161,7 @@ class StopsOracle:
     def _may_stay_back(self, key):
         """A refused write waits with the other writes to its parts, and these with their transactions."""
         write, writes = self.writes[key], set(self.writes.values())
-        if key in write.undone_at or write.was_rolled_back or write.has_failed:
+        if key in write.undone_at or write.was_rolled_back:
             return True
         values = (
             (each, value) for each in writes for value in each.values.values() if value not in self.started
