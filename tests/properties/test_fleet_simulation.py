@@ -25,6 +25,7 @@ from etcd_agent.rollout.coordinator.rules.admission import Admission
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.slots import assignments_of
 from etcd_agent.rollout.host.intake import Intake
+from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.quiet import StatusPace
 from etcd_client import ops
@@ -248,6 +249,12 @@ def test_a_new_host_gets_the_last_good_servers_beside_an_older_root(is_held):
     world.join(has_layer=False)
     world.run(5)
     assert world.values("servers") == [servers] * len(world.hosts)
+
+
+@pytest.mark.parametrize("seed", [2, 3, 6, 27])
+def test_a_steady_writer_spreads_no_mistake_that_hosts_cannot_leave_out(seed, monkeypatch):
+    monkeypatch.setattr(KnownVersions, "has_parts", False)
+    fleet_programs.a_steady_writer_spreads_no_mistake(seed)
 
 
 def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():

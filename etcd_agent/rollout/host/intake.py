@@ -46,6 +46,11 @@ class Intake:
         self.guidance = guidance
         self._has_taken_correction &= bool(guidance.up_to)
 
+    def resume(self, guidance: Guidance, steady: Collection[str], now: float) -> None:
+        """Take up a pin from before the agent's start."""
+        self.guidance, self.steady, self.looks_again_at = guidance, set(steady), now + _REST_S
+        self._writes = dict.fromkeys(steady, _Writes(_STEADY_WRITES, now))
+
     def count_writes(self, newest: HostVersion, on_their_way: Collection[str], now: float) -> None:
         """Count the writes since the pass before. ``on_their_way``: the keys of an unfinished rollout."""
         last, self._last = self._last, newest.staged

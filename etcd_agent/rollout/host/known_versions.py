@@ -85,19 +85,21 @@ class KnownVersions:
 
     def take_up_to(self, revision: int) -> None:
         """Take no staged key that was written after this revision, unless the host has named it already."""
-        newest, named, present = self.newest, self.taken, self._taken_with_urgent_keys
-        if revision > named.revision:
-            entries = (
-                None if is_of_v2(self._snapshot) else self.store.history(newest.resource.ranges, revision)
-            )
-            if entries is None:
-                self.take_newest()
-                return
-            named = present = replace(newest, entries=entries, revision=revision, seen=revisions_of(entries))
-        self._taken_with_urgent_keys = self.with_present_urgent_keys(
-            replace(present, resource=newest.resource)
-        )
-        self.taken = named
+        if revision > self.taken.revision:
+            self.take_at(revision)
+        else:
+            present = replace(self._taken_with_urgent_keys, resource=self.newest.resource)
+            self._taken_with_urgent_keys = self.with_present_urgent_keys(present)
+
+    def take_at(self, revision: int) -> None:
+        """Take the staged keys of this revision; the newest keys if the history lacks the revision."""
+        newest = self.newest
+        entries = None if is_of_v2(self._snapshot) else self.store.history(newest.resource.ranges, revision)
+        if entries is None:
+            self.take_newest()
+        else:
+            named = replace(newest, entries=entries, revision=revision, seen=revisions_of(entries))
+            self.taken, self._taken_with_urgent_keys = named, self.with_present_urgent_keys(named)
 
     @property
     def has_parts(self) -> bool:

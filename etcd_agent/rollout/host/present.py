@@ -5,8 +5,9 @@ from __future__ import annotations
 from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
-from etcd_fleet.protocol.codes import Along, HostState
+from etcd_fleet.protocol.codes import Along, HostState, RolloutPhase
 from etcd_fleet.protocol.holds import going_along, keys_of
+from etcd_fleet.protocol.records import Guidance
 
 
 def choose_present(
@@ -32,7 +33,8 @@ def _take_keys(records: OwnRecords, versions: KnownVersions, intake: Intake, now
     intake.count_writes(versions.newest, on_their_way, now)
     records.note_steady_keys(sorted(intake.steady.intersection(on_their_way)))
     if status.state == HostState.STARTING:
-        versions.take_newest()
+        if not _resume_pin(versions, intake, now):
+            versions.take_newest()
         return False
     # A further write can replace the status before the coordinator has read it and pinned the next rollout.
     had_deferred = versions.named is not versions.present or (status.has_deferred and is_open and not up_to)
@@ -42,3 +44,21 @@ def _take_keys(records: OwnRecords, versions: KnownVersions, intake: Intake, now
     else:
         versions.take_newest()
     return had_deferred
+
+
+def _resume_pin(versions: KnownVersions, intake: Intake, now: float) -> bool:
+    """Take the keys of a pinned rollout that has stopped with writes that cannot be held, if there is any.
+
+    A starting agent would otherwise name a script's newer keys, and so send the stopped value out again.
+    """
+    rollout, newest = versions.store.read_whole_rollout(), versions.newest
+    if not rollout.defers_writes or rollout.blamed or (rollout.is_running and not rollout.is_undone):
+        return False
+    pin = max((target.revision for target in rollout.targets.values()), default=newest.revision)
+    later = {key: entry.mod_revision for key, entry in newest.staged.items() if entry.mod_revision > pin}
+    between = versions.store.history(newest.resource.ranges, min(later.values()) - 1) if later else None
+    if not between or any(key not in between or between[key].mod_revision <= pin for key in later):
+        return False  # A key with a single write may be a person's correction.
+    versions.take_at(pin)
+    intake.resume(Guidance(up_to=pin, phase=RolloutPhase.HALTED), later, now)
+    return intake.defers(versions.taken, newest, rollout.keys)
