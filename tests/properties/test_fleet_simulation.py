@@ -181,9 +181,10 @@ def test_a_slow_coordinator_ends_no_undo_beside_a_steady_writer():
     fleet_programs.a_steady_writer_spreads_no_mistake(160)
 
 
-@pytest.mark.parametrize("goes_along", [False, True])
-def test_a_person_who_needs_several_corrections_is_no_steady_writer(goes_along):
+@pytest.mark.parametrize(("goes_along", "can_hold"), [(False, True), (True, True), (True, False)])
+def test_a_person_who_needs_several_corrections_is_no_steady_writer(goes_along, can_hold, monkeypatch):
     """If a write has gone along, a correction may have to wait for the attempt without that write."""
+    monkeypatch.setattr(KnownVersions, "has_parts", KnownVersions.has_parts if can_hold else False)
     world = fleet_programs.new_group(0)
     limit_s = 10 + goes_along * world.policy.bake_s
     if goes_along:
@@ -210,8 +211,23 @@ def test_a_host_that_has_not_heard_of_the_pin_ends_no_undo_of_a_deletion(seed):
     fleet_programs.an_undone_deletion_holds_beside_a_new_writer(seed)
 
 
+def test_a_script_goes_on_when_an_undone_key_is_put_back_that_hosts_cannot_leave_out(monkeypatch):
+    monkeypatch.setattr(KnownVersions, "has_parts", False)
+    world, rollout_s = fleet_programs.with_steady_writer(1)
+    old = world.keys["/app/a"]
+    world.put("/app/a", "unwanted")
+    world.time_until(lambda: world.keys["/app/a"] in world.reached, 2 * rollout_s)
+    assert world.operator.undo(keys=False)
+    world.run(20)
+    world.client.put("/app/a", old)
+    before = set(world.values("weight"))
+    assert world.time_until(lambda: before.isdisjoint(world.values("weight")), rollout_s) <= rollout_s
+
+
+@pytest.mark.parametrize("can_hold", [True, False])
 @pytest.mark.parametrize("delay_s", [0, 1, 25])
-def test_a_deletion_corrects_an_undone_value_beside_a_new_writer(delay_s):
+def test_a_deletion_corrects_an_undone_value_beside_a_new_writer(delay_s, can_hold, monkeypatch):
+    monkeypatch.setattr(KnownVersions, "has_parts", KnownVersions.has_parts if can_hold else False)
     world, rollout_s = fleet_programs.with_steady_writer(delay_s, is_new=True)
     world.put("/app/a", "unwanted")
     world.time_until(lambda: world.keys["/app/a"] in world.reached, 2 * rollout_s)

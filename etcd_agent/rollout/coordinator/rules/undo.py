@@ -12,6 +12,7 @@ from dataclasses import replace
 from itertools import chain, groupby
 
 from etcd_agent.rollout.coordinator.rules import blame, held_parts
+from etcd_agent.rollout.coordinator.rules.change_list import keys_without_revision
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_fleet import legacy
@@ -327,14 +328,9 @@ def is_unaware(decision: Decision, member: str) -> bool:
 
 def _is_revised(decision: Decision) -> bool:
     """Whether the undone keys or templates have been changed to something new since the undo."""
-    return any(
-        (
-            _has_revised_keys(decision, member)
-            and not _is_beside_program(decision, decision.observed.statuses[member])
-        )
-        or _has_revised_templates(decision, member)
-        for member in decision.observed.up_to_date
-    )
+    members = decision.observed.up_to_date
+    has_keys = any(_has_revised_keys(decision, member) for member in members) and not _must_last(decision)
+    return has_keys or any(_has_revised_templates(decision, member) for member in members)
 
 
 def _has_revised_keys(decision: Decision, member: str) -> bool:
@@ -359,25 +355,41 @@ def _has_revised_keys(decision: Decision, member: str) -> bool:
     return False
 
 
-def _is_beside_program(decision: Decision, status: HostStatus) -> bool:
-    """Whether a pinned undo still has a write that hosts cannot leave out, so that it must last."""
+def _remaining_keys(decision: Decision) -> set[str]:
+    """Return the undone keys that still have their undone writes, by the members' statuses."""
+    progress, observed, keys = decision.progress, decision.observed, set[str]()
+    for status in observed.one_for_each_key_list(observed.statuses):
+        keys.update(*(each.keys for each in status.changes if each.revision <= progress.undo_revision))
+        keys.update(filter(progress.may_delete, keys_without_revision(status)))
+    return keys.intersection(progress.keys)
+
+
+def _steady_keys(decision: Decision) -> set[str]:
+    """Return the keys that a script keeps writing during a pinned undo."""
+    statuses = decision.observed.statuses.values() if decision.progress.is_pinned else ()
+    return {key for status in statuses for key in status.steady_keys}
+
+
+def _must_last(decision: Decision) -> bool:
+    """Whether a pinned undo still has a write that hosts cannot leave out."""
     progress, request = decision.progress, decision.stored.undo
     if not (progress.is_pinned and request and request.is_by_person) or blame.can_hold(decision):
         return False
-    earlier = (change for change in status.changes if 0 < change.revision <= progress.undo_revision)
-    return any(not set(change.keys).isdisjoint(progress.keys) for change in earlier)
+    return bool(_remaining_keys(decision) - _steady_keys(decision))
 
 
 def _has_correction(decision: Decision, status: HostStatus) -> bool:
     """Whether a write since the undo may correct it: not a program's, and for a person's undo of its keys."""
     progress, request = decision.progress, decision.stored.undo
-    steady = {key for each in decision.observed.statuses.values() for key in each.steady_keys}
+    steady = _steady_keys(decision)
     later = [change for change in status.changes if change.revision > progress.undo_revision]
     written = {key for change in later for key in change.keys}
     if steady.issuperset(progress.keys) or status.last_effective_write not in {
         each.revision for each in later
     }:
         return True  # The latter is a deletion, or a last good value.
+    if steady:  # A script's later write hides a deletion, or a last good value.
+        written |= set(progress.keys) - _remaining_keys(decision)
     if request is not None and request.is_by_person and progress.has_all_keys and not progress.templates:
         written &= set(progress.keys) - {subtree_of(subtree_id).trigger for subtree_id in status.subtrees}
     return bool(written - steady)
