@@ -104,7 +104,7 @@ def plan_deferred_restore(client: Client, group: Group, rollout: Progress) -> li
     store, (_, of_programs) = LastGoodStore(client, group.paths, "", ""), _urgent_scope(group)
     roots = {root_of(name) for status in group.living(rollout.resource).values() for name in status.subtrees}
     with suppress(PermissionDenied):  # Such a user could not put the keys back either.
-        pinned = store.history(roots, max((each.revision for each in rollout.targets.values()), default=0))
+        pinned = store.history(roots, rollout.read_revision)
         if pinned and (present := store.history(roots, read_revision(client, group.paths))):
             return [
                 write_back(key, pinned, present)

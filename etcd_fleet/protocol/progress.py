@@ -169,6 +169,11 @@ class Progress:
         return self.is_open and self.is_pinned
 
     @property
+    def read_revision(self) -> int:
+        """The latest revision at which hosts have read the versions that it carries."""
+        return max((target.revision for target in self.targets.values()), default=0)
+
+    @property
     def rewritten_keys(self) -> set[str]:
         """The keys of which it carries three writes or more, as from a steady writer."""
         writes = Counter(key for change in self.changes for key in change.keys)

@@ -27,7 +27,6 @@ from etcd_fleet.protocol.codes import Along
 from etcd_fleet.protocol.entries import keys_with_other_values
 from etcd_fleet.protocol.holds import (
     Holds,
-    after_failure_alone,
     after_success,
     failed_along,
     keys_of,
@@ -101,7 +100,7 @@ class LonePass:
                 self._apply_keys_of_programs(one_pass)
                 return result
             if not self._is_more_to_apply(holds.base):
-                self._note_success(dict(holds.put_back) if isinstance(result, PassOutcome) else {})
+                self._note_success(holds.put_back)
                 return None
 
     def _is_held_by_record(self) -> bool:
@@ -170,9 +169,7 @@ class LonePass:
         waiting = tuple(self._waiting(part, cause) for part, cause in refused)
         if self.wanted.resource.parts or failed_along(self.holds.parts, waiting):
             return waiting
-        self.holds.parts = after_failure_alone(
-            self.holds.parts, tuple(replace(part, revision=0) for part in waiting)
-        )
+        self.holds.note_refused_alone(waiting)
         return ()  # Each later write waits too, so no hold is needed.
 
     def _waiting(self, part: HeldPart, error: AgentError) -> HeldPart:

@@ -42,7 +42,7 @@ class PartHolds:
         self._values = HeldValues(file.held.values)
         self.parts: Holds = (*file.held.parts, *self._earlier_holds()) if newest.patterns else ()
         self.definition = file.held.definition
-        self.put_back: Revisions = {}
+        self.put_back: dict[str, int] = {}
         """The held keys that have just got their applied values again."""
 
     def _earlier_holds(self) -> Iterable[HeldPart]:
@@ -189,6 +189,13 @@ class PartHolds:
     def add(self, blamed: Holds, *, is_refusal: bool = False) -> None:
         """Hold the writes that a failure speaks against. A refusal uses up no attempt of going along."""
         self.parts = holds.after_failure(self.parts, blamed, 0 if is_refusal else self._newest.revision)
+        self.put_back = {} if is_refusal else self.put_back
+
+    def note_refused_alone(self, waiting: Holds) -> None:
+        """Let the holds go along again that were refused together with writes that are refused alone too."""
+        self.parts = holds.after_failure_alone(
+            self.parts, tuple(replace(part, revision=0) for part in waiting)
+        )
 
     def withdraw(self, error: str, before: Content, applied: HostVersion | None, restored: Content) -> None:
         """Stop the keys that a person's rollback has changed. ``applied``: the version before."""

@@ -54,7 +54,7 @@ def _resume_pin(versions: KnownVersions, intake: Intake, now: float) -> bool:
     rollout, newest = versions.store.read_whole_rollout(), versions.newest
     if not rollout.defers_writes or rollout.blamed or (rollout.is_running and not rollout.is_undone):
         return False
-    pin = max((target.revision for target in rollout.targets.values()), default=newest.revision)
+    pin = rollout.read_revision or newest.revision
     later = {key: entry.mod_revision for key, entry in newest.staged.items() if entry.mod_revision > pin}
     between = versions.store.history(newest.resource.ranges, min(later.values()) - 1) if later else None
     if not between or any(key not in between or between[key].mod_revision <= pin for key in later):

@@ -165,15 +165,14 @@ def _all_writes(decision: Decision, along: Along) -> Holds:
     last_seen = _last_write_seen(decision)
     listed = (change for change in progress.changes if change.revision <= last_seen)
     written = changed | {key: change.revision for change in listed for key in change.keys}
-    revision = max((target.revision for target in progress.targets.values()), default=0)
     # An undone version also has the later puts that have changed no file, which the rollout does not list.
-    undone = min(revision, progress.undo_revision, last_seen)
+    undone = min(progress.read_revision, progress.undo_revision, last_seen)
     written |= {key: changed[key] for key in keys if written[key] < changed[key] <= undone}
     changes = merge_changes(Change(written[key], (key,)) for key in keys)
     common = HeldPart(
         cause=progress.cause or progress.reason,
         deleted=tuple(key for key in keys if not changed[key] and progress.may_delete(key)),
-        revision=revision,
+        revision=progress.read_revision,
         along=along,
     )
     return _completed(decision, holds_of(changes, patterns_of(decision), common))

@@ -216,14 +216,8 @@ def _goes_on_without(part: HeldPart, writes: dict[str, int], patterns: tuple[Par
 def hold(decision: Decision, blamed: Iterable[HeldPart]) -> None:
     """Record the writes as held, and drop the failures and the halt that they have caused."""
     progress, paths = decision.progress, decision.paths
-    recorded = tuple(_as_during(progress, part) for part in decision.stored.held.holds)
     blamed = tuple(_with_suspects(part, progress.suspects) for part in blamed)
-    revision = max((target.revision for target in progress.targets.values()), default=0)
-    parts = holds.after_failure(recorded, blamed, revision)
-    along = keys_of(holds.failed_along(recorded, blamed))
-    if not progress.templates and along.issuperset(progress.keys):
-        # The later write has only put keys back, so the hosts run that write alone already.
-        parts = holds.as_final(parts, along)
+    parts = _after_failure_of(progress, decision.stored.held.holds, blamed)
     put(decision, parts)
     for host in decision.stored.failures:
         decision.delete(paths.failure(decision.resource, host), is_guarded=True)
@@ -239,6 +233,17 @@ def hold(decision: Decision, blamed: Iterable[HeldPart]) -> None:
         cause=progress.cause or next((part.cause for part in blamed), ""),
         has_failed=progress.has_failed or bool(decision.stored.failures),
     )
+
+
+def _after_failure_of(rollout: Progress, recorded: Holds, blamed: Holds) -> Holds:
+    """Return the holds after a failed rollout. If only writes that went along differ, they are final.
+
+    The write that has taken them along has then only put keys back, so hosts run that write alone already.
+    """
+    recorded = tuple(_as_during(rollout, part) for part in recorded)
+    parts = holds.after_failure(recorded, blamed, rollout.read_revision)
+    along = keys_of(holds.failed_along(recorded, blamed))
+    return holds.as_final(parts, along) if along.issuperset(rollout.keys) and not rollout.templates else parts
 
 
 def _as_during(rollout: Progress, part: HeldPart) -> HeldPart:

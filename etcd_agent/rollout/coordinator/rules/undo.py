@@ -382,11 +382,9 @@ def _has_correction(decision: Decision, status: HostStatus) -> bool:
     """Whether a write since the undo may correct it: not a program's, and for a person's undo of its keys."""
     progress, request = decision.progress, decision.stored.undo
     steady = _steady_keys(decision)
-    later = [change for change in status.changes if change.revision > progress.undo_revision]
-    written = {key for change in later for key in change.keys}
-    if steady.issuperset(progress.keys) or status.last_effective_write not in {
-        each.revision for each in later
-    }:
+    later = {each.revision: each.keys for each in status.changes if each.revision > progress.undo_revision}
+    written = set(chain(*later.values()))
+    if steady.issuperset(progress.keys) or status.last_effective_write not in later:
         return True  # The latter is a deletion, or a last good value.
     if steady:  # A script's later write hides a deletion, or a last good value.
         written |= set(progress.keys) - _remaining_keys(decision)
