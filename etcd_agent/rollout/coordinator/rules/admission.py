@@ -14,17 +14,23 @@ from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
 from etcd_agent.rollout.coordinator.rules.waves import size_of
 from etcd_fleet.protocol.codes import GrantVerdict
+from etcd_fleet.protocol.holds import going_along
 from etcd_fleet.protocol.policy import Wave
 
 
 def _earlier_testers(decision: Decision) -> set[str]:
     """Return the hosts that have gone back from a write of the rollout, which must not harm a second host."""
-    hosts = {part.host for part in decision.stored.held.going_along if part.has_verdict and part.host}
+    if harmed := {part.host for part in going_along(decision.stored.held.holds) if part.host}:
+        return harmed
     carried = {change.revision for change in decision.progress.changes}
-    for undone in (each for each in decision.stored.rollouts() if each.is_undone and not hosts):
-        if any(change.revision in carried for change in undone.changes):
-            hosts.update(undone.exposed)
-    return hosts
+    for rollout in decision.stored.rollouts():
+        if (
+            rollout.is_undone
+            and rollout.exposed
+            and any(each.revision in carried for each in rollout.changes)
+        ):
+            return set(rollout.exposed)
+    return set()
 
 
 class Admission:
