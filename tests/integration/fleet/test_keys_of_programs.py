@@ -309,8 +309,12 @@ def test_a_rollback_by_hand_outlasts_a_deletion(deploy, in_group, is_leased):
     world.lead("pg2")
     world.reach("pg2 one")
     assert world.lines()[-3:] == ["pg1 one more", "pg1 one", "pg2 one"]
-    said = world.ctl("rollout", "status").stdout + world.ctl("fleet").stdout
-    assert "/app/password" in said and "held (/app/more" not in said, said
+
+    def names_only_the_password():
+        said = world.ctl("rollout", "status").stdout + world.ctl("fleet").stdout
+        return "/app/password" in said and "held (/app/more" not in said
+
+    world.until(names_only_the_password)  # The agent writes its report a moment after the reload.
 
 
 def test_hosts_restart_in_turn_for_a_replica_and_at_once_for_a_leader(deploy):
