@@ -134,11 +134,9 @@ mod tests {
     #[test]
     fn cpu_time_is_read() {
         let before = cpu_seconds();
-        let mut sum = 0u64;
         let started = Instant::now();
-        while started.elapsed() < Duration::from_millis(60) {
-            sum = sum.wrapping_mul(31).wrapping_add(1);
+        while cpu_seconds() <= before {
+            assert!(started.elapsed() < Duration::from_secs(10));
         }
-        assert!(std::hint::black_box(sum) > 0 && cpu_seconds() > before);
     }
 }

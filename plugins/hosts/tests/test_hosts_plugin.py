@@ -153,7 +153,8 @@ def test_dnsmasq_checks_reads_and_answers(tmp_path: Path) -> None:
         return str(module.agent_health(resource=resource, applied=applied))
 
     try:
-        wait_until(lambda: (tmp_path / "pid").exists() and health() == "None", health)
+        pid_file = tmp_path / "pid"  # While the file is empty, the plugin takes dnsmasq for stopped.
+        wait_until(lambda: pid_file.exists() and pid_file.read_text() and health() == "None", health)
         hosts.write_text(
             text_of({**KEYS, "/hosts/db1.example": "10.0.0.7", "/hosts/new": "::7"}, localhost=False)
         )
