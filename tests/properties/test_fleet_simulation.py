@@ -273,6 +273,31 @@ def test_a_steady_writer_spreads_no_mistake_that_hosts_cannot_leave_out(seed, mo
     fleet_programs.a_steady_writer_spreads_no_mistake(seed)
 
 
+def test_a_script_corrects_its_own_mistake_that_hosts_cannot_leave_out(monkeypatch):
+    monkeypatch.setattr(KnownVersions, "has_parts", False)
+    world = fleet_programs.new_group(0)
+    world.keep_writing("/app/a", 3)
+    world.run(60)
+    writer, world.writer = world.writer, lambda: world.put("/app/a", "bad")
+    world.run(80)
+    world.writer, before = writer, set(world.values("a"))
+    assert world.time_until(lambda: before.isdisjoint(world.values("a")), 120) <= 120
+
+
+@pytest.mark.parametrize(("seed", "period_s"), [(0, 0.5), (12, 0.5), (15, 4)])
+def test_an_undo_before_the_pin_holds_where_hosts_cannot_leave_writes_out(seed, period_s, monkeypatch):
+    monkeypatch.setattr(KnownVersions, "has_parts", False)
+    world = fleet_programs.new_group(seed)
+    world.keep_writing("/app/weight", period_s)
+    world.run(world.random.choice((0, 2, 10)))
+    world.put("/app/a", "unwanted")
+    world.time_until(lambda: world.keys["/app/a"] in world.reached, 100)
+    world.run(world.random.choice((2, 8)))
+    assert world.operator.undo(keys=False)
+    world.run(70)
+    assert len(world.reached[world.keys["/app/a"]]) == 1
+
+
 def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():
     fleet_programs.a_steady_writer_spreads_no_mistake(53)
 

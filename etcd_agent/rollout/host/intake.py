@@ -18,7 +18,7 @@ from etcd_fleet.protocol.records import Guidance
 _STEADY_WRITES = 3
 """A key is steady after so many writes, each before the former value has reached all hosts."""
 _REST_S = 30.0
-"""The key is steady until it has not been written for this time."""
+"""The key is steady until it has not been written for this time. After twice the time, its count ends."""
 
 
 class _Writes(NamedTuple):
@@ -63,7 +63,8 @@ class Intake:
             for key, each in writes.items()
             if (each.times >= _STEADY_WRITES or key in self.guidance.steady) and now < each.last_at + _REST_S
         }
-        self._writes, self.steady = writes, set(rests_at)
+        self._writes = {key: each for key, each in writes.items() if now < each.last_at + 2 * _REST_S}
+        self.steady = set(rests_at)
         self.looks_again_at = min(rests_at.values(), default=math.inf)
 
     def defers(
@@ -86,7 +87,9 @@ class Intake:
             return False
         occasional = set(self._deferred) - self.steady
         if self.guidance.phase != RolloutPhase.IN_PROGRESS:
-            return not (occasional or self.guidance.blamed)
+            # Writes that replace all keys of a stopped rollout send none of its values out again.
+            replaces_all = self.guidance.phase != RolloutPhase.PAUSED and set(carried) <= set(self._deferred)
+            return not (occasional or replaces_all or self.guidance.blamed)
         is_correction = not self._has_taken_correction and not occasional.isdisjoint(carried)
         self._has_taken_correction |= is_correction
         return bool(self._deferred) and not is_correction

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from etcd_agent.fleet import records
 from etcd_agent.model.definitions import subtrees_of
 from etcd_agent.model.settings import Report, Resource, Rollout, Wave
+from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_client import ops
 from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
 from etcd_fleet.operator.held import plan_held_restore
@@ -1265,7 +1266,9 @@ def test_an_advised_undo_outlasts_a_steady_writer_but_no_correction():
     assert successor_of(read_group(world.client, PATHS), "app", numbers[0]) == numbers[0]
 
 
-def test_a_key_that_a_person_has_written_often_is_not_sent_out_again_and_again():
+@pytest.mark.parametrize("can_hold", [True, False])
+def test_a_key_that_a_person_has_written_often_is_not_sent_out_again_and_again(can_hold, monkeypatch):
+    monkeypatch.setattr(KnownVersions, "has_parts", KnownVersions.has_parts if can_hold else False)
     world = Programs(1, Rollout("web", canaries=1, bake_s=6.0, on_failure="undo", lease_ttl_s=9.0))
     world.keep_writing("/app/weight", 3)
     world.operator.halt()
@@ -1276,7 +1279,7 @@ def test_a_key_that_a_person_has_written_often_is_not_sent_out_again_and_again()
     world.run(120)
     assert len(world.reached[world.keys["/app/a"]]) <= 2
     world.put("/app/a", "mended")
-    until(world, lambda: having(world, "mended"), 30)  # after the script's running rollout
+    until(world, lambda: having(world, "mended"), 30 if can_hold else 5)  # after the script's rollout
 
 
 def test_the_newest_write_of_a_steady_writer_does_not_keep_other_keys_from_going_back():
