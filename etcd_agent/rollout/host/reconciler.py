@@ -330,7 +330,8 @@ class Reconciler:
     def _update_manual_hold(self, *, is_overruled: bool) -> None:
         """Set or clear ``VersionFile.held``, by which a rollback by hand outlasts changes of urgent keys.
 
-        The manifest's own hold ends with any key. This one ends with a staged key or a template.
+        The manifest's own hold ends with any key, and 0.6.0 has recorded no held write for a resource without
+        parts. This hold ends with a staged key or a template.
         """
         saved, status = self._versions.saved, self._records.status
         present_name = f"{status.change} {status.template}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -257,6 +258,23 @@ def test_a_rollback_by_hand_takes_back_the_setting_and_not_the_failover(deploy, 
         world.lead(leader)
         world.reach(f"{leader} one")
     assert world.lines() == ["pg1 one", "pg1 two", "pg2 two", "pg2 one", "pg3 one", "pg4 one"]
+
+
+def test_a_rollback_by_hand_outlasts_failovers_if_its_writes_are_not_recorded(deploy):
+    """For a resource without parts, 0.6.0 has recorded only the version."""
+    world = deploy(size=1)
+    assert world.ctl("put", "/app/password", "two", "--wait").returncode == 0
+    assert world.fleet.run("h00", "rollback", "app").returncode == 0
+    world.show("lacks the change")
+    (record,) = world.fleet.folder.glob("h00/**/held.json")
+    record.unlink()
+    world.lead("pg2")
+    world.reach("pg2 one")
+    world.show("ROLLED_BACK")
+    world.fleet.restart("h00", signal.SIGTERM)
+    world.lead("pg3")
+    world.until(lambda: world.lines()[-1].startswith("pg3"))
+    assert [line for line in world.lines() if "two" in line] == ["pg1 two"]
 
 
 def test_a_put_after_a_rollback_by_hand_says_only_that_the_write_stays_behind(deploy):
