@@ -81,7 +81,9 @@ def undo_targets(group: Group, chosen: Sequence[Progress]) -> UndoTargets:
 def undo_request(group: Group, resource: str, to: int, *, by: str, is_whole: bool) -> RolloutRequest:
     """Return the request that takes a resource back to the state after rollout ``to``."""
     state = group.resources[resource]
-    keys = keys_changed_by(rollouts_after(state.rollouts(), resource, to)) or ()
+    # The keys of other rollouts are in their successors, unless they are held or were put back.
+    in_force = (rollout for rollout in state.rollouts() if rollout.is_open_or_completed)
+    keys = keys_changed_by(rollouts_after(in_force, resource, to)) or ()
     return RolloutRequest(rollout=state.progress.number, by=by, to=to, keys=keys, is_whole=is_whole)
 
 

@@ -357,6 +357,8 @@ def test_stopped_values_stay_stopped(seed):
 @pytest.mark.parametrize(
     "seed",
     [
+        pytest.param(5318, id="a rollback comes while no member has read the newest holds"),
+        pytest.param(5811, id="a held key is corrected just before the undo of a later rollout"),
         pytest.param(1246, id="an undo lists a write whose value was put again"),
         pytest.param(1216, id="an undo comes together with the correction of a held key"),
         pytest.param(1043, id="a put of the same value takes no write along"),

@@ -45,8 +45,12 @@ def update_failures_and_halt(decision: Decision) -> None:
 
 
 def _sort_out_failures(decision: Decision) -> None:
-    """Keep the failures of the present version, and delete those of earlier ones."""
+    """Keep the failures of the present version, and delete those of earlier ones.
+
+    Blamed writes are held when a member asks for a newer version, so their failure stays until then.
+    """
     observed = decision.observed
+    is_version_known = observed.have_all_looked or any(map(observed.wants_change, observed.statuses))
     statuses = {observed.host_of(member): observed.statuses[member] for member in observed.up_to_date}
     for host, failure in decision.stored.failures.items():
         if host in statuses:
@@ -55,7 +59,7 @@ def _sort_out_failures(decision: Decision) -> None:
             counts = _counts_without_its_host(decision, failure, statuses.values())
         if counts:
             decision.failures[host] = failure
-        else:
+        elif is_version_known or not failure.blamed:
             decision.delete(decision.paths.failure(decision.resource, host), is_guarded=True)
 
 
