@@ -43,8 +43,8 @@ class HostParts:
         """Return the writes for which the present version is refused, or keeps the service unwell."""
         status, versions = self._records.status, self._versions
         if kind is ApplyKind.CHANGE and is_rolled_back(result):
-            suspects = versions.suspects(versions.present)
-            return status.blamed or rolled_back(suspects, result, versions.present, versions.holds.parts)
+            present, holds = versions.present, versions.holds.parts
+            return status.blamed or rolled_back(versions.suspects(present), result, present, holds)
         if not (names_in(result) or (kind is ApplyKind.CHANGE and is_refusal(result))):
             return ()
         if status.blamed and not names_in(result):

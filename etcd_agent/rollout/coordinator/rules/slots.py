@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Set
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
@@ -49,9 +49,9 @@ def assignments_of(
         key=lambda wanted: (wanted.member not in pool.promised, wanted.grant.verdict != GrantVerdict.BACK)
     )
     grants: defaultdict[str, dict[str, Grant]] = defaultdict(dict)
-    going_back = {member for member, _, grant in queue if grant.is_undo and grant.has_slot}
+    of_changes = _slots_of_changes(group, pool, queue)
     for member, resource, grant in queue:
-        notice = _take_slot(pool, member, grant, decisions[resource], going_back) if grant.has_slot else None
+        notice = _take_slot(pool, member, grant, decisions[resource], of_changes) if grant.has_slot else None
         grants[member][resource] = grant.deferred(notice) if notice else grant
     guidance: defaultdict[str, dict[str, Guidance]] = defaultdict(dict)
     for resource, decision in decisions.items():
@@ -72,18 +72,22 @@ def assignments_of(
     }
 
 
+def _slots_of_changes(group: Group, pool: _SlotPool, queue: Iterable[_WantedGrant]) -> Counter[str]:
+    """Count the slots of each resource without an undo. The slot of a member that goes back serves both."""
+    shared = {pool.held.get(member) for member, _, grant in queue if grant.is_undo and grant.has_slot}
+    changing = {name for name, state in group.resources.items() if not state.undo}
+    names = (slot.resource for index, slot in group.slots.items() if index not in shared)
+    return Counter(name for name in names if name in changing)
+
+
 def _take_slot(
-    pool: _SlotPool, member: str, grant: Grant, decision: Decision, going_back: Set[str]
+    pool: _SlotPool, member: str, grant: Grant, decision: Decision, of_changes: Counter[str]
 ) -> WaitNotice | None:
     """Give a member its slot, or return why it must wait. An undo waits for no other resource's change."""
     if member in decision.hurried:
         pool.give(member)
         return None
-    group = decision.group
-    changing = {name for name, state in group.resources.items() if grant.is_undo and not state.undo}
-    # A member has one slot for all resources, so the slot of a change may serve the undo too.
-    slots = group.slots.keys() - {index for holder, index in pool.held.items() if holder in going_back}
-    others = sum(group.slots[index].resource in changing - {decision.resource} for index in slots)
+    others = of_changes.total() - of_changes[decision.resource] if grant.is_undo else 0
     return pool.reserve(member, decision.max_slots + others)
 
 

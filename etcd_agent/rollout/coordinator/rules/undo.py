@@ -328,8 +328,13 @@ def is_unaware(decision: Decision, member: str) -> bool:
 
 def _is_revised(decision: Decision) -> bool:
     """Whether the undone keys or templates have been changed to something new since the undo."""
-    members = decision.observed.up_to_date
-    has_keys = any(_has_revised_keys(decision, member) for member in members) and not _must_last(decision)
+    members, statuses = decision.observed.up_to_date, decision.observed.statuses
+    steady, remaining = _steady_keys(decision), _remaining_keys(decision)
+    corrected = (
+        member for member in members if _has_correction(decision, statuses[member], steady, remaining)
+    )
+    must_last = bool(remaining - steady) and _needs_all_corrected(decision)
+    has_keys = not must_last and any(_has_revised_keys(decision, member) for member in corrected)
     return has_keys or any(_has_revised_templates(decision, member) for member in members)
 
 
@@ -341,7 +346,7 @@ def _has_revised_keys(decision: Decision, member: str) -> bool:
     if member in observed.new_templates:
         # Keys that are put back must not release the templates that were undone with them.
         untested_keys &= set(progress.keys)
-    if not untested_keys or not _has_correction(decision, status):
+    if not untested_keys:
         return False
     by_root = {root_of(subtree_id): target for subtree_id, target in progress.targets.items()}
     for subtree_id, version in status.subtrees.items():
@@ -370,24 +375,22 @@ def _steady_keys(decision: Decision) -> set[str]:
     return {key for status in statuses for key in status.steady_keys}
 
 
-def _must_last(decision: Decision) -> bool:
-    """Whether a pinned undo still has a write that hosts cannot leave out."""
-    progress, request = decision.progress, decision.stored.undo
-    if not (progress.is_pinned and request and request.is_by_person) or blame.can_hold(decision):
-        return False
-    return bool(_remaining_keys(decision) - _steady_keys(decision))
+def _needs_all_corrected(decision: Decision) -> bool:
+    """Whether a person has undone a pinned rollout whose writes hosts cannot leave out."""
+    request = decision.stored.undo
+    is_by_person = request is not None and request.is_by_person
+    return is_by_person and decision.progress.is_pinned and not blame.can_hold(decision)
 
 
-def _has_correction(decision: Decision, status: HostStatus) -> bool:
+def _has_correction(decision: Decision, status: HostStatus, steady: Set[str], remaining: Set[str]) -> bool:
     """Whether a write since the undo may correct it: not a program's, and for a person's undo of its keys."""
     progress, request = decision.progress, decision.stored.undo
-    steady = _steady_keys(decision)
     later = {each.revision: each.keys for each in status.changes if each.revision > progress.undo_revision}
     written = set(chain(*later.values()))
-    if steady.issuperset(progress.keys) or status.last_effective_write not in later:
+    if set(progress.keys) <= steady or status.last_effective_write not in later:
         return True  # The latter is a deletion, or a last good value.
     if steady:  # A script's later write hides a deletion, or a last good value.
-        written |= set(progress.keys) - _remaining_keys(decision)
+        written |= set(progress.keys) - remaining
     if request is not None and request.is_by_person and progress.has_all_keys and not progress.templates:
         written &= set(progress.keys) - {subtree_of(subtree_id).trigger for subtree_id in status.subtrees}
     return bool(written - steady)
