@@ -125,6 +125,8 @@ class UrgentKeys:
     def _may_outlast_urgent_keys(self, failed: HostVersion, record: ServiceRecord, current: Content) -> bool:
         """Whether staged keys have caused a failure, and urgent keys can change their files."""
         running = self.saved.of(current)
+        if running:  # A leased write over a setting is urgent, although a staged key goes with it.
+            failed = failed.with_keys_of(running.entries, failed.overrides(running))
         is_staged = not running.equals_except_urgent(failed) if running else record.is_held_by_hand
         return is_staged and (failed.expects_urgent_keys or self.version.expects_urgent_keys)
 

@@ -452,6 +452,24 @@ def test_changes_have_their_results_while_a_program_keeps_changing_the_file(depl
     assert "typo" not in "".join(world.lines(host="h01"))
 
 
+@pytest.mark.parametrize("in_group", [False, True])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_another_leased_value_corrects_a_stopped_leased_write(deploy, in_group, restarts):
+    world = deploy(size=1, in_group=in_group)
+    world.fail("down", "typo")
+    for typo in ("typo", "second typo"):
+        world.client.put("/app/password", typo, lease=world.lease)
+        world.until(lambda loaded=[f"pg1 {typo}", "pg1 one"]: world.lines()[-2:] == loaded)
+        world.show("ROLLED_BACK")
+    world.lead("pg2")
+    world.reach("pg2 one")
+    if restarts:
+        world.fleet.restart("h00", signal.SIGTERM)
+    assert world.ctl("put", "/app/password", "two", "--lease", f"{world.lease:x}", "--wait").returncode == 0
+    assert world.lines()[-1] == "pg2 two"
+    assert [line for line in world.lines() if "typo" in line] == ["pg1 typo", "pg1 second typo"]
+
+
 @pytest.mark.parametrize("is_undone", [False, True])
 def test_a_setting_outlasts_the_lease_of_a_stopped_write(deploy, is_undone):
     world = deploy(size=1)
