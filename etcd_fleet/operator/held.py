@@ -59,7 +59,8 @@ def advice_about(group: Group, resource: str, part: HeldPart) -> str:
     if (part.old_value_fails or part.is_old_target_dead) and not has_other_changes:
         return write_anew(part.keys)
     others = [each for each in held_by(group, resource, part.rollout) if each.changes != part.changes]
-    if has_other_changes or (others and all(revisions)):
+    can_revert = all(revisions) and set(revisions).isdisjoint(group.resources[resource].progress.corrections)
+    if has_other_changes or (others and can_revert):
         return revert(part.suspects or revisions)
     return f"etcd-py-agent {command_for('undo', group.paths.group, resource, part.rollout)} --keys"
 

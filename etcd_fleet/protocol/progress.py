@@ -123,6 +123,8 @@ class Progress:
     """The revisions of the changes at fault, if an undo would take back other changes too."""
     stopped_changes: tuple[int, ...] = field(default=(), kw_only=True)
     """The revisions of the changes that have stopped an earlier rollout already."""
+    corrections: tuple[int, ...] = field(default=(), kw_only=True)
+    """The revisions of the latest writes that have replaced a held value. Their revert would restore it."""
     old_value_fails: bool = field(default=False, kw_only=True)
     """What it changes fails in the last good state too."""
 
@@ -246,6 +248,7 @@ class Progress:
             changes=tuple(change for change in replaced.changes if change.revision not in held),
             deleted=replaced.deleted,
             stopped_changes=tuple(sorted({*self.stopped_changes, *stopped})[-MOST_CHANGES:]),
+            corrections=self.corrections,
             writes=replaced.writes,
             started=now,
             revisions=(*(each for each in replaced.revisions if each not in held), revision)[-MOST_NAMES:],
@@ -278,6 +281,10 @@ class Progress:
         first = [part for part in parts if part.revision == self.revision]
         own = _merged([*first, Change(author=self.author, note=self.note)])
         return replace(self, changes=merge_changes(parts), author=own.author, note=own.note)
+
+    def with_corrections(self, revisions: Iterable[int]) -> Progress:
+        """Add to the writes that have replaced a held value."""
+        return replace(self, corrections=tuple(sorted({*self.corrections, *revisions})[-MOST_NAMES:]))
 
     def with_deletions(self, keys: Collection[str] | None, *, put: Iterable[str] = ()) -> Progress:
         """Add to the deleted keys, None if unknown, and take out those that were put again."""
@@ -369,7 +376,7 @@ class Progress:
 
     def for_history(self) -> Progress:
         """Drop what matters only while it is the latest rollout."""
-        return replace(self, reason="", reason_code=Reason.NONE, targets={}, writes=None)
+        return replace(self, reason="", reason_code=Reason.NONE, targets={}, writes=None, corrections=())
 
 
 def merge_changes(changes: Iterable[Change]) -> tuple[Change, ...]:

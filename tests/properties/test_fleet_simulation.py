@@ -237,6 +237,34 @@ def test_a_deletion_corrects_an_undone_value_beside_a_new_writer(delay_s, can_ho
     assert world.time_until(lambda: None in world.values("a"), rollout_s) <= rollout_s
 
 
+@pytest.mark.parametrize("mistake", ["unwanted", "bad"])
+@pytest.mark.parametrize("has_parts", [True, False])
+@pytest.mark.parametrize("other", [{"b": "good"}, {"b": "typo"}])
+def test_the_advice_restores_no_stopped_value(mistake, has_parts, other):
+    world = fleet_parts.Parts(0, has_parts=has_parts)
+    old = world.keys["/app/a"]
+    world.make_mistake("a", mistake)
+    world.write(a="typo")
+    world.write(**other)
+    world.settle(8)
+    world.write(c="good")
+    world.settle(8)
+    world.follow(world.advice()[0])
+    assert world.keys["/app/a"] == old
+
+
+def test_the_advice_spares_other_changes_after_an_undone_key_is_put_back():
+    world = fleet_parts.Parts(0, has_parts=False)
+    wanted = {"a": world.keys["/app/a"]}
+    world.make_mistake("a", "unwanted")
+    world.follow(*world.advice())
+    world.make_mistake("a", "typo")
+    wanted |= world.write(b="good")
+    world.settle(8)
+    world.follow(*world.advice())
+    world.expect(wanted, "the advice takes back another change")
+
+
 def test_a_held_transaction_stays_whole_beside_an_older_root():
     fleet_parts.anything_happens(1131)
 

@@ -70,7 +70,7 @@ def _refused_writes(decision: Decision) -> set[int]:
 
 
 def _suspects(progress: Progress, refused: set[int]) -> tuple[int, ...]:
-    """Return the revisions at fault, if the rollout has other changes too.
+    """Return the revisions at fault, if the rollout has other changes too, and a revert would mend it.
 
     Those are the writes that hosts have found to be ``refused``, or else those to keys that have stopped a
     rollout before.
@@ -81,4 +81,11 @@ def _suspects(progress: Progress, refused: set[int]) -> tuple[int, ...]:
     at_fault = in_force & refused or in_force.intersection(progress.stopped_changes)
     keys = {key for key, revision in last_writes.items() if revision in at_fault}
     writes = {change.revision for change in changes if not keys.isdisjoint(change.keys)}
-    return tuple(sorted(writes)) if in_force - writes and len(writes) <= MOST_NAMES else ()
+    is_useful = in_force - writes and len(writes) <= MOST_NAMES and not _restores_held_value(progress, keys)
+    return tuple(sorted(writes)) if is_useful else ()
+
+
+def _restores_held_value(progress: Progress, keys: set[str]) -> bool:
+    """Whether any of the keys had a held value before the rollout's first write to that key."""
+    first_writes = {key: change.revision for change in reversed(progress.changes) for key in change.keys}
+    return any(first_writes[key] in progress.corrections for key in keys)

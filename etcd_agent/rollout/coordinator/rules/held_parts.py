@@ -32,7 +32,8 @@ def update(decision: Decision) -> bool:
     """Apply later writes, passed tests and requests to the holds. Returns whether the record changes."""
     if decision.stored.release is not None:
         decision.delete(decision.paths.release(decision.resource), is_guarded=True)
-    recorded, observed = decision.stored.held.holds, decision.observed
+    recorded, observed, corrected = decision.stored.held.holds, decision.observed, _corrected(decision)
+    decision.progress = decision.progress.with_corrections(corrected.values())
     if not recorded:
         return False
     kept = tuple(part for part in recorded if not _is_released(decision, part))
@@ -41,7 +42,7 @@ def update(decision: Decision) -> bool:
     kept = holds.after_writes(
         holds.after_failure_alone(kept, decision.progress.blamed),
         _dated(decision, observed.changed_keys(readers, by_first_put=True)),
-        _corrected(decision),
+        corrected,
         _patterns(decision),
         is_edited=any(map(observed.new_template_text, observed.up_to_date)),
     )
