@@ -182,7 +182,8 @@ class Pass:
     def restore_hold(self) -> None:
         """Store the failures of the planned staged keys again, which an apply of urgent keys has ended."""
         if (urgent := self.installer.work.urgent) and self._planned is not None:
-            self._state.save_record(urgent.with_earlier_failure(self._state.record(), self._planned))
+            record, current = self._state.record(), self._state.manifest().current
+            self._state.save_record(urgent.with_earlier_failure(record, self._planned, current))
 
     def end(self) -> None:
         """Keep what later passes must know of this pass's keys. Call it after any result."""

@@ -140,7 +140,14 @@ def lone_values_stay_stopped(seed):
         leader = host.write({LEADER: "leader"}, leased=True)[LEADER]
         assert host.running[LEADER] == leader, "a failover waits"
 
+    def override():
+        """A key whose value in use has a lease is a program's, and would keep a bad value."""
+        key = choose.choice(KEYS[::2])
+        is_setting = "leased" not in host.running[key]
+        host.write({key: choose.choice(("bad", "good leased")) if is_setting else "good leased"}, leased=True)
+
     events = {write: 10, fail_over: 2, host.put_all_again: 2, host.restart: 2, host.roll_back: 1}
+    events[override] = 4 * (seed % 3 == 2)
     for event in choose.choices(list(events), list(events.values()), k=20):
         event()
         host.run()

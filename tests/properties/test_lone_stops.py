@@ -10,9 +10,10 @@ from tests.properties.fleet_stops import release_written_parts
 from tests.properties.lone_stops import KEYS, LEADER, LoneHost, lone_values_stay_stopped
 
 A1, A2, B1, B2 = KEYS
+RARE_SEEDS = (119, 152)  # a leased write corrects a stopped leased write after a rollback by hand
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("AGENT_SEEDS", "30"))))
+@pytest.mark.parametrize("seed", sorted({*range(int(os.environ.get("AGENT_SEEDS", "30"))), *RARE_SEEDS}))
 def test_stopped_values_stay_stopped(seed):
     lone_values_stay_stopped(seed)
 

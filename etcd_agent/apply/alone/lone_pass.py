@@ -108,8 +108,8 @@ class LonePass:
         keys = self.keys
         if self._record.hold is None or any(part.along == Along.NOW for part in self.holds.parts):
             return False
-        is_remembered = keys.memory.failed and keys.memory.failed[0].has_same_staged_writes(keys.version)
-        return bool(is_remembered and self._record.is_held_by_hand) or self.is_held(keys.snapshot)
+        is_held_by_hand = self._record.is_held_by_hand and keys.has_failed_before(self._manifest.current)
+        return is_held_by_hand or self.is_held(keys.snapshot)
 
     def _is_more_to_apply(self, base: HostVersion) -> bool:
         """Whether the files lack anything but the held writes."""
@@ -129,6 +129,22 @@ class LonePass:
         version = self.keys.brought_up_to_date(self._manifest.on_disk, takes_listed=False)
         if version is not None and not version.equals_except_urgent(self.keys.version):
             self._apply(self.make_pass(version, *self.keys.inputs_for(version), Timing.NOW))
+            stopped.restore_hold()
+        if base := self.holds.base:
+            self._apply_overrides(stopped, base)
+
+    def _apply_overrides(self, stopped: Pass, base: HostVersion) -> None:
+        """Apply the leased writes over settings. They may be wrong, so they get a step of their own."""
+        holds, wanted = self.holds, self.holds.wanted()
+        urgent = (part for part in holds.writes_in(wanted, base.entries) if part.is_urgent)
+        writes = without_keys(urgent, wanted.keys_of_programs(base))
+        version = base.with_keys_of(wanted.entries, keys_of(writes))
+        if writes and not version.equals_except_urgent(self.keys.version):
+            result = self._apply(self.make_pass(version, *self.keys.inputs_for(version), Timing.NOW))
+            if not _is_stopped(result):
+                self.keys.memory.failed = None  # The failure was one with other settings.
+            elif isinstance(result, PassOutcome) and result.kind is ROLLED_BACK:
+                holds.add(tuple(holds.stopped(part, result) for part in writes))
             stopped.restore_hold()
 
     # Blame.

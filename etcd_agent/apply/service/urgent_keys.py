@@ -125,18 +125,22 @@ class UrgentKeys:
     def _may_outlast_urgent_keys(self, failed: HostVersion, record: ServiceRecord, current: Content) -> bool:
         """Whether staged keys have caused a failure, and urgent keys can change their files."""
         running = self.saved.of(current)
-        if running:  # A leased write over a setting is urgent, although a staged key goes with it.
-            failed = failed.with_keys_of(running.entries, failed.overrides(running))
         is_staged = not running.equals_except_urgent(failed) if running else record.is_held_by_hand
         return is_staged and (failed.expects_urgent_keys or self.version.expects_urgent_keys)
 
-    def with_earlier_failure(self, record: ServiceRecord, target: Content) -> ServiceRecord:
-        """Return the record with the hold and the attempts of these staged keys, whatever the urgent keys."""
-        if self.memory.failed is None:
+    def has_failed_before(self, current: Content) -> bool:
+        """Whether the remembered failure has the same staged writes, and the same leased settings."""
+        if self.memory.failed is None or not self.memory.failed[0].has_same_staged_writes(self.version):
+            return False
+        written = keys_with_other_values(self.memory.failed[0].entries, self.version.entries)
+        running = self.saved.of(current)
+        return running is None or self.version.overrides(running).isdisjoint(written)
+
+    def with_earlier_failure(self, record: ServiceRecord, target: Content, current: Content) -> ServiceRecord:
+        """Return the record with the hold and the attempts of these keys, whatever the keys of programs."""
+        if self.memory.failed is None or not self.has_failed_before(current):
             return record
-        version, hold, attempts = self.memory.failed
-        if not version.has_same_staged_writes(self.version):
-            return record
+        _, hold, attempts = self.memory.failed
         if hold is not None:
             record = transitions.hold_moved(
                 record, replace(hold, data_revision=target.data_revision, hash=target.hash)
