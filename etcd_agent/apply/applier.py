@@ -150,6 +150,10 @@ class ResourceApplier:
         """Whether the running pass waits for a service that fails. From any thread."""
         return self._context.memory(resource).is_service_failing
 
+    def held_keys(self, resource: Resource) -> set[str]:
+        """Return the keys whose writes the running pass leaves out. From any thread."""
+        return keys_of(self._context.memory(resource).held_parts)
+
     def notice(self, resource: Resource, read: Callable[[], Snapshot | None]) -> None:
         """Give a running pass the newer keys, so that urgent keys can end its waits. From any thread."""
         self._context.memory(resource).read_newest = read

@@ -335,6 +335,7 @@ class Agent:
                 self._scheduler.wake(name)
             case _Swapping(name):
                 self._scheduler.swapping(name)
+                self._scheduler.show_attempt(name, self._applier.held_keys)
                 self._services.swapping(name)
             case _Written(name):
                 self._written.add(name)

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Sequence, Set
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.rules.retries import is_pass_repeated
@@ -346,6 +346,14 @@ class Scheduler:
             State.WAITING_PROBE,
         ):
             self._put(replace(self._statuses[name], state=State.APPLYING, error=""))
+
+    def show_attempt(self, name: str, held_keys: Callable[[Resource], Set[str]]) -> None:
+        """Stop showing the held writes that the running pass puts into the files, or that are corrected."""
+        if name in self._pacers:
+            status, keys = self._statuses[name], held_keys(self._pacers[name].resource)
+            held = tuple(part for part in status.held if not keys.isdisjoint(part.keys))
+            if held != status.held:
+                self._put(replace(status, state=State.APPLYING, error="", held=held))
 
     def show_health(self, is_failing: Callable[[Resource], bool]) -> None:
         """Give each resource that is APPLYING an error while its service fails, and none otherwise."""

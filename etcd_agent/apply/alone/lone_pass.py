@@ -250,6 +250,7 @@ class LonePass:
 
     def _apply(self, one_pass: Pass) -> PassResult:
         """Run a pass, and note its result."""
+        self.keys.memory.held_parts = self.holds.left_out
         self._results.append(self.apply(one_pass))
         return self._results[-1]
 

@@ -43,7 +43,7 @@ class Memory:
     rolled_back_span: tuple[float, float] | None = None
     """As in ``Sibling``."""
     held_parts: Holds = ()
-    """In a group: the holds that the latest pass has reported."""
+    """The holds that the latest apply has left out; in a group, those that the latest pass has reported."""
 
     # Urgent keys
     read_newest: Callable[[], Snapshot | None] | None = None

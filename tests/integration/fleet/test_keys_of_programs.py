@@ -527,6 +527,20 @@ def test_a_rolled_back_value_outlasts_a_resume_between_failovers(deploy, is_down
     assert [line for line in world.lines() if "two" in line] == ["pg1 two"]
 
 
+@pytest.mark.parametrize("write", [("/app/more", " more"), ("/app/password", "two")])
+def test_no_status_says_that_the_last_good_value_runs_while_a_host_tries_another(deploy, write):
+    world = deploy(size=1, in_group=False, retries=0)
+    world.fail("down", "bad")
+    world.client.put("/app/password", "bad")
+    world.show("ROLLED_BACK")
+    (world.fleet.hold / "h00").touch()
+    world.client.put(*write)
+    world.show("APPLYING")
+    assert "stays in use" not in world.fleet.run("h00", "status").stdout
+    (world.fleet.hold / "h00").unlink()
+    world.show("APPLIED" if "two" in write else "ROLLED_BACK")
+
+
 def test_once_says_why_it_fails_after_it_has_applied_other_writes(deploy):
     world = deploy(size=1, in_group=False, retries=0)
     world.fail("down", "two")
