@@ -138,15 +138,13 @@ class Undo:
                 f"back. To go back anyway: {command}"
             )
         if not (self._wants_keys and self._put_keys_back(group, targets)):
-            resource, number = self.resource, self.number
-            if (
-                resource is None and len(targets) == 1
-            ):  # By then, another resource may have the latest rollout.
-                (resource,) = targets
-                number = group.resources[resource].progress.number
-            echo(
-                f"the keys are still the new ones: {self._command(resource, number, '--keys')} puts them back"
-            )
+            # Without a number, the command would take back whatever is the latest change by then.
+            latest = (group.resources[name].progress for name in targets if self.resource in (None, name))
+            commands = {
+                each.revision: self._command(each.resource, self.number or each.number, "--keys")
+                for each in latest
+            }
+            echo(f"the keys are still the new ones: {' && '.join(commands.values())} puts them back")
 
     def _reviewed_targets(self, group: Group) -> UndoTargets:
         """Work out how far each resource goes back, and show whose changes that takes back."""

@@ -11,13 +11,14 @@ from typing import Any
 
 from etcd_common.display.streams import Styled, joined, styled
 from etcd_fleet.operator.held import advice_about
-from etcd_fleet.operator.problems import Problem, problems_of, rollout_problems
+from etcd_fleet.operator.problems import Problem, problems_of, problems_on, rollout_problems
 from etcd_fleet.operator.status import GroupView, all_held, hosts_by_version
 from etcd_fleet.protocol.advice import advice_for
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, HeldPart
+from etcd_fleet.protocol.reports import held_in
 from etcd_fleet.views.hosts import age, fleet_document, summary, table
 
 _COLOURS: dict[str, str] = {
@@ -86,7 +87,7 @@ def _state_line(view: GroupView) -> str | Styled:
 def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]:
     """Yield the paragraph about one rollout. Lines without content are left out."""
     state = styled(rollout.state.upper(), fg=_COLOURS.get(rollout.state))
-    problems = list(rollout_problems(view.group, rollout))
+    problems = [*rollout_problems(view.group, rollout), *_problems_of_hosts(rollout, view)]
     is_told = rollout.reason in "".join(map(str, problems))
     yield joined(
         "", [f"rollout  {rollout.resource} #{rollout.number}: ", state, f": {rollout.reason}" * (not is_told)]
@@ -104,6 +105,14 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
     elif hosts := view.rolled_back.get(rollout.resource, []):
         retry = shlex.join(["etcd-py-agent", "apply", "--force", rollout.resource])
         yield f"next     when the cause is mended, on {_first_of(hosts)}: {retry}"
+
+
+def _problems_of_hosts(rollout: Progress, view: GroupView) -> Iterator[Problem]:
+    """Yield the writes that only hosts hold, such as a leased write, which no rollout carries."""
+    told = keys_of((*view.group.resources[rollout.resource].held.parts, *rollout.blamed))
+    left_out = {key for status in view.group.living(rollout.resource).values() for key in status.left_out}
+    held = (each for each in held_in(view.hosts) if each.resource == rollout.resource)
+    return problems_on(each for each in held if (left_out - told).intersection(each.part.keys))
 
 
 def _lists_of(rollout: Progress) -> dict[str, Sequence[str]]:

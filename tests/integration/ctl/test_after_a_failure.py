@@ -80,6 +80,25 @@ def test_a_second_author_is_told_of_the_failed_value(shop, tmp_path):
     assert "stays held (/shop/value)" in shop.ctl("rollout undo web --no-keys")
 
 
+@pytest.mark.parametrize("scope", ["", "--resource app"])
+def test_the_command_that_an_undo_prints_leaves_a_later_change_alone(shop, tmp_path, scope):
+    shop.ctl("put /shop/value second --wait")
+    said = shop.ctl(f"rollout undo web --no-keys {scope}")
+    shop.await_status("all hosts are in the last good state")
+    assert "applied: " in shop.ctl("put /shop/more 1 --wait")
+    shop.ctl(re.search("(rollout undo .*) puts them back", said)[1])
+    assert shop.ctl("get --prefix /shop/ --print-value-only").split() == ["1", "first"]
+    assert (tmp_path / "app.conf").read_text() == "first1"
+
+
+def test_the_status_says_why_hosts_have_rolled_a_leased_write_back(shop):
+    with Client(shop.url) as client:
+        client.put("/shop/value", "bad", lease=client.lease(600).lease_id)
+    shop.await_status("ROLLED BACK")
+    shop.await_status("a write is held (/shop/value): ")
+    assert shop.ctl("rollout status web").count("exit status 1; the last good value stays in use") == 1
+
+
 def test_a_resume_ends_an_undo_that_another_write_overtakes_meanwhile(shop, tmp_path, monkeypatch):
     file, resume_group = tmp_path / "app.conf", actions.resume_group
 

@@ -77,6 +77,28 @@ def test_a_write_that_withdraws_a_part_of_a_rollout_is_listed(ctl):
     ctl("rollout resume web")
 
 
+@pytest.mark.parametrize("is_one_change", [True, False])
+def test_the_advice_of_an_undo_puts_back_the_keys_of_two_resources(ctl, tmp_path, is_one_change):
+    ctl("rollout status web --wait")
+    before = ctl("get --prefix /shop/ --print-value-only")
+    ctl("rollout halt web")
+    if is_one_change:
+        (tmp_path / "keys.json").write_text('{"app": {"value": "both"}, "web": {"value": "both"}}')
+        ctl(f"apply {tmp_path}/keys.json --nested --yes --prefix /shop")
+    else:
+        ctl("put /shop/app/value each")
+        ctl("put /shop/web/value each")
+    wait_until(lambda: ctl("rollout status web", None).count(": HALTED") == 2, "both rollouts")
+    commands = re.findall(r"(rollout undo .*?--keys)", ctl("rollout undo web"))
+    assert len(commands) == 2 - is_one_change
+    for command in commands:
+        assert "--rollout" in command
+        ctl(command)
+    assert ctl("get --prefix /shop/ --print-value-only") == before
+    ctl("rollout resume web")
+    ctl("rollout status web --wait")
+
+
 @pytest.mark.parametrize("options", ["--resource app", "--resource app --to {}", ""])
 def test_the_advice_of_an_undo_leaves_a_later_change_of_another_resource(ctl, options):
     good = f"good{len(options)}"
