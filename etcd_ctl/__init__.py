@@ -140,10 +140,6 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     open_streams()
     escape_warnings()
     atexit.register(gc.freeze)  # Spares the search for cycles in all modules when the process ends.
-    if os.environ.get(COMPLETE, "").startswith("powershell"):
-        from etcd_common.completion import register
-
-        register()
     program: click.Group = commands
     if os.environ.get("ETCDCTL_API") == "2":
         from etcd_ctl.v2.keys import commands as program

@@ -11,7 +11,6 @@ import atexit
 import gc
 import io
 import json
-import os
 import signal
 import sys
 import threading
@@ -26,7 +25,6 @@ import click
 
 from etcd_agent.cli.support import (
     CHANGES,
-    COMPLETE,
     INTERRUPTED,
     USAGE,
     Commands,
@@ -432,10 +430,6 @@ def main(arguments: Sequence[str] | None = None) -> None:
         sys.stdout.reconfigure(errors="backslashreplace")  # a key, and so a file name, may contain any byte
     escape_warnings()
     atexit.register(gc.freeze)  # Spares the search for cycles in all modules when the process ends.
-    if os.environ.get(COMPLETE, "").startswith("powershell"):
-        from etcd_common.completion import register
-
-        register()
     try:
         cli.main(args=arguments, prog_name="etcd-py-agent", standalone_mode=False)
     except click.exceptions.NoArgsIsHelpError as error:

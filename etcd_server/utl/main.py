@@ -253,10 +253,6 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     text, status = "", 0
     name = LINK if os.path.basename(sys.argv[0]) == LINK else PROGRAM
 
-    if os.environ.get(COMPLETE, "").startswith("powershell"):
-        from etcd_common.completion import register
-
-        register()
     arguments = sys.argv[1:] if arguments is None else arguments
     if arguments[:1] == ["help"]:
         arguments = [*arguments[1:], "--help"]
