@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from etcd_client import compare, ops
 from etcd_client.client import Client
 from etcd_client.connection.srv import Srv
+from etcd_client.connection.transport import Transport
 from etcd_client.errors import (
     BadAnswer,
     Closed,
@@ -120,6 +121,7 @@ __all__ = [
     "TimedOut",
     "TooManyRequests",
     "Transaction",
+    "Transport",
     "TxnResult",
     "Unauthenticated",
     "Unavailable",
@@ -132,12 +134,9 @@ __all__ = [
     "registry",
 ]
 
-__path__.append(f"{__path__[0]}/compat")
-
 # What not every program needs is imported when it is first named: a command that reads a key does without.
 _LATER = {
     **dict.fromkeys(("follow", "lease", "live", "registry", "watch"), ""),
-    **dict.fromkeys(("auth", "session", "tls", "transport"), ""),
     "Lease": "lease",
     "Watch": "watch",
     "Lock": "recipes.lock",

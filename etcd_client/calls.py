@@ -59,8 +59,8 @@ class BaseClient(Scope, Generic[W]):
     endpoints: URLs, `host:port`s, or one comma-separated string; tried in order, the one that answers is
     kept. A Srv instead: DNS has them. It is asked at the first call, and again when all have failed.
     timeout_s: how long one call may take, repetitions included. connect_timeout_s: how long one endpoint may
-    take to accept, and DNS to answer. random: the source of jitter. transport: what carries requests; tests
-    put their own.
+    take to accept, and DNS to answer. random: the source of jitter. transport: a `Transport` that carries
+    the requests in place of the library's own, as in tests.
 
     For https: ca_file (PEM) holds the CAs that are believed instead of the system's; cert is this
     client's `(certificate, key)`, PEM files; server_name is the name that the servers' certificates must

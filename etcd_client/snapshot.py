@@ -23,18 +23,18 @@ async def receive(session: BaseSession, endpoint: str, file: BinaryIO) -> str:
 
     Returns the version of its layout, "" for etcd before 3.6. Raises EtcdError, OSError.
     """
-    token = await session.token_async(endpoint)
+    token = await session.token(endpoint)
     try:
         return await _receive(session, endpoint, token, file)
     except EtcdError as error:
         # The server checks the token before it sends the first part, so the file is still empty.
         if not (session.has_user and is_about_the_token(error)):
             raise
-    return await _receive(session, endpoint, await session.token_async(endpoint, instead_of=token), file)
+    return await _receive(session, endpoint, await session.token(endpoint, instead_of=token), file)
 
 
 async def _receive(session: BaseSession, endpoint: str, token: str, file: BinaryIO) -> str:
-    response = await session.open_stream_async(
+    response = await session.open_stream(
         endpoint,
         "/v3/maintenance/snapshot",
         {},

@@ -292,7 +292,7 @@ class BaseWatch(Scope, ForkAware):
         if self.next_revision:
             request["start_revision"] = str(self.next_revision)
         before = self._session.history.position
-        response = await self._session.open_stream_async(
+        response = await self._session.open_stream(
             self._endpoint,
             "/v3/watch",
             {"create_request": request},
@@ -334,7 +334,7 @@ class BaseWatch(Scope, ForkAware):
         """The user's token; another one when the last stream was refused with it."""
         refused = self._token if self._token_refused else None
         self._token_renewed = self._token_refused  # Before the login, so that its refusal counts too.
-        self._token = await self._session.token_async(endpoint, instead_of=refused)
+        self._token = await self._session.token(endpoint, instead_of=refused)
         self._token_refused = False
         return self._token
 

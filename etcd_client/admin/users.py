@@ -53,7 +53,7 @@ class Users:
     def is_logged_in(self) -> bool:
         """Whether the client has a token, which shows that authentication is on. It needs no permission."""
         session = self._client._session
-        return bool(finish(session.token_async(session.preferred())))
+        return bool(finish(session.token(session.preferred())))
 
     def enable(self) -> int:
         """Switch authentication on.

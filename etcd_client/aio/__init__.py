@@ -67,6 +67,7 @@ from etcd_client.aio.recipes import (
     Transaction,
 )
 from etcd_client.aio.streams import Follow, Lease, LiveConfig, Watch
+from etcd_client.connection.transport import AsyncTransport as Transport
 
 __all__ = [
     "BadAnswer",
@@ -117,6 +118,7 @@ __all__ = [
     "TimedOut",
     "TooManyRequests",
     "Transaction",
+    "Transport",
     "TxnResult",
     "Unauthenticated",
     "Unavailable",

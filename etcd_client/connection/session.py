@@ -467,10 +467,6 @@ class BaseSession:
         )
         return await self._token(self._tokens, attempt, instead_of)
 
-    # The library calls these names, because `etcd_client.session.Session` has blocking forms of the others.
-    open_stream_async = open_stream
-    token_async = token
-
     async def _token(self, tokens: Tokens, attempt: _Attempt, refused: str | None = None) -> str:
         async def ask(path: str, body: Json) -> Json:
             return await self._attempt(replace(attempt, repeatable=True, stream=False), path, body, "")
@@ -554,7 +550,7 @@ class Session(BaseSession):
             return []
         try:
             endpoint = self.preferred()
-            headers = header_of(finish(self.token_async(endpoint)))
+            headers = header_of(finish(self.token(endpoint)))
         except EtcdError:
             return []
         request = Request(endpoint + path, b"", self._connect_timeout_s, self.timeout_s, headers=headers)

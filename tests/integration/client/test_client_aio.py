@@ -36,7 +36,7 @@ def parameters(function: Any) -> list[tuple[str, object, object]]:
 def test_the_same_names() -> None:
     assert aio.__all__ == etcd_client.__all__
     with_blocks = {name for name in aio.__all__ if hasattr(getattr(aio, name), "__enter__")}
-    assert not with_blocks and len(PAIRS) == 15
+    assert not with_blocks and len(PAIRS) == 16
 
 
 @pytest.mark.parametrize(("blocking", "other"), PAIRS, ids=[each.__name__ for each, _ in PAIRS])

@@ -57,7 +57,6 @@ def test_closed_streams_and_any_bytes(server: Server, redirection: str, tmp_path
         ("etcd_server.utl.main", "--help"),
         ("etcd_agent.cli.main", "--help"),
         ("etcd_ctl", "--help"),
-        ("etcd_client.ctl", "--help"),
     ],
 )
 def test_each_program_reports_output_to_a_full_disk(module: str, option: str) -> None:
