@@ -254,8 +254,8 @@ export const CHINESE = {
   "{total} in all, {alive} alive, {troubled} not up to date":
     "共 {total} 台，在线 {alive} 台，未同步 {troubled} 台",
   "Prefix of the agents": "代理的键前缀",
-  "No host has reported. Set [report] enabled in agent.toml.":
-    "没有主机上报状态。请在 agent.toml 中设置 [report] enabled。",
+  "No host has reported. Does an agent run, and may it write its reports?":
+    "没有主机上报状态。agent 是否在运行，并有权写入报告？",
   canary: "金丝雀",
   Canaries: "金丝雀",
   Policy: "策略",

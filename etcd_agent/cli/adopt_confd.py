@@ -25,7 +25,7 @@ from etcd_agent.errors import AgentError, CheckError, ConfigError, FilesError, S
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.operations.held_keys import read_last_good_keys
 from etcd_agent.store.certificate_user import user_of
-from etcd_client import EtcdError
+from etcd_client import EtcdError, PermissionDenied
 from etcd_common.display.questions import is_confirmed, is_interactive
 from etcd_fleet.protocol.group_policy import DEFAULT_POLICY
 from etcd_fleet.setup import SetupError, host
@@ -105,8 +105,7 @@ def _require_same(place: AgentPlace, present: AgentConfig | None, options: Mappi
 
 
 def _with_permitted_settings(proposal: Proposal, options: Mapping[str, Any]) -> Proposal:
-    """Turn on reports and plans, and describe the store. Ends the command if the group needs permissions."""
-    proposal = proposal.with_settings({"report.enabled": True})
+    """Turn on plans, and describe the store. Ends the command if the group needs permissions."""
     if options["group"]:
         proposal = proposal.with_settings({"rollout.answer_plans": True})
     with proposal.loaded() as config, store_of(config) as store:
@@ -130,7 +129,7 @@ def _with_permitted_settings(proposal: Proposal, options: Mapping[str, Any]) -> 
     lines.append(f"group {group}" if group and is_permitted else f"no group: {_WITHOUT_GROUP}")
     if not is_permitted:
         lines.append(f"no reports, because the login cannot write: {_WITHOUT_REPORTS}")
-        names = ("report.enabled", "rollout.group", "rollout.answer_plans", "rollout.pause_templates")
+        names = ("rollout.group", "rollout.answer_plans", "rollout.pause_templates")
         proposal = proposal.with_settings(dict.fromkeys(names))
     section("The store:", lines)
     section("The new group gets this policy:", list(policy_lines(DEFAULT_POLICY)) if is_new else [])
@@ -219,4 +218,6 @@ def _leave(config: AgentConfig | None) -> None:
             with store_of(config) as store:
                 group_access.leave(store.client, config)
         except (AgentError, EtcdError) as error:
+            if isinstance(error, PermissionDenied) and not config.rollout.group:
+                return  # This login has never reported.
             echo(f"warning: run `etcd-pyctl fleet --forget {config.host_id}` later: {error}", err=True)

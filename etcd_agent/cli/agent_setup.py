@@ -71,7 +71,7 @@ def agent_options(command: Callable[..., None]) -> Callable[..., None]:
         click.option("--username", metavar="NAME", help="a user of the store"),
         click.option("--password-file", type=EXISTING_FILE, help="its password, with mode 0600"),
         click.option(
-            "--report", is_flag=True, default=None, help="report this host's state to the store, for `fleet`"
+            "--report", is_flag=True, default=None, help="turn reports on again, if agent.toml has them off"
         ),
         click.option(
             "--group",

@@ -184,7 +184,7 @@ def _explanation(config: AgentConfig, store: Store, key: str) -> Explanation:
         reported = read_reports(store.client, config.report.prefix)
         note = "no host that reports to the store reads it"
         if not reported:
-            note = "no host reports to the store; that needs enabled = true in [report]"
+            note = "no host reports to the store"
     except EtcdError as error:
         reported, note = [], f"the reports cannot be read: {error}"
     hosts = list(hosts_reading(key, reported))

@@ -20,16 +20,12 @@ from etcd_fleet.views.policies import policy_lines
 
 
 def settings_for(place: AgentPlace, options: Mapping[str, Any]) -> dict[str, bool] | None:
-    """Return the settings that turn on reports and plans; None unless the host gets its first group."""
+    """Return the settings that turn on plans; None unless the host gets its first group."""
     present = read_toml(place.path).raw if os.path.exists(place.path) else {}
     if not options["group"] or has_setting(present, "rollout.group"):
         return None
-    outranked_by = {"report.enabled": "report.enabled", "rollout.answer_plans": "plan.enabled"}
-    return {
-        name: True
-        for name, other in outranked_by.items()
-        if not has_setting(present, name) and not has_setting(present, other)
-    }
+    is_stated = has_setting(present, "rollout.answer_plans") or has_setting(present, "plan.enabled")
+    return {} if is_stated else {"rollout.answer_plans": True}
 
 
 def prepare(config: AgentConfig) -> None:

@@ -169,7 +169,7 @@ def _render(table: Table) -> RenderLimits:
 
 def _report(table: Table) -> Report:
     report = Report(
-        enabled=table.take("enabled", tables.boolean, False),
+        enabled=table.take("enabled", tables.boolean, True),
         prefix=table.take("prefix", tables.key_path, "/_agents/status"),
         ttl_s=table.take("ttl", converters.ttl, 90.0),
         ephemeral=table.take("ephemeral", tables.boolean, False),

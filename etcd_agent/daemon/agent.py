@@ -369,6 +369,8 @@ class Agent:
         self._expecting_slot.discard(resource.name)
         if isinstance(result, PassOutcome) and result.wait_reason in _SHORT_WAITS:
             self._expecting_slot.add(resource.name)
+        if message.key_use is not None:
+            self._services.used_keys(resource.name, message.key_use)
         self._scheduler.finished(
             resource,
             result,

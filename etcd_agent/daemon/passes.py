@@ -24,10 +24,12 @@ from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.declared_secrets import DeclaredSecrets
 from etcd_agent.model.gate import Gate
+from etcd_agent.model.key_use import KeyUse
 from etcd_agent.model.protection import Protection
 from etcd_agent.model.results import APPLIED, WAITING, PassOutcome, Snapshot
 from etcd_agent.model.service import LONGEST_START_TIMEOUT_S
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.follower import Store, connect, declared_secrets
 from etcd_fleet.state.authors import find_writes
 
@@ -111,6 +113,7 @@ class Finished:
     other_parts: PassOutcome | None = None
     """Their outcome, if ``result`` is the failure of held parts."""
     protection: Protection | None = None
+    key_use: KeyUse | None = None
 
 
 def run(
@@ -167,9 +170,11 @@ def run(
         protection = applier.protections.of(resource)
     except Exception:  # any error: the result of the pass must be reported
         logger.debug("%s: its guards are not known", resource.name, exc_info=True)
+    key_use = KeyUse(is_of_v2(snapshot)) if snapshot else None
+    is_complete = snapshot is not None
     report(
         Finished(
-            resource, result, pending, snapshot is not None, took_s, goes_back, key_mark, others, protection
+            resource, result, pending, is_complete, took_s, goes_back, key_mark, others, protection, key_use
         )
     )
     if order is not None:

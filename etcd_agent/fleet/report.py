@@ -6,7 +6,8 @@ every ``REVISION_S``. An idle agent writes nothing. A report contains no value f
 resource with a sensitive file not even the text of an error. The exception is the address of a failing probe.
 
 The main loop passes each status on without waiting; a thread writes them. While the store is unreachable,
-the newest status of each resource is kept, and written afterwards.
+the newest status of each resource is kept, and written afterwards. A store may also refuse reports, because
+the login is read-only or it has only the v2 API. That is logged once, and tried again about once a minute.
 
 A clone of the host overwrites these keys, and its end deletes the host's key. So the thread checks them three
 times in each TTL, and writes all reports again when the clone has ended.
@@ -26,16 +27,18 @@ from typing import Any
 
 from etcd_agent.errors import ConfigError
 from etcd_agent.fleet.report_pace import Document, ReportPacer
+from etcd_agent.model.key_use import KeyUse
 from etcd_agent.model.probe import LABELS
 from etcd_agent.model.protection import Protection
 from etcd_agent.model.results import ResourceStatus, State
-from etcd_agent.model.settings import AgentConfig, Retry
+from etcd_agent.model.settings import AgentConfig, Resource, Retry
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.render.sealed import key_pairs
 from etcd_agent.store.expiry import expiries
 from etcd_agent.store.follower import with_remedy
+from etcd_agent.store.keyspace import REPORTS
 from etcd_agent.store.public_errors import SENSITIVE, public_error
-from etcd_client import Client, EtcdError, KeyValue, Lease, PermissionDenied, RequestError, ops
+from etcd_client import Client, EtcdError, KeyValue, Lease, NotFound, PermissionDenied, RequestError, ops
 from etcd_client._tools.sealed_writes import KEY_PAIRS
 from etcd_fleet.protocol.paths import host_key, resource_key
 from etcd_fleet.protocol.records import MAX_ERROR
@@ -49,6 +52,7 @@ REVISION_S = 60.0
 _MOST_WARNINGS = 5
 _CHECKS_PER_TTL = 3
 _RETRY = Retry(backoff_s=0.5, max_backoff_s=15.0)
+_RETRY_AFTER_REFUSAL = Retry(backoff_s=1.0, max_backoff_s=60.0)
 
 
 def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
@@ -88,6 +92,11 @@ def _protection_fields(protection: Protection) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}
 
 
+def _key_use_fields(use: KeyUse) -> dict[str, Any]:
+    """Return what ``put --wait`` must know about the keys of a resource."""
+    return {"v2": True} if use.is_v2 else {}
+
+
 def _has_missed_renewal(lease: Lease) -> bool:
     """Whether less than half of the lease is left. A running agent renews it after a third."""
     found = lease.time_to_live()
@@ -102,13 +111,21 @@ def _has_key(lease: Lease) -> bool:
         return True
 
 
-def check_prefixes(config: AgentConfig) -> None:
-    """Raises ConfigError if a resource watches keys that the agents write.
+def reader_of_reports(config: AgentConfig) -> Resource | None:
+    """Return a resource that reads the reports. Its host writes none, because each would cause the next."""
+    prefix = config.report.prefix
+    for resource in config.resources:
+        if any(overlap(prefix, top) for top in resource.ranges if top or f"{prefix}/" != REPORTS):
+            return resource
+    return None
 
-    Each report and each slot would then be a change that causes the next report.
+
+def check_prefixes(config: AgentConfig) -> None:
+    """Raises ConfigError if a resource watches the keys of rollouts or plans, and its agent writes them.
+
+    Each slot would then be a change that needs the next slot.
     """
     written = {
-        "report.prefix": config.report.prefix if config.report.enabled else None,
         "rollout.prefix": config.rollout.prefix if config.rollout.group else None,
         "rollout.last_good_prefix": config.rollout.last_good_prefix if config.rollout.group else None,
         "plan.prefix": config.plan.prefix if config.plan.is_answering else None,
@@ -173,6 +190,8 @@ class StoreReporter:
         """By key, the revision at which this reporter has last written each report of a resource."""
         self._may_read_host_key = True
         self._has_met_clone = False
+        self._is_refused = False
+        self._key_uses: dict[str, KeyUse] = {}
         self._thread = threading.Thread(target=self._run, name="report", daemon=True)
         if is_active:
             self._thread.start()
@@ -196,11 +215,17 @@ class StoreReporter:
                 self._written.clear()
                 self._news.notify()
 
+    def used_keys(self, name: str, use: KeyUse) -> None:
+        """Note what a pass has found out about its keys, before its status."""
+        self._key_uses[name] = use
+
     def changed(self, status: ResourceStatus) -> None:
         """Queue a resource's status. It replaces one that is not written yet."""
         resource = self._resources.get(status.name)
         document = document_of(status, sensitive=resource is None or resource.sensitive)
         document["keys"] = self._keys.get(status.name, [])
+        if use := self._key_uses.get(status.name):
+            document |= _key_use_fields(use)
         with self._news:
             self._queue(status.name, document)
 
@@ -267,19 +292,33 @@ class StoreReporter:
             try:
                 if not closing or self._lease is not None:
                     self._write()
-                failures = 0
+                failures, self._is_refused = 0, False
             except Exception as error:  # any error: later reports must still be written
                 failures += 1
-                if not isinstance(error, EtcdError):
-                    logger.exception("report: unexpected")
-                log = logger.warning if failures == 1 else logger.debug
-                log("report: %s; tried again until it is written", with_remedy(error))
+                self._log_failure(error, is_first=failures == 1)
+                retry = _RETRY_AFTER_REFUSAL if isinstance(error, RequestError) else _RETRY
                 with self._news:
-                    delay_s = backoff_s(_RETRY, failures, random.random)
+                    delay_s = backoff_s(retry, failures, random.random)
                     self._news.wait_for(lambda: self._closing, timeout=delay_s)
             if closing:
                 self._leave()
                 return
+
+    def _log_failure(self, error: Exception, *, is_first: bool) -> None:
+        """Log the first failure since the last written report, and the first refusal."""
+        if not isinstance(error, EtcdError):
+            logger.exception("report: unexpected")
+        is_refusal = isinstance(error, RequestError) and not isinstance(error, NotFound)
+        if is_refusal and not self._is_refused:
+            self._is_refused = True
+            logger.warning(
+                "report: %s. The agent goes on without reports, "
+                "so `--wait`, `fleet` and `doctor` do not know this host",
+                with_remedy(error),
+            )
+        else:
+            log = logger.warning if is_first else logger.debug
+            log("report: %s; tried again until it is written", with_remedy(error))
 
     def _has_work(self) -> bool:
         """Whether the thread must close, get a lease, check or write reports. With the lock."""

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 
 from etcd_agent.errors import ConfigError
 from etcd_agent.fleet.registrar import Registrar
-from etcd_agent.fleet.report import StoreReporter, check_prefixes
+from etcd_agent.fleet.report import StoreReporter, check_prefixes, reader_of_reports
+from etcd_agent.model.key_use import KeyUse
 from etcd_agent.model.results import ResourceStatus
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.rollout.gate import FleetGate
 from etcd_client import Client
 from etcd_fleet.protocol.progress import Progress
+
+logger = logging.getLogger(__name__)
 
 
 def open_gate(config: AgentConfig, client: Client, wake: Callable[[str], None]) -> FleetGate:
@@ -22,10 +26,24 @@ def open_gate(config: AgentConfig, client: Client, wake: Callable[[str], None]) 
     check_prefixes(config)
     if config.rollout.canary and not config.report.enabled:
         raise ConfigError(
-            f"{config.source}: rollout.canary needs [report] enabled = true: the other hosts "
+            f"{config.source}: rollout.canary excludes [report] enabled = false: the other hosts "
             f"wait for the canaries' reports"
         )
     return FleetGate(config, client, wake)
+
+
+def _open_reporter(config: AgentConfig, client: Client) -> StoreReporter | None:
+    """Return an inactive reporter; None if the host must not report."""
+    if not config.report.enabled:
+        return None
+    if reader := reader_of_reports(config):
+        logger.warning(
+            "report: %s reads %s, so this host writes no reports: each would change its files again",
+            reader.source,
+            config.report.prefix,
+        )
+        return None
+    return StoreReporter(config, client, is_active=False)
 
 
 class Services:
@@ -37,7 +55,7 @@ class Services:
         self._settings = _settings(config)
         self._group = config.rollout.group
         self.gate = open_gate(config, client, wake) if config.rollout.group else None
-        self._reporter = StoreReporter(config, client, is_active=False) if config.report.enabled else None
+        self._reporter = _open_reporter(config, client)
         self._registrar = Registrar(client)
 
     def offer(self, config: AgentConfig) -> None:
@@ -79,6 +97,11 @@ class Services:
         """Report a resource's new status, if reports are enabled."""
         if self._reporter is not None:
             self._reporter.changed(status)
+
+    def used_keys(self, name: str, use: KeyUse) -> None:
+        """Tell the reporter what a pass has found out about its keys."""
+        if self._reporter is not None:
+            self._reporter.used_keys(name, use)
 
     def swapping(self, name: str) -> None:
         """Tell the reporter that a pass replaces files."""

@@ -412,7 +412,7 @@ class RenderLimits:
 class Report:
     """``[report]``: whether and where each host writes its status in the store, with a lease of ``ttl_s``."""
 
-    enabled: bool = False
+    enabled: bool = True
     prefix: str = f"{AGENTS}/status"
     ttl_s: float = 90.0
     ephemeral: bool = False

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from etcd_agent.errors import RenderError
 from etcd_agent.model.results import Entry, Snapshot
-from etcd_agent.model.settings import Resource, minimal_ranges
+from etcd_agent.model.settings import Report, Resource, minimal_ranges
 from etcd_agent.store.key_index import KeyIndex
 from etcd_common.documents import placeholders
 from etcd_fleet.protocol.entries import in_subtree as in_subtree
@@ -26,6 +26,8 @@ from etcd_fleet.protocol.entries import key_text as key_text
 from etcd_fleet.protocol.entries import tops_of
 
 _RECORD_OF_QUOTES = b"!!str "
+REPORTS = f"{Report().prefix}/"
+"""A resource that follows all keys does not get these, because each report would cause the next."""
 
 
 def watch_groups(tops: Iterable[str]) -> dict[str, tuple[str, ...]]:
@@ -103,8 +105,9 @@ class Mirror:
 
     def _tops_of(self, key: str) -> Iterator[str]:
         """The subtrees that contain the key."""
+        is_report = key.startswith(REPORTS)
         while True:
-            if key in self._subtrees:
+            if key in self._subtrees and (key or not is_report):
                 yield key
             if not key:
                 return
@@ -135,6 +138,12 @@ def _without_quotes(entry: Entry) -> Entry:
     return replace(entry, value=text.encode(errors="surrogateescape"))
 
 
+def _without_reports(snapshot: Snapshot) -> Snapshot:
+    """Return the snapshot without the hosts' reports, which a plain read of all keys includes."""
+    entries = {key: entry for key, entry in snapshot.entries.items() if not key.startswith(REPORTS)}
+    return snapshot if len(entries) == len(snapshot.entries) else replace(snapshot, entries=entries)
+
+
 class View:
     """The keys of a snapshot that one resource may read.
 
@@ -144,7 +153,7 @@ class View:
 
     def __init__(self, resource: Resource, snapshot: Snapshot, *, error_on_missing_key: bool = True) -> None:
         self._resource = resource
-        self._snapshot = snapshot
+        self._snapshot = _without_reports(snapshot) if "" in resource.ranges else snapshot
         self._error_on_missing_key = error_on_missing_key
         self._directories: dict[str, list[str]] = {}
         self._on_secret: Callable[[], None] = lambda: None

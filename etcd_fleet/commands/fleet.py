@@ -106,5 +106,5 @@ def _show(client: Client, caller: Caller, as_json: bool, *, compact: bool = Fals
         for warning in warnings:
             echo(f"warning: {warning}", err=True)
     else:
-        echo(f"no host has reported under {prefix}; is report.enabled set on them?", err=True)
+        echo(f"no host has reported under {prefix}; does an agent run, and may it write there?", err=True)
     return 0 if hosts and not shared and all(host.well for host in hosts) else NOT_WELL

@@ -38,7 +38,7 @@ class Doubt:
 
 NO_READER = Doubt(
     "no running host reports that it reads these keys: check their spelling, "
-    "and that the agents run with `enabled = true` in [report]",
+    "and that the agents run and may write their reports",
     _MOMENT_S,
 )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from enum import StrEnum
 from shlex import quote
 from typing import NamedTuple
@@ -24,7 +25,7 @@ from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES, Change
-from etcd_fleet.protocol.reports import HostReports, keys_read, roots_read
+from etcd_fleet.protocol.reports import HostReports, is_of_v2, keys_read, roots_read
 from etcd_fleet.protocol.subtrees import overlap, root_of
 from etcd_fleet.state.group import Group
 
@@ -92,7 +93,7 @@ class ChangeFollower:
         """Poll until the change runs everywhere or cannot go on by itself. ``ends_at`` is monotonic."""
         patience = Patience()
         while True:
-            hosts = read_hosts(self._client, self._report_prefix)
+            hosts = list(map(_without_v2, read_hosts(self._client, self._report_prefix)))
             self._files_before = self._files_before or file_hashes(hosts)
             views = list(self._views(hosts))
             doubts = list(self._doubts(views, hosts))
@@ -223,6 +224,12 @@ class ChangeFollower:
                 if max([group.revision_of(group.paths.undo(resource)), *undos]) > written_at:
                     return Outcome(Result.UNDONE, f"group {group.paths.group} has gone back, with {names}")
         return Outcome(Result.REPLACED, f"another write has changed {names}")
+
+
+def _without_v2(host: HostReports) -> HostReports:
+    """Leave out the resources that read v2 keys. Their index says nothing about a revision."""
+    resources = {name: report for name, report in host.resources.items() if not is_of_v2(report)}
+    return replace(host, resources=resources)
 
 
 def _unfinished(views: Sequence[GroupView]) -> list[tuple[Group, Progress]]:

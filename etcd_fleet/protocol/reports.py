@@ -11,7 +11,8 @@ without them; `revision` is then that of the other parts. `failing_checks` names
 
 These fields are there only if they apply. `crashing`: the service has failed, or keeps restarting.
 `lacks_probe`: `[probe]` would try the values. `untried`: the probes that cannot be tried. `certificate`:
-{file, overdue, expires} of the certificate whose renewal is due first, with Unix times.
+{file, overdue, expires} of the certificate whose renewal is due first, with Unix times. `v2`: the keys and
+the revision are those of the v2 API.
 
 Reports stay plain JSON objects, because ``--json`` passes on the fields of every release. Any field may be
 missing or of another type. etcd_agent/fleet/report.py writes them.
@@ -126,6 +127,11 @@ def roots_read(report: ResourceReport) -> list[str]:
     """Return the roots of the subtrees that the reported resource follows."""
     roots = report.get("keys")
     return list(map(str, roots)) if isinstance(roots, list) else []
+
+
+def is_of_v2(report: ResourceReport) -> bool:
+    """Whether the resource reads the keys of the v2 API, which no write of v3 changes."""
+    return report.get("v2") is True
 
 
 def warnings_of(report: ResourceReport) -> list[str]:

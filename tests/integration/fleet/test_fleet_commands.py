@@ -75,7 +75,7 @@ def report(client: Client, host: str, state: str, *, alive: bool = True) -> None
 def test_fleet(client: Client, config: Path) -> None:
     empty = run(config, "fleet")
     assert (empty.returncode, empty.stdout) == (6, "")
-    assert empty.stderr == "no host has reported under /_agents/status; is report.enabled set on them?\n"
+    assert empty.stderr.startswith("no host has reported under /_agents/status; does an agent run")
     report(client, "web1", "APPLIED")
     report(client, "web2", "APPLIED")
     well = run(config, "fleet")

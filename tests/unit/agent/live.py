@@ -6,10 +6,12 @@ import queue
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any, cast
 
 import pytest
 
+from etcd_agent.config import agent_file
 from etcd_agent.daemon import agent as daemon
 from etcd_agent.daemon import passes
 from etcd_agent.daemon.agent import Agent
@@ -108,6 +110,11 @@ class MemoryStore:
             watch.cancel()
 
 
+def _silent(config: AgentConfig) -> AgentConfig:
+    """The store in memory has no client that could write reports."""
+    return replace(config, report=replace(config.report, enabled=False))
+
+
 class LiveAgent:
     """A running agent. ``sent``: its notifications to systemd."""
 
@@ -156,7 +163,7 @@ def running(
     more = [(f"plugin{number}", plugin) for number, plugin in enumerate(plugins)]
     monkeypatch.setattr(passes, "builtin_plugins", lambda: [*builtin, *more])
     monkeypatch.setattr(daemon, "Store", lambda config: cast(Any, store))
-    live = LiveAgent(config, load)
+    live = LiveAgent(_silent(config), lambda: _silent(load() if load else agent_file.load(config.source)))
     try:
         yield live
     finally:

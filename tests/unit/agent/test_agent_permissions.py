@@ -55,9 +55,10 @@ def test_every_part_of_the_configuration_has_its_permissions(tmp_path: Path) -> 
 
 
 def test_only_what_is_configured(tmp_path: Path) -> None:
-    assert described(load_config(tmp_path, {}, {})) == []
+    assert described(load_config(tmp_path, {}, {}, "report.enabled = false\n")) == []
     (tmp_path / "every").mkdir()
-    config = load_config(tmp_path / "every", {"a": resource("/")}, {}, '[host]\nid = "h"\n')
+    head = '[host]\nid = "h"\n[report]\nenabled = false\n'
+    config = load_config(tmp_path / "every", {"a": resource("/")}, {}, head)
     assert described(config) == [("read every key", "keys of a")]
     assert list(commands(config, "etcdctl", "me", "agent-h")) == [
         f"# The permissions of the agent on h, from {config.source}",
@@ -74,6 +75,7 @@ def test_the_commands_are_safe_for_a_shell(tmp_path: Path) -> None:
     """A name or key cannot add a command, also not after a comment."""
     password = tmp_path / "pass word"
     head = f'username = "a;b"\npassword_file = "{password}"\n[host]\nid = "x\\nreboot"\n'
+    head += "[report]\nenabled = false\n"
     config = load_config(tmp_path, {"a": resource("/a b$(reboot)")}, {}, head)
     found = list(commands(config, "etcdctl", "a;b", "r"))
     assert found[0].startswith("# The permissions of the agent on x\\nreboot, from ")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import replace
+from itertools import chain, cycle
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -10,11 +12,13 @@ import pytest
 
 from etcd_agent import Probe, ProbeResult
 from etcd_agent.apply.service.probes import decide
+from etcd_agent.config.agent_file import load
 from etcd_agent.daemon.scheduler import Scheduler
 from etcd_agent.errors import CheckError, ConfigError, StoreError
-from etcd_agent.fleet.report import StoreReporter, check_prefixes, document_of
+from etcd_agent.fleet import report
+from etcd_agent.fleet.report import StoreReporter, check_prefixes, document_of, reader_of_reports
 from etcd_agent.fleet.report_pace import is_news
-from etcd_agent.fleet.sharing import open_gate
+from etcd_agent.fleet.sharing import Services, open_gate
 from etcd_agent.masking.declared_secrets import DeclaredSecrets
 from etcd_agent.model.results import (
     ROLLED_BACK,
@@ -26,11 +30,14 @@ from etcd_agent.model.results import (
     State,
 )
 from etcd_agent.model.settings import Report, Retry, Rollout
+from etcd_agent.store.keyspace import Mirror, View
+from etcd_client import PermissionDenied, Unreachable
 from etcd_client._tools.secrets import Secrets
 from etcd_fleet.protocol.codec import parse_object
 from etcd_fleet.protocol.paths import host_key
 from etcd_fleet.protocol.records import MAX_ERROR
 from tests.unit.agent.support import load_config
+from tests.waiting import WAIT_S, wait_until
 
 STATUS = ResourceStatus("web", State.APPLIED, 7, 10.0004, hash="abc", drift=("/etc/web.conf",))
 
@@ -91,23 +98,53 @@ def test_names_are_one_part_of_a_key() -> None:
     )
 
 
-@pytest.mark.parametrize("keys", ["/_agents/status/web1", "/_agents", "/"])
-def test_keys_of_the_agents_must_not_be_watched(tmp_path: Path, keys: str) -> None:
-    text = f'[resource]\nkeys = ["{keys}"]\n[[template]]\nsrc = "a.j2"\ndest = "{tmp_path}/a"\n'
-    config = load_config(tmp_path, {"web": text}, {"a.j2": ""})
-    check_prefixes(config)
-    reporting = replace(config, report=Report(enabled=True))
-    with pytest.raises(ConfigError, match=r"web\.toml: watches /.* meets report\.prefix /_agents/status"):
-        check_prefixes(reporting)
-    check_prefixes(
-        replace(reporting, report=Report(enabled=True, prefix="/elsewhere")) if keys != "/" else config
-    )
+def watching(folder, keys):
+    text = f'[resource]\nkeys = ["{keys}"]\n[[template]]\nsrc = "a.j2"\ndest = "{folder}/a"\n'
+    return load_config(folder, {"web": text}, {"a.j2": ""})
+
+
+def test_an_agent_reports_unless_it_is_told_not_to(tmp_path: Path) -> None:
+    (tmp_path / "agent.toml").write_text("")
+    assert load(str(tmp_path / "agent.toml")).report.enabled
+    (tmp_path / "agent.toml").write_text("report.enabled = false")
+    assert not load(str(tmp_path / "agent.toml")).report.enabled
+
+
+@pytest.mark.parametrize("keys", ["/_agents/status/web1", "/_agents"])
+def test_a_host_that_reads_the_reports_writes_none(tmp_path: Path, keys: str, caplog) -> None:
+    config, client = replace(watching(tmp_path, keys), report=Report()), Mock()
+    with closing(Services(config, client, print)) as services:
+        services.offer(config)
+    assert "web.toml reads /_agents/status, so this host writes no reports" in caplog.text
+    assert not client.method_calls
+
+
+def test_a_resource_of_all_keys_does_not_get_the_reports(tmp_path: Path) -> None:
+    config = watching(tmp_path, "/")
+    assert reader_of_reports(config) is None
+    assert reader_of_reports(replace(config, report=Report(prefix="/elsewhere")))
+    entries = {"/a": Entry(b"1", 2), "/_agents/status/web1": Entry(b"{}", 3)}
+    view = View(config.resources[0], Snapshot(1, 3, entries))
+    assert (view.keys(), view.revision) == (["/a"], 2)
+    assert Mirror([""]).apply(3, [("/_agents/status/web1", Entry(b"{}", 3))]) == set()
+    with pytest.raises(ConfigError, match=r"web\.toml: watches /, which meets rollout\.prefix"):
+        check_prefixes(replace(config, rollout=Rollout("web")))
+
+
+def test_a_refusal_is_logged_once_also_after_an_outage(tmp_path: Path, caplog, monkeypatch) -> None:
+    monkeypatch.setattr(report, "backoff_s", lambda *_: 0.0)
+    errors = chain([Unreachable("no route")], cycle([PermissionDenied("permission denied")]))
+    client = Mock(timeout_s=WAIT_S, get_prefix=Mock(side_effect=errors))
+    with closing(StoreReporter(watching(tmp_path, "/a"), client, settle_s=0.0)):
+        wait_until(lambda: client.get_prefix.call_count > 5)
+    outage, refusal = (each.getMessage() for each in caplog.records if each.levelname == "WARNING")
+    assert "no route" in outage and "etcd-py-agent roles" in refusal and "goes on without reports" in refusal
 
 
 def test_canaries_need_reports(tmp_path: Path) -> None:
     config = load_config(tmp_path, {}, {})
-    lonely = replace(config, rollout=Rollout("web", canary=("c1",)))
-    with pytest.raises(ConfigError, match=r"rollout\.canary needs \[report\] enabled = true"):
+    lonely = replace(config, rollout=Rollout("web", canary=("c1",)), report=Report(enabled=False))
+    with pytest.raises(ConfigError, match=r"rollout\.canary excludes \[report\] enabled = false"):
         open_gate(lonely, Mock(), print)
 
 

@@ -127,7 +127,7 @@ function Hosts({ hosts }: { hosts: Host[] }) {
           hosts.length
             ? undefined
             : (refusalOf(prefixOf("status")) ??
-              t("No host has reported. Set [report] enabled in agent.toml."))
+              t("No host has reported. Does an agent run, and may it write its reports?"))
         }
       >
         {({ host, resource }) => [
