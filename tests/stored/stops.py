@@ -110,7 +110,12 @@ class Stops:
 
     def _undo(self, resource: str) -> None:
         assert self.ctl("rollout", "undo", "web", "--resource", resource, "--no-keys", "--yes") == 0
-        wait_until(lambda: self._record(resource)["state"] == "halted", "the end of the undo")
+
+        def has_ended() -> bool:
+            is_back = not any("unwanted" in self.text(host, resource) for host in MEMBERS)
+            return is_back and self._record(resource)["state"] in ("halted", "done")
+
+        wait_until(has_ended, lambda: f"the end of the undo: {self._record(resource)}")
 
     def _pin_and_undo(self) -> None:
         counts = itertools.count()
@@ -124,8 +129,8 @@ class Stops:
         wait_until(lambda: write_and_read() and "unwanted" in self.text("a", "pinned"), "the canary")
         self._undo("pinned")
         for _ in range(3):
-            record = write_and_read()
-        assert record["is_pinned"] and record["is_undone"], record
+            write_and_read()
+        assert self.ctl("rollout", "status", "web", "--resource", "pinned") == 6
 
     def _record(self, resource: str) -> Any:
         (found,) = Api(self._url).call("kv/range", key=f"/_agents/rollout/web/state/{resource}".encode())[

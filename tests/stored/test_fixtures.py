@@ -24,7 +24,7 @@ from etcd_server.storage.schema import STATE_SCHEMA_VERSION
 from etcd_server.storage.verify import verify
 from tests import markdown
 from tests.live import ROOT, LiveServer
-from tests.stored import content, holds, probes, proposals, unfinished
+from tests.stored import content, holds, probes, proposals, sealed_files, unfinished
 from tests.stored.agent import Agent
 from tests.stored.content import Api
 from tests.stored.invitations import Site
@@ -44,6 +44,7 @@ WITH_PROPOSALS = [name for name in WITH_WAVES if name != "0b0d05f9"]
 WITH_INVITATIONS = [name for name in WITH_PROPOSALS if name != "39896998"]
 WITH_POLICIES = [name for name in WITH_INVITATIONS if name != "c8cd30a3"]
 WITH_HELD_PARTS = [name for name in WITH_POLICIES if name != "d20b7092"]
+WITH_SEALED_FILES = [name for name in WITH_HELD_PARTS if name != "82167240"]
 ENDS = ("stopped", "killed")
 
 
@@ -333,6 +334,32 @@ def test_a_host_without_a_group_keeps_a_held_part_out(tmp_path: Path, name: str)
             assert stops.hosts["lone"].call("once").returncode == status
             assert stops.servers("lone") == servers.split()
     assert not stops.stopped_values_in_use()
+
+
+@pytest.mark.parametrize("name", WITH_SEALED_FILES)
+def test_sealed_values_open_and_a_link_follows_its_file(tmp_path: Path, name: str) -> None:
+    unpack(name, tmp_path)
+    site = dict.fromkeys(("edge/available/shop", "edge/enabled/shop"), sealed_files.SITE)
+    secrets = {"shop.conf": f"{sealed_files.PASSWORD}\n", "edge/users": sealed_files.USERS}
+    with LiveServer(tmp_path, name="sealed") as server:
+        agent = sealed_files.agent_of(PROGRAMS, tmp_path, server.url)
+        reloads = (agent.folder / "reloads").read_text()
+        agent.run("once")
+        assert (sealed_files.files_of(agent), (agent.folder / "reloads").read_text()) == (
+            site | secrets,
+            reloads,
+        )
+
+        for path in secrets:
+            (agent.folder / path).unlink()
+        Api(server.url).call("kv/put", key=b"/edge/available/shop", value=b"new")
+        agent.run("once")
+        assert sealed_files.files_of(agent) == dict.fromkeys(site, "new") | secrets
+        assert (agent.folder / "edge/users").stat().st_mode & 0o007 == 0
+
+        repository = tmp_path / "repository"
+        proposals.ctl(PROGRAMS, server.url, "export", "--files", "/edge/", str(repository)).check_returncode()
+    assert (repository / "enabled/shop").readlink() == Path("../available/shop")
 
 
 @pytest.mark.parametrize("name", WITH_POLICIES)

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.servers import Server
-from tests.stored import content, holds, probes, proposals, unfinished
+from tests.stored import content, holds, probes, proposals, sealed_files, unfinished
 from tests.stored.agent import Agent
 from tests.stored.content import PASSWORDS, Api, encoded
 from tests.stored.invitations import Site
@@ -226,6 +226,11 @@ def write_stops(programs: Path, folder: Path) -> None:
         assert not stops.stopped_values_in_use()
 
 
+def write_sealed_files(programs: Path, folder: Path) -> None:
+    with Server([str(programs / "etcd-py")], folder, name="sealed") as server:
+        sealed_files.write(programs, sealed_files.agent_of(programs, folder, server.url), server.url)
+
+
 def write_unfinished(programs: Path, folder: Path) -> dict[str, Any]:
     """Probations, pending reloads and retries; returns how the release goes on with a copy of them."""
     with Server([str(programs / "etcd-py")], folder, name="unfinished") as server:
@@ -268,8 +273,10 @@ def main(programs: Path, name: str) -> None:
         if has_command(programs / "etcd-pyctl", "group", "set"):
             expected["policy"] = write_policy(programs, folder)
             write_probes(programs, folder)
-        if has_command(programs / "etcd-py-agent", "downgrade"):
+        if has_command(programs / "etcd-pyctl", "upgrade"):
             write_stops(programs, folder)
+        if has_command(programs / "etcd-py-agent", "secret", "add"):
+            write_sealed_files(programs, folder)
         (folder / EXPECTED).write_text(json.dumps(expected, indent=1))
         print(pack(folder, name))
 

@@ -17,7 +17,7 @@ import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASES = ("7cd90b6", "8e58883", "0b0d05f9", "39896998", "c8cd30a3", "d20b7092", "82167240")
+RELEASES = ("7cd90b6", "8e58883", "0b0d05f9", "39896998", "c8cd30a3", "d20b7092", "82167240", "2fe9098e")
 PROGRAM = ".venv/bin/etcd-py"
 RUST = ("wire", "rows", ".cargo", ":!*.md")
 DEPENDENCIES = ("packaging/rpm/requirements.txt", "packaging/rpm/build-requirements.txt")
