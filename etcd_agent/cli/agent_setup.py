@@ -32,7 +32,7 @@ START = click.option("--start", is_flag=True, help="then enable and restart the 
 def place_of(context: click.Context) -> AgentPlace:
     """Return the agent that the common options select."""
     instance = common(context, "instance")
-    return AgentPlace(os.path.abspath(common(context, "path") or instance_path(instance)), instance)
+    return AgentPlace(os.path.abspath(common(context, "config_file") or instance_path(instance)), instance)
 
 
 def checked(convert: Callable[[Any], Any]) -> Callable[[str], Any]:

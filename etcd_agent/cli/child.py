@@ -124,7 +124,7 @@ def exec(context: click.Context, /, nodes: tuple[str, ...], **options: Any) -> N
     """
     if not options["command"][0]:
         raise click.BadParameter("expected the name of a program, not ''", param_hint="COMMAND")
-    if common(context, "path") or common(context, "instance") or os.path.exists(DEFAULT_PATH):
+    if common(context, "config_file") or common(context, "instance") or os.path.exists(DEFAULT_PATH):
         config = config_of(context)
     else:
         config = with_options(load(os.devnull), context)

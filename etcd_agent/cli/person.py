@@ -85,7 +85,9 @@ def _configs(context: click.Context, given: dict[str, str | None]) -> tuple[Agen
 
     ETCDCTL_ENDPOINTS and ETCDCTL_CACERT do not override agent.toml: they may be of another store.
     """
-    has_agent = common(context, "path") or common(context, "instance") or os.access(DEFAULT_PATH, os.R_OK)
+    has_agent = (
+        common(context, "config_file") or common(context, "instance") or os.access(DEFAULT_PATH, os.R_OK)
+    )
     names = (*_CREDENTIALS, *(() if has_agent else ("endpoints", "cacert")))
     merged = given | {name: given[name] or os.environ.get(variable_of(name)) for name in names}
     if ":" in (given["user"] or ""):  # it has its own password

@@ -49,7 +49,7 @@ def common(context: click.Context, name: str) -> Any:
 
 _COMMON = (
     click.Option(
-        ["--config", "path"],
+        ["--config", "config_file"],
         type=click.Path(readable=False),
         metavar="FILE",
         help=f"agent.toml  [default: {DEFAULT_PATH}]",
@@ -170,7 +170,7 @@ def with_options(config: AgentConfig, context: click.Context) -> AgentConfig:
 def config_of(context: click.Context) -> AgentConfig:
     """The configuration that the common options select. Raises ConfigError."""
     instance = common(context, "instance")
-    return with_options(load(common(context, "path") or instance_path(instance), instance), context)
+    return with_options(load(common(context, "config_file") or instance_path(instance), instance), context)
 
 
 def complete_resource(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
