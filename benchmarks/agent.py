@@ -15,7 +15,7 @@ An agent follows a server; both are new and on the same disk. Rows:
                              file each: the median time until the reload, and the agent's CPU time
     files                    from the put of one of 200 and of 2,000 whole files of 4 KiB until the reload
     nginx                    from the start of a put until nginx has new workers, with probe, check and reload
-    probes                   what `[probe]` adds to a change of nginx and of a DSN, and to an idle agent
+    probes                   what the probe adds to a change of nginx and of a DSN, and to an idle agent
     commands                 the CPU time of frequent commands, most of which goes to imports
     watchers                 a server with a thousand connections that have a watch each, and its events
 

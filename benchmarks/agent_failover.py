@@ -73,10 +73,11 @@ sensitive = true
 [plugins.database]
 """
 _CONSOLE = 'pgbouncer = "host={folder}/socket port=6432 user=admin dbname=pgbouncer"\n'
+_NO_PROBE = "[probe]\nenabled = false\n"
 _RELOADS = {
-    "probe": _CONSOLE + "[probe]\n",
-    "plugin": _CONSOLE,
-    "signal": '[reload]\ncmd = "kill -HUP {pid}"\n',
+    "probe": _CONSOLE,
+    "plugin": _CONSOLE + _NO_PROBE,
+    "signal": '[reload]\ncmd = "kill -HUP {pid}"\n' + _NO_PROBE,
 }
 _CONFD_RESOURCE = """\
 [template]
@@ -214,7 +215,7 @@ def measure(
 ) -> Mapping[str, list[float]]:
     """Return the seconds of each failover, by follower.
 
-    "plugin" is an agent that reloads through pgbouncer's console, and "probe" also has ``[probe]``,
+    "plugin" is an agent that reloads through pgbouncer's console, and "probe" also probes,
     as after ``init``. "signal" and "confd" only send SIGHUP.
     """
     programs = dict.fromkeys(_RELOADS, str(agent)) | ({"confd": confd} if confd else {})

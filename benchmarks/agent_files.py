@@ -29,7 +29,7 @@ copy = "/"
 dest = "{folder}/out"
 """
 _COMMAND = '[reload]\ncmd = "echo $AGENT_REVISION >> {folder}/reloads/files"\n'
-_PLUGIN = '[probe]\ncompare = true\n[plugins.nginx]\nconf = "{folder}/nginx.conf"\npid = "{folder}/pid"\n'
+_PLUGIN = '[plugins.nginx]\nconf = "{folder}/nginx.conf"\npid = "{folder}/pid"\n'
 _MAIN_FILE = """\
 daemon off; pid {folder}/pid; error_log {folder}/errors; events {{}}
 http {{ access_log off; server_names_hash_max_size 8192; {temporary} include out/*/*.conf; }}

@@ -1,4 +1,4 @@
-"""The rows of `make bench-agent` with real services: `nginx`, and what `[probe]` adds to a good change.
+"""The rows of `make bench-agent` with real services: `nginx`, and what the probe adds to a good change.
 
 For the latter, two agents differ only in that table. Each has a real nginx, and writes the login to a real
 PostgreSQL, which asks for SCRAM. They get their changes in turn, so that other load on the machine slows both
@@ -70,7 +70,7 @@ events {{}}
 http {{ {temporary} access_log off; include {folder}/out/nginx*;
     server {{ listen 127.0.0.1:{port}; location / {{ proxy_pass http://app; }} }} }}
 """
-_PROBE = "[probe]\ncompare = true\n"
+_PROBE, _NO_PROBE = "", "[probe]\nenabled = false\n"
 
 
 class _Backend(socketserver.TCPServer):
@@ -234,7 +234,7 @@ def measure(program: Path, programs: Path, server: Server, changes: int, idle_s:
         }
         agents = [
             stack.enter_context(_agent(program, folder / name, server.url, probe))
-            for name, probe in (("plain", ""), ("probing", _PROBE))
+            for name, probe in (("plain", _NO_PROBE), ("probing", _PROBE))
         ]
         change_s, cpu_s = {}, {}
         for name in _KEYS:

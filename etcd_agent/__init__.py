@@ -78,8 +78,6 @@ __all__ = [
     "warn",
 ]
 
-__path__.append(f"{__path__[0]}/compat")
-
 # Each name is imported at its first use, because most commands need none: "module" or "module:attribute".
 _PLACES = {
     "tables": "config.toml_table",
@@ -123,10 +121,6 @@ _PLACES = {
     "View": "store.keyspace:View",
     "units": "systemd.units",
     "errors": "errors",
-    "hookspecs": "hookspecs",
-    "keyspace": "keyspace",
-    "values": "values",
-    "workers": "workers",
     # For the containers of our own plugins; these names may still change.
     "Container": "containers.container:Container",
     "option_values": "containers.container:option_values",

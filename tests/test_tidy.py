@@ -309,9 +309,7 @@ def entry_points() -> set[str]:
             package, _, rest = target.partition(".")
             declared.add(f"{folders.get(package, package)}.{rest}")
     run = {name for name, path in modules().items() if '\nif __name__ == "__main__":\n' in text_of(path)}
-    # Only programs that were written against an earlier release import these.
-    former = {name for name in modules() if "compat" in name.split(".")} | {"etcd_agent.fleet.records"}
-    return declared | run | former | {"etcd_client", "etcd_client.aio", "etcd_agent"} | imported_by_name()
+    return declared | run | {"etcd_client", "etcd_client.aio", "etcd_agent"} | imported_by_name()
 
 
 def imported_by_name() -> set[str]:

@@ -76,18 +76,6 @@ class Backup:
         replace(self, service_files={**edited, **self.service_files}, is_complete=True)._write_index()
         before.remove()
 
-    def follow_edits(self, before: Mapping[str, bytes], after: Mapping[str, bytes]) -> None:
-        """Take the agent's own edits of its settings as written by ``adopt``, so that ``--undo`` works."""
-        edited = {
-            path: content
-            for path, content in after.items()
-            if _has_digest(before.get(path), self.settings_files.get(path, ""))
-        }
-        resource = edited[self.source].decode() if self.source in edited else self.resource
-        replace(
-            self, resource=resource, settings_files={**self.settings_files, **digests(edited)}
-        )._write_index()
-
     def _keep(self, path: str, content: bytes | None) -> None:
         if content is not None:
             FileSystem().make_directory(os.path.dirname(self._copy(path)))

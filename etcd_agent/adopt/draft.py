@@ -31,10 +31,6 @@ _NEW_RESOURCE = """\
 prefix = {prefix}
 keys = []
 
-# A change waits while what it points to does not work, or a new server answers worse than those in use.
-[probe]
-compare = true
-
 [plugins.{plugin}]
 
 # After a change of an upstream's servers, its site must answer with a status below 500, or the change is

@@ -60,11 +60,8 @@ def agent_file(
     for option, setting in _SETTINGS.items():
         if (value := options[option]) is not None:
             settings[setting] = os.path.abspath(value) if option in _PATHS else value
-    # The errors of read_toml name the line.
-    present = tables.read_toml(place.path).table("rollout").raw if os.path.exists(place.path) else None
-    if options["group"] and "pause_templates" not in (present or {}):
-        settings["rollout.pause_templates"] = True  # false by default only for the hosts of earlier releases
-    if present is not None:
+    if os.path.exists(place.path):
+        tables.read_toml(place.path)  # Its errors name the line.
         return with_settings(tables.read_text(place.path), settings, place.path)
     if not place.is_packaged:
         settings["state_dir"] = f"{os.path.dirname(place.path)}/state"

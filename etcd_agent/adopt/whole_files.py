@@ -47,13 +47,6 @@ keys = [{key}]
 copy = {key}
 dest = {dest}
 """
-_PROBE = """
-# A change waits while what it points to does not work, or a new server answers worse than those in use.
-[probe]
-compare = true
-
-[plugins.{plugin}]
-"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -173,15 +166,13 @@ def _resource(draft: Draft, request: FilesRequest) -> tuple[Resource, str, tuple
     plugins = PluginSet(draft.config.plugins, builtin_plugins())
     settings, guards = _settings_of_options(request), tuple[str, ...]()
     for plugin in (each for each in _PLUGINS if not present or each in present.plugins):
-        attached = text if present else text + _PROBE.format(plugin=plugin)
+        attached = text if present else f"{text}\n[plugins.{plugin}]\n"
         if found := _guards_of(plugin, plugins, draft, path, attached, request):
             text, guards = found
             break
     else:
         if request.settings:
             raise ConfigError(f"--conf and --set are for nginx and HAProxy, and neither reads {request.path}")
-        if not present:
-            settings["resource.full_bake"] = True
         if request.container:
             settings = derived.settings(request.container, "none") | settings
     text = with_settings(text, settings, path)

@@ -59,20 +59,14 @@ class Protections:
         return Protection(
             tuple(name for name, is_active in guards.items() if is_active),
             is_untested=has_values and not is_tested,
-            lacks_probe=has_values and resource.probe is None and self._has_plugin(resource, "agent_probe"),
             untried=(*untried, *(file.untried for file in checked if file.untried)),
             certificates=certificates,
         )
 
-    def is_probe_idle(self, resource: Resource) -> bool:
-        """Whether the resource has ``[probe]``, but neither a command nor a plugin that could try a value."""
-        if (
-            resource.probe is None
-            or resource.probe.cmd is not None
-            or self._has_plugin(resource, "agent_probe")
-        ):
-            return False
-        return not any("agent_probe" in each.hooks and not each.is_ours for each in self._plugins.records)
+    def _has_probing_plugin(self, resource: Resource) -> bool:
+        """Whether a plugin may try the resource's values. Those of other authors need not be attached."""
+        is_foreign = any("agent_probe" in each.hooks and not each.is_ours for each in self._plugins.records)
+        return is_foreign or self._has_plugin(resource, "agent_probe")
 
     def _has_plugin(self, resource: Resource, hook: str) -> bool:
         """Whether a plugin with this hook is attached to the resource."""
@@ -86,7 +80,7 @@ class Protections:
             return False, ()
         saved = self._context.state(resource).saved_targets().of(content.hash)
         if saved is None:  # No files have got as far as their probe.
-            return not self.is_probe_idle(resource), ()
+            return resource.probe.cmd is not None or self._has_probing_plugin(resource), ()
         probes = (each.probe for each in saved.values() if each.probe)
         untried = tuple(str(probe) for probe in probes if probe.result is ProbeResult.CANNOT_BE_TRIED)
         return len(saved) > len(untried), untried

@@ -129,7 +129,7 @@ def _with_permitted_settings(proposal: Proposal, options: Mapping[str, Any]) -> 
     lines.append(f"group {group}" if group and is_permitted else f"no group: {_WITHOUT_GROUP}")
     if not is_permitted:
         lines.append(f"no reports, because the login cannot write: {_WITHOUT_REPORTS}")
-        names = ("rollout.group", "rollout.answer_plans", "rollout.pause_templates")
+        names = ("rollout.group", "rollout.answer_plans")
         proposal = proposal.with_settings(dict.fromkeys(names))
     section("The store:", lines)
     section("The new group gets this policy:", list(policy_lines(DEFAULT_POLICY)) if is_new else [])

@@ -22,7 +22,6 @@ from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.operations.config_check import problems
 from etcd_agent.systemd import drop_in
 from etcd_agent.systemd.sandbox import NoSandboxError
-from etcd_agent.upgrade.back import disabled_resources
 
 
 @click.command("check-config")
@@ -57,11 +56,6 @@ def check_config(load_config: LoadConfig, sandbox: bool, fix: bool, is_inside: b
         found = list(problems(config, applier))
         denials = [denial for resource in config.resources for denial in applier.denials(resource)]
     show_denials(denials)
-    for path in disabled_resources(config):
-        echo(f"warning: {path} follows no keys until you run `etcd-py-agent upgrade`", err=True)
-    for resource in filter(applier.protections.is_probe_idle, config.resources):
-        remedy = "give it a cmd that tests {{src}}, or use the plugin nginx, haproxy or database"
-        echo(f"note: {resource.source}: [probe] has nothing to try; {remedy}", err=True)
     if (sandbox or fix) and not found:
         place = place_of(click.get_current_context())
         failed = _check_inside(place, config, config.resources, {})

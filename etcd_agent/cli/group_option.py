@@ -13,7 +13,6 @@ from etcd_agent.cli.terminal import echo, section
 from etcd_agent.config.toml_table import read_toml
 from etcd_agent.errors import StoreError
 from etcd_agent.model.settings import AgentConfig
-from etcd_agent.upgrade.settings_text import has_setting
 from etcd_client import EtcdError
 from etcd_fleet.protocol.group_policy import DEFAULT_POLICY
 from etcd_fleet.views.policies import policy_lines
@@ -22,10 +21,15 @@ from etcd_fleet.views.policies import policy_lines
 def settings_for(place: AgentPlace, options: Mapping[str, Any]) -> dict[str, bool] | None:
     """Return the settings that turn on plans; None unless the host gets its first group."""
     present = read_toml(place.path).raw if os.path.exists(place.path) else {}
-    if not options["group"] or has_setting(present, "rollout.group"):
+
+    def is_stated(name: str) -> bool:
+        table, _, setting = name.partition(".")
+        return isinstance(present.get(table), Mapping) and setting in present[table]
+
+    if not options["group"] or is_stated("rollout.group"):
         return None
-    is_stated = has_setting(present, "rollout.answer_plans") or has_setting(present, "plan.enabled")
-    return {} if is_stated else {"rollout.answer_plans": True}
+    is_decided = is_stated("rollout.answer_plans") or is_stated("plan.enabled")
+    return {} if is_decided else {"rollout.answer_plans": True}
 
 
 def prepare(config: AgentConfig) -> None:

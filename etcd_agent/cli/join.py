@@ -121,7 +121,7 @@ def _agent_file(
     if metrics_sources and not (present and present.metrics_listen):
         options["metrics_listen"] = host.metrics_address(metrics_sources, _METRICS_PORT)
     text = settings_files.agent_file(place, options, {"srv_domain": None, "srv_record": None})
-    settings: dict[str, Any] = {"follow_members": True, "rollout.answer_plans": True}
+    settings: dict[str, Any] = {"follow_members": True}
     if not invitation.is_shared:
         settings["host.id"] = invitation.name
     elif present and present.credentials.username == f"{Kind.AGENT}-{present.host_id}":

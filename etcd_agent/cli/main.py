@@ -56,7 +56,7 @@ if TYPE_CHECKING:
 __all__ = ["CHANGES", "cli", "main"]
 _SYNC_ONLY = click.option("--sync-only", is_flag=True, help="write files; check and reload nothing")
 FAMILIES = {
-    "Set up": ("join", "init", "adopt", "convert", "check-config", "roles", "secret", "upgrade", "downgrade"),
+    "Set up": ("join", "init", "adopt", "convert", "check-config", "roles", "secret"),
     "Run": ("run", "reload", "once", "exec"),
     "Change keys": ("explain", "plan", "put", "render"),
     "This host": ("status", "history", "apply", "rollback", "accept-cluster"),
@@ -72,7 +72,6 @@ MODULES = {
     "check-config": "config_check",
     "roles": "roles",
     "secret": "secret",
-    **dict.fromkeys(("upgrade", "downgrade"), "upgrade"),
     "exec": "child",
     "reload": "reload",
     "explain": "explain",
@@ -92,8 +91,6 @@ SUMMARIES = {
     "check-config": "Check the configuration, without the store.",
     "roles": "Print the commands that create this agent's role and user.",
     "secret": "Keep the private keys that open sealed values.",
-    "upgrade": "Add the protections of a new host to older settings.",
-    "downgrade": "Prepare the settings for an earlier release.",
     "exec": "Run a command with keys as its environment.",
     "reload": "Make the running agent read its configuration again.",
     "explain": "Show which resources, templates and hosts read a key.",

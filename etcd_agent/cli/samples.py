@@ -210,7 +210,7 @@ def _replace_values(holder: dict[str, Any] | list[Any], replacements: Mapping[st
 
 
 def is_same_request(present: str, text: str) -> bool:
-    """Whether two resource files differ only in what ``init`` derives from the host, or adds since 0.4.0.
+    """Whether two resource files differ only in what ``init`` derives from the host, or in its defaults.
 
     A script may run the same ``init`` again, after the agent has changed the target or was upgraded.
     """

@@ -77,7 +77,10 @@ def load(path: str, instance: str | None = None) -> AgentConfig:
     host.finish()
     state_dir = root.take("state_dir", tables.absolute_path, _state_dir(instance))
     rollout_table = root.table("rollout")
-    answers_plans = rollout_table.take("answer_plans", tables.boolean, False)
+    credentials = _credentials(root, instance)
+    # Only an invitation is known to give the permissions for plans.
+    answers_plans = credentials.is_from_invitation and "enabled" not in root.table("plan")
+    answers_plans = rollout_table.take("answer_plans", tables.boolean, answers_plans)
     rollout = group_settings(rollout_table, labels)
     srv = _srv(root)
     nodes: tuple[str, ...] = root.take(
@@ -125,7 +128,7 @@ def load(path: str, instance: str | None = None) -> AgentConfig:
         plan=_plans(root.table("plan"), rollout.group if answers_plans else ""),
         render=_render(root.table("render")),
         services=load_services(confdir, host_id),
-        credentials=_credentials(root, instance),
+        credentials=credentials,
         **_listen(root.table("http")),
         schema_prefix=_schema_prefix(root.table("schema")),
         runtime_dir=root.take("runtime_dir", tables.absolute_path, _runtime_dir(state_dir)),

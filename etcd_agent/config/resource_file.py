@@ -173,7 +173,7 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
         allow_no_keys=allow_no_keys,
         has_full_bake=has_full_bake,
         check=_check(root.table("check"), defaults),
-        probe=_probe(root.table("probe"), is_present="probe" in root),
+        probe=_probe(root.table("probe")),
         reload=_reload(root.table("reload"), defaults),
         health=health_settings(root.table("health"), root.table("plugins").raw),
         rollback=_rollback(root.table("rollback"), defaults),
@@ -265,7 +265,7 @@ def _confd_resource(root: Table, path: str, defaults: ResourceDefaults) -> Resou
         wait=defaults.wait if debounce_s is None else Wait(debounce_s, 4 * debounce_s),
         check=check,
         reload=reload,
-        probe=_probe(root.table("probe"), is_present="probe" in root),
+        probe=_probe(root.table("probe")),
         health=health_settings(root.table("health"), root.table("plugins").raw),
         rollback=_rollback(root.table("rollback"), defaults),
         rollout=resource_settings(root.table("rollout"), defaults.rollout),
@@ -390,15 +390,16 @@ def _check(table: Table, defaults: ResourceDefaults) -> Check:
     return check
 
 
-def _probe(table: Table, *, is_present: bool) -> ProbeSettings | None:
-    """``[probe]``, which switches probes on even if it is empty."""
+def _probe(table: Table) -> ProbeSettings | None:
+    """``[probe]``; None if it turns the probes off."""
+    is_enabled = table.take("enabled", tables.boolean, True)
     probe = ProbeSettings(
         cmd=table.take("cmd", tables.command, None),
         timeout_s=table.take("timeout", converters.positive_duration, 5.0),
-        compare=table.take("compare", tables.boolean, False),
+        compare=table.take("compare", tables.boolean, True),
     )
     table.finish()
-    return probe if is_present else None
+    return probe if is_enabled else None
 
 
 def _reload(table: Table, defaults: ResourceDefaults) -> Reload:

@@ -34,6 +34,7 @@ def group_settings(table: Table, labels: dict[str, str]) -> Rollout:
         canary=canary if isinstance(canary, tuple) else (),
         canaries=canary if isinstance(canary, int) else 0,
         spread=spread,
+        pause_templates=True,
         prefix=table.take("prefix", tables.key_path, default.prefix),
         last_good_prefix=table.take("last_good_prefix", tables.key_path, default.last_good_prefix),
     )

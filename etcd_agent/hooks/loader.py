@@ -200,16 +200,6 @@ class PluginSet:
                 failing[name] = f"{failing[name]}; {refusal}" if name in failing else str(refusal)
         return failing
 
-    def is_healthy_before_apply(self, resource: Resource, applied: Applied) -> bool | None:
-        """Whether the checks pass that may run before an apply; None if others could object. As in 0.3.0."""
-        if self.failing_checks(resource, applied, before_apply=True):
-            return False
-        checking = (record for record in self.records if record.instance and "agent_health" in record.hooks)
-        unasked = (record for record in checking if not _allows_early_health(record))
-        return (
-            None if any(record.name in resource.plugins or not record.is_ours for record in unasked) else True
-        )
-
     def has_foreign(self, hook: str, resource: Resource) -> bool:
         """Whether the hook may run code for this resource whose effect the agent does not know."""
         return "exec" in resource.plugins or any(

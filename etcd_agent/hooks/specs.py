@@ -159,7 +159,7 @@ class AgentSpecs:
     ) -> list[Target] | None:
         """Say what the files point to, such as upstreams or databases. *Observation.* Since 1.2.
 
-        Called in every pass of a resource with ``[probe]``, so it must be quick and use no network. ``files``
+        Called in every pass unless probes are off, so it must be quick and use no network. ``files``
         are the contents by destination. ``snapshot`` has their keys, or none if these are not known.
         ``known_values`` is for ``last_known.choice_in``.
         """

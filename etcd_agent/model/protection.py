@@ -31,8 +31,6 @@ class Protection:
     """Such as "probe" and "health check"."""
     is_untested: bool = False
     """It follows keys, and nothing tests whether their values work."""
-    lacks_probe: bool = False
-    """Its plugin could try the values, but it has no ``[probe]``."""
     untried: tuple[str, ...] = ()
     """The targets whose probe cannot be tried, each with the cause."""
     certificates: tuple[ServedCertificate, ...] = ()
@@ -43,13 +41,10 @@ class Protection:
         return cls(
             tuple(document["guards"]),
             document["is_untested"],
-            document["lacks_probe"],
             tuple(document["untried"]),
             tuple(ServedCertificate(**each) for each in document["certificates"]),
         )
 
     def __str__(self) -> str:
         text = f"guarded by: {', '.join(self.guards) or 'nothing'}"
-        if self.is_untested:
-            text += "; neither a probe nor a health check tests its values"
-        return f"{text}; add [probe] to have new values tried" if self.lacks_probe else text
+        return f"{text}; neither a probe nor a health check tests its values" if self.is_untested else text

@@ -122,7 +122,7 @@ class ProbeSettings:
 
     cmd: Command | None = None
     timeout_s: float = 5.0
-    compare: bool = False
+    compare: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,7 +225,7 @@ class Resource:
     ``probe``: None if its changes are not tried first. ``urgent_keys``: the absolute patterns that plugins
     have named for the running pass. ``parts``: likewise; without any, the resource is one part.
     ``held_parts``: the parts that have their group's last good keys in the running step.
-    ``has_full_bake``: a reload gets the same bake time as a restart.
+    ``has_full_bake``: even a reload of nginx, HAProxy or pgbouncer gets the bake time of a restart.
     """
 
     name: str

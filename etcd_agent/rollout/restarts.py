@@ -1,4 +1,4 @@
-"""Tells a reload from a restart, because a policy can give a reload the shorter bake time.
+"""Tells a reload from a restart, because a policy can give a proxy's reload the shorter bake time.
 
 Settings cannot tell: systemd restarts a unit that has no reload, and plugins choose by the change. So the
 plugins are asked for the services' main processes, before the files are replaced and after their reload.
@@ -20,7 +20,7 @@ Processes = dict[str, int]
 
 def main_processes(plugins: PluginSet, resource: Resource) -> Processes | None:
     """Return the processes of the resource's services; None if a reload gets the whole bake time."""
-    if resource.has_full_bake or not resource.reload.observe:
+    if resource.has_full_bake or not resource.reload.observe or not _is_for_proxy(resource):
         return None
     files = tuple(template.dest for template in resource.templates)
     try:
@@ -32,3 +32,14 @@ def main_processes(plugins: PluginSet, resource: Resource) -> Processes | None:
     are_known = all(state.is_running and (state.pid or state.keeps_process) for state in states)
     is_opaque_command = resource.reload.cmd is not None and not states
     return {state.name: state.pid for state in states} if are_known and not is_opaque_command else None
+
+
+def _is_for_proxy(resource: Resource) -> bool:
+    """Whether the resource configures nothing but nginx, HAProxy or pgbouncer.
+
+    These reject a bad file as they reload. An application may accept one, and fail much later.
+    """
+    return bool(resource.plugins) and all(
+        name in ("nginx", "haproxy") or (name == "database" and settings.get("pgbouncer"))
+        for name, settings in resource.plugins.items()
+    )

@@ -374,7 +374,6 @@ def _agents(hosts: list[HostReports]) -> dict[str, Agent]:
             waiting=waiting,
             untested=untested,
             crashing=[name for name, report in host.resources.items() if report.get("crashing")],
-            lacking_probe=[name for name, report in host.resources.items() if report.get("lacks_probe")],
             served=list(filter(None, map(certificate_of, host.resources.values()))),
             failing=failing,
             warnings=warnings,

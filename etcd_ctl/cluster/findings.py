@@ -695,8 +695,6 @@ def notices(cluster: Cluster) -> Iterator[str]:
         yield f"{_listed([place for place, _ in warned])}: {warned[0][1]}; see etcd-pyctl fleet"
     if untested := sorted({name for _, agent in running for name in agent.untested}):
         yield f"neither a probe nor a health check protects {_listed(untested)}; see docs/how-it-works.md"
-    if lacking := sorted({name for _, agent in running for name in agent.lacking_probe}):
-        yield f"no probe tries the values of {_listed(lacking)}; add [probe], or run etcd-py-agent upgrade"
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -43,8 +43,6 @@ class Agent(NamedTuple):
     """Its resources that have a warning, such as a forced change whose probe fails, each with the first."""
     crashing: Sequence[str] = ()
     """Its resources whose service has failed, or is in a loop of restarts."""
-    lacking_probe: Sequence[str] = ()
-    """Its resources whose values `[probe]` would try."""
     served: Sequence[tuple[str, int, int]] = ()
     """Certificates of its services: the file, and the Unix times when it is overdue and when it expires."""
 

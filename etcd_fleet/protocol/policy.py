@@ -65,7 +65,10 @@ class Rollout:
     """Patterns of keys, relative to the resource's prefix, whose changes need no stage."""
     last_good_prefix: str = LAST_GOOD
     pause_templates: bool = False
-    """A pause also holds a rollout that changes no key."""
+    """A pause also holds a rollout that changes no key.
+
+    It is true unless a host says otherwise. The value here is that of a stored record without the field.
+    """
     reload_bake_s: float | None = None
     """The bake time if no service was restarted; None for ``bake_s``. Only a group's policy sets it."""
     stated_defaults: tuple[str, ...] = ()

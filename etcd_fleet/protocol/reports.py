@@ -10,9 +10,8 @@ While parts of a resource are held, its report has `held`, and in `other_parts` 
 without them; `revision` is then that of the other parts. `failing_checks` names the health checks that fail.
 
 These fields are there only if they apply. `crashing`: the service has failed, or keeps restarting.
-`lacks_probe`: `[probe]` would try the values. `untried`: the probes that cannot be tried. `certificate`:
-{file, overdue, expires} of the certificate whose renewal is due first, with Unix times. `v2`: the keys and
-the revision are those of the v2 API.
+`untried`: the probes that cannot be tried. `certificate`: {file, overdue, expires} of the certificate whose
+renewal is due first, with Unix times. `v2`: the keys and the revision are those of the v2 API.
 
 Reports stay plain JSON objects, because ``--json`` passes on the fields of every release. Any field may be
 missing or of another type. etcd_agent/fleet/report.py writes them.
@@ -147,8 +146,6 @@ def omitted_tests(report: ResourceReport) -> list[str]:
     lines = [f"applied, but its probe cannot be tried: {text}" for text in probes if text not in warned]
     if report.get("untested"):
         lines.append("applied without a probe or a health check")
-    elif report.get("lacks_probe"):
-        lines.append("applied without a probe")
     return lines
 
 

@@ -10,7 +10,6 @@ import contextlib
 import math
 import os
 import re
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -57,8 +56,6 @@ from . import (
     spring,
     variables,
 )
-
-sys.modules[f"{__name__}.patroni"] = patroni  # its import path in earlier releases
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN

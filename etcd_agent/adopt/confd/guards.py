@@ -52,7 +52,7 @@ def _with_plugin(plugins: PluginSet, resource: Resource, text: str) -> tuple[str
             lines.append(f"{plugin}: {error}")
             continue
         if found is not None:
-            tables = {"probe": {"compare": True}, "plugins": {plugin: dict(found.settings)}}
+            tables = {"plugins": {plugin: dict(found.settings)}}
             text = _editable(text, resource.source).rstrip("\n") + "\n\n" + tomli_w.dumps(tables)
             return with_checks(text, found.health_checks) or text, [
                 *found.moved,

@@ -42,7 +42,7 @@ class Work:
     inspector: Inspector
     service: Service
     prober: Prober | None
-    """None for a resource without ``[probe]``."""
+    """None if probes are off."""
     reloads: Reloads
     service_watch: ServiceWatch
     gate: Gate | None

@@ -50,7 +50,7 @@ class Comparison:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Prober:
-    """The probes of one resource with ``[probe]``, for one pass or one preview.
+    """The probes of one resource, for one pass or one preview.
 
     ``gate`` tells whether an operator has forced a change on the host's group.
     """

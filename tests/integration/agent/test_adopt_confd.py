@@ -160,11 +160,9 @@ def test_other_bytes_are_refused(web, store_url):
     assert (status, host.files) == (3, []) and f"+upstream shop {{ server {web.backends[201]}" in said
 
 
-def test_a_prefix_that_confd_ignores_is_left_out_and_a_downgrade_removes_the_guards(web, store_url):
+def test_a_prefix_that_confd_ignores_is_left_out(web, store_url):
     host = Host(web, store_url, prefix="/ignored")
     assert host.adopt()[0] == 0 and "/ignored" not in host.resource.read_text()
-    assert host.command("downgrade", "0.5.0", "--yes")[0] == 0
-    assert [line for line in host.resource.read_text().splitlines() if line[:1] == "["] == ["[template]"]
 
 
 def test_a_login_that_can_only_read_gets_the_commands_for_a_group(web, tmp_path_factory):

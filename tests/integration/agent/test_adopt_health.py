@@ -235,22 +235,6 @@ def test_a_health_url_with_a_host(web: Web, monkeypatch: pytest.MonkeyPatch) -> 
     assert http_problem(secure, 200, WAIT_S, "other.test") == "no answer: SSLError"
 
 
-def test_upgrade_adds_the_checks_of_adopted_upstreams_and_adopts_no_other(web: Web) -> None:
-    assert web.adopt("--yes")[0] == 0
-    checks = web.health()
-    assert web.command("downgrade", "0.4.0", "--yes")[0] == 0 and not web.health()
-    Path(f"{web.resource}.before-downgrade").unlink()
-    later = f"upstream later {{ server {web.backends[200]}; }}\n"
-    later += (
-        f"server {{ listen 127.0.0.1:{web.port}; server_name l; location / {{ proxy_pass http://later; }} }}"
-    )
-    write_tree(web.folder, {"sites/later": later})
-    status, said = web.command("upgrade", "--yes")
-    assert (status, web.health()) == (0, checks) and "no health check for upstream down" in said
-    assert (web.folder / "sites/later").read_text() == later
-    assert web.adopt("--undo", "--yes")[0] == 0 and not web.resource.exists()
-
-
 @contextmanager
 def instance(web: Web, key: str, status: int) -> Iterator[Any]:
     """Register a server that answers with its attribute ``status``."""

@@ -214,23 +214,6 @@ def test_exec_gets_the_secret_or_does_not_start(host: Host) -> None:
     assert done.returncode and not done.stdout and "this host lacks it" in done.stderr
 
 
-def test_a_downgrade_is_refused_until_the_host_runs_plain_values(host: Host) -> None:
-    assert "reads the sealed key /app/password" in host.run("downgrade", "0.6.0", "--yes", status=3)
-    host.client.put("/app/password", "plain")
-    assert "may still run a sealed value" in host.run("downgrade", "0.6.0", "--yes", status=3)
-    host.run("once")
-    assert "You can now install" in host.run("downgrade", "0.6.0", "--yes")
-
-
-def test_a_heartbeat_keeps_no_host_from_its_downgrade(host: Host) -> None:
-    lease = host.client.lease(3600)
-    host.client.put("/app/password", "plain")
-    host.client.put("/app/beat", "one", lease=lease)
-    host.run("once")
-    host.client.put("/app/beat", "two", lease=lease)
-    assert "You can now install" in host.run("downgrade", "0.6.0", "--yes")
-
-
 def test_keys_are_added_listed_and_removed(host: Host) -> None:
     assert "already" in host.add(OURS)
     (host.folder / "given").write_text(str(OURS.public))

@@ -440,14 +440,6 @@ def test_the_log_has_the_reason_for_a_refused_check_beside_a_private_key(nginx):
         nginx.agent.close()
 
 
-def test_downgrade_disables_the_resource_and_leaves_its_files(host):
-    write_tree(host.files, {"a": "1"})
-    host.begin()
-    status, said = host.command("downgrade", "0.6.0", "--yes")
-    assert status == 0 and "0.6.0 lacks copy" in said, said
-    assert not list((host.folder / "etc/conf.d").glob("*.toml")) and (host.files / "a").read_text() == "1"
-
-
 def test_the_plan_is_a_diff_and_a_commit_is_one_transaction(host, client):
     write_tree(host.git, {"a": "\tone\n", "b": "", "local/c": "", ".env": "", "README": ""})
     done = host.apply("--dry-run", "--exit-code")

@@ -1,7 +1,5 @@
 """`etcd-pyctl upgrade`, with roles as 0.4.0 has made them."""
 
-import json
-
 import pytest
 
 from etcd_client import Client
@@ -55,13 +53,4 @@ def test_each_role_gets_exactly_what_its_invitation_gives_today(client):
     assert "expected --yes" in ctl(client, "upgrade") and roles(client) == before
     ctl(client, "upgrade --yes")
     assert roles(client) == {role: set(wanted) for role, wanted in TODAY.items()}
-    assert "the default of invite" in ctl(client, "group show web")
-    ctl(client, "group set web --canary none")
     assert ctl(client, "upgrade") == "There is nothing to change.\n"
-
-
-def test_the_default_policy_waits_for_agents_that_tell_what_they_state(client):
-    client.put("/_agents/status/web1", json.dumps({"version": "0.5.0.post1", "group": "web"}))
-    assert "gets no policy yet: upgrade web1" in ctl(client, "upgrade --yes")
-    client.put("/_agents/status/web1", json.dumps({"version": "0.10.0", "group": "web"}))
-    assert "set the default policy" in ctl(client, "upgrade --yes")

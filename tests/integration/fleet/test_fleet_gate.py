@@ -87,6 +87,7 @@ class Fleet:
             keys=(f"/{name}",),
             templates=(Template("a", f"/tmp/{name}"),),
             rollout=self.rollout,
+            plugins={"nginx": {}},
         )
 
     def snapshot(self, name: str) -> Snapshot:
@@ -505,14 +506,24 @@ def test_only_a_service_that_keeps_its_process_gets_the_bake_time_of_a_reload(
     assert host.gate.bake(fleet.resource(), 0.0) == bake_s
 
 
-@pytest.mark.parametrize(("has_full_bake", "bake_s"), [(False, 3), (True, 30)])
+@pytest.mark.parametrize(
+    ("settings", "bake_s"),
+    [
+        ({"plugins": {"nginx": {}}}, 3),
+        ({"plugins": {"haproxy": {}}}, 3),
+        ({"plugins": {"database": {"pgbouncer": "port=6432"}}}, 3),
+        ({"plugins": {"nginx": {}}, "has_full_bake": True}, 30),
+        ({"plugins": {"nginx": {}, "files": {}}}, 30),
+        ({"plugins": {"database": {}}}, 30),
+        ({"plugins": {}}, 30),
+    ],
+    ids=str,
+)
 @pytest.mark.parametrize("known_by", [{"pid": 7}, {"keeps_process": True}], ids=str)
-def test_a_resource_can_give_a_reload_the_whole_bake_time(
-    make: Make, known_by, has_full_bake, bake_s
-) -> None:
+def test_only_the_reload_of_a_proxy_gets_the_short_bake_time(make: Make, known_by, settings, bake_s) -> None:
     fleet = make()
     write_policy(fleet.client, fleet.paths, DEFAULT_POLICY, replaces=0)
-    host, resource = fleet.host("a"), replace(fleet.resource(), has_full_bake=has_full_bake)
+    host, resource = fleet.host("a"), replace(fleet.resource(), **settings)
     services = [ServiceState("web", Activity.RUNNING, **known_by)]
     host.gate.plugins = SimpleNamespace(gather=lambda hook, **_: services)
     fleet.change()

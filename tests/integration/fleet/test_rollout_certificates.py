@@ -27,7 +27,6 @@ def test_an_undo_does_not_return_to_an_expired_certificate(tmp_path):
             return ctl("put", "--wait", "--", "/app/value", value)
 
         (tmp_path / "h00/conf.d/app.toml").write_text(RESOURCE.replace("HOST", str(tmp_path / "h00")))
-        assert "[probe] has nothing to try" in fleet.run("h00", "check-config").stderr
         ctl("put", "/app/value", "first")
         fleet.start("h00")
         wait_until(lambda: "APPLIED" in ctl("fleet").stdout, "the first files")

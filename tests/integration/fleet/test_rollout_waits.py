@@ -10,7 +10,6 @@ from etcd_agent.disk.locks import is_locked
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.servers import start_server
-from tests.unit.agent.upgrade.test_settings_of_releases import SHARING
 from tests.waiting import wait_until
 
 HOST = "h00"
@@ -116,13 +115,3 @@ def test_a_host_that_got_a_change_by_hand_does_not_go_back_before_its_turn(group
     group.fleet.start(HOST)
     group.shows("rollout status web", "#2: DONE")
     assert (history.read_text().split()[::3], group.fleet.content(HOST)) == (loaded, "second on h00\n")
-
-
-def test_a_resource_that_a_downgrade_disables_stops_at_once(group):
-    group.ctl("put /databases/main postgresql://shop:pw@127.0.0.1:1/shop")
-    sharing = SHARING.replace("FOLDER", str(group.folder)).replace('"/db"', '"/databases"')
-    (group.folder / "conf.d/login.toml").write_text(f"{sharing}keep_other_lines = true\n")
-    group.fleet.run(HOST, "reload")
-    group.shows("fleet", "login +APPLIED")
-    assert "The running agent has them" in group.fleet.run(HOST, "downgrade", "0.4.0", "--yes").stdout
-    wait_until(lambda: "login" not in group.ctl("fleet"), lambda: group.ctl("fleet"))

@@ -5,8 +5,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-
 from etcd_agent.upgrade.back import RELEASES
+
 from etcd_server.version import VERSION
 from tests import markdown
 from tests.packages.booted.first_hour import follow

@@ -10,7 +10,6 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from etcd_agent.fleet import records
 from etcd_agent.model.definitions import subtrees_of
 from etcd_agent.model.settings import Report, Resource, Rollout, Wave
 from etcd_agent.rollout.host.known_versions import KnownVersions
@@ -1161,12 +1160,6 @@ def test_the_code_of_a_grant_counts_and_not_its_words(fields, is_rollout_stopped
     member.take_assignment(world.client.get(PATHS.assignment(member.id)))
     notice = member.claim("app", 0)
     assert (notice.text, notice.reason.is_rollout_stopped) == (fields["reason"], is_rollout_stopped)
-
-
-def test_the_former_module_of_the_records_forwards():
-    failure = records.load(records.Failure, b'{"host": "h1", "resource": "app", "revision": 7}')
-    assert records.rolled_back(failure) == "halted: app of revision 7 was rolled back on h1"
-    assert (records.By.AGENT, records.Verdict.GO, records.Phase.DONE) == ("agent", "go", "done")
 
 
 @pytest.mark.parametrize("off_s", [0, 20])

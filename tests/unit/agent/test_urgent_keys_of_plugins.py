@@ -53,7 +53,3 @@ def test_only_the_keys_of_patroni_are_urgent() -> None:
     patterns = tuple(plugin_module("database").agent_urgent_keys(resource, view_of(resource, keys)))
     assert all(is_urgent(key, patterns) for key in ("/p/main/sync", "/p/main/members/1", "/p/*/leader"))
     assert not any(is_urgent(key, patterns) for key in (*keys, "/p/main/password", "/p/other/leader"))
-
-
-def test_the_former_import_path_of_patroni() -> None:
-    assert plugin_module("database.patroni") is plugin_module("common.patroni")

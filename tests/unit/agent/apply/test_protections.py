@@ -5,7 +5,6 @@ import time
 import pytest
 
 from etcd_agent import Probe, ProbeResult, Target, hookimpl
-from etcd_agent.daemon.passes import applier_of
 from etcd_agent.daemon.status import present_status, report
 from etcd_agent.fleet.report import document_of
 from etcd_agent.model.results import State
@@ -46,7 +45,7 @@ def shown(tmp_path, monkeypatch):
         ("[check]\ncmd = 'true'", "check; neither", [UNTESTED]),
         (HEALTH + "[probe]", "health check", []),
         (HEALTH + COMMAND, "probe, health check", []),
-        (HEALTH + "[plugins.database]", "health check; add [probe]", ["applied without a probe"]),
+        (HEALTH + COMMAND + "\nenabled = false", "health check", []),
     ],
 )
 def test_only_what_is_tried_counts(shown, tables, guards, omitted):
@@ -65,18 +64,12 @@ def test_a_probe_that_cannot_be_tried_is_named_and_protects_nothing(shown):
         def agent_probe(self):
             return [Probe("database", ProbeResult.CANNOT_BE_TRIED, cause="no driver")]
 
-    document = shown("[probe]", plugins=[Plugin()])[1]
+    document = shown("", plugins=[Plugin()])[1]
     assert document.pop("warnings") == ["cannot be tried: database: no driver"]
     assert omitted_tests(document) == [
         "applied, but its probe cannot be tried: database: no driver",
         UNTESTED,
     ]
-
-
-@pytest.mark.parametrize("tables", ["", "[probe]", COMMAND, "[probe]\n[plugins.database]"])
-def test_a_probe_without_a_command_or_a_plugin_is_idle(tmp_path, tables):
-    config = configured(tmp_path, tables)
-    assert applier_of(config).protections.is_probe_idle(config.resources[0]) == (tables == "[probe]")
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,6 @@ from etcd_agent.containers.files import ContainerFiles
 from etcd_agent.containers.network import ContainerNetwork
 from etcd_agent.disk import mounts
 from etcd_agent.errors import ConfigError, RenderError
-from etcd_agent.upgrade.back import plan_downgrade
 
 
 def texts(alphabet):
@@ -133,13 +132,6 @@ def config_with(tmp_path, lines):
 def test_a_name_cannot_be_an_option(tmp_path):
     with pytest.raises(ConfigError, match="expected the name of a container"):
         config_with(tmp_path, '[reload]\ncontainer = "--all"')
-
-
-@pytest.mark.parametrize("lines", ['[reload]\ncontainer = "web"', '[plugins.files]\nenv_reader = "docker"'])
-def test_a_downgrade_disables_the_resource(tmp_path, lines):
-    edits = plan_downgrade(config_with(tmp_path, lines), "0.5.0")
-    assert "/srv/a stays as it is" in edits.warnings[0]
-    assert "container" not in edits.text_of(str(tmp_path / "agent.toml"))
 
 
 def test_a_login_gets_the_paths_of_the_host(monkeypatch):
