@@ -4,22 +4,29 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import subprocess
+import sys
+import threading
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 import click
 
 from etcd_client import ops
 from etcd_client.admin.gateway import Message, call
 from etcd_client.client import Client
+from etcd_client.errors import EtcdError
 from etcd_client.recipes.lock import Lock
 from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.data import lock_guard
 from etcd_ctl.data.watch import message_of
 from etcd_ctl.formats import show
 from etcd_ctl.interruption import Interrupted, handling, interrupted_by
 from etcd_ctl.settings import Settings, with_settings
 
 _ELECTION_TTL_S = 60
+_LONGEST_PROBLEM_BYTES = 4096
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
@@ -37,6 +44,9 @@ def lock(settings: Settings, *, name: str, command: tuple[str, ...], ttl_s: int)
 
     COMMAND has the variables ETCD_LOCK_KEY and ETCD_LOCK_REV. Its exit status is that of this command.
     Without COMMAND, the key of the lock is printed when it is held. Put `--` before a command with options.
+
+    If the lock is lost, COMMAND and all its child processes get SIGTERM, and SIGKILL after 2 s. The exit
+    status is then 1.
 
     \b
     Examples:
@@ -61,7 +71,7 @@ def _hold(
                 raise Interrupted
             is_held = True
             if command:
-                _run(command, held)
+                _run(client, command, held)
                 return
             show(settings, "Range", call(client, "Range", ops.range_body(held.key)))
             held.lost.wait()
@@ -71,17 +81,39 @@ def _hold(
             raise Failure("context canceled") from None
 
 
-def _run(command: tuple[str, ...], held: Lock) -> None:
-    """Run a command. Raises Failure with its exit status."""
+def _run(client: Client, command: tuple[str, ...], held: Lock) -> None:
+    """Run a command for as long as the lock is held. Raises Failure if it fails, or if the lock was lost."""
     variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.held_revision)}
-    try:
-        with handling(_SIGNALS, _go_on):
-            done = subprocess.run(command, env=variables | os.environ, check=False)
-    except OSError as error:
-        raise Failure(f"command {command[0]}: {error.strerror}") from None
-    if done.returncode:
-        status = done.returncode if done.returncode > 0 else 255
+    ours, theirs = socket.socketpair()
+
+    def tell_of_loss() -> None:
+        held.lost.wait()
+        with suppress(OSError):  # The command has ended, and the socket is closed.
+            ours.shutdown(socket.SHUT_WR)
+
+    with ours, handling(_SIGNALS, _go_on):
+        with theirs:
+            guard = subprocess.Popen(
+                [sys.executable, "-I", "-S", "-B", lock_guard.__file__, str(theirs.fileno()), *command],
+                env=variables | os.environ,
+                pass_fds=[theirs.fileno()],
+            )
+        threading.Thread(target=tell_of_loss, daemon=True).start()
+        status = guard.wait()
+        if problem := ours.recv(_LONGEST_PROBLEM_BYTES).decode():
+            raise Failure(f"command {command[0]}: {problem}")
+    if not _was_held_throughout(client, held):
+        raise Failure(f"the lock was lost while the command {command[0]} ran; its work may be incomplete")
+    if status:
+        status = status if status > 0 else 255
         raise Failure(f"command {command[0]} ended with exit status {status}", status)
+
+
+def _was_held_throughout(client: Client, held: Lock) -> bool:
+    """Ask the store whether the key is still there. After a pause of this process, `lost` is set late."""
+    with suppress(EtcdError):  # Then the time of the last renewal decides.
+        return not held.lost.is_set() and client.txn([held.fence]).succeeded
+    return not held.lost.is_set()
 
 
 @click.command(short_help="Take part in an election, or observe it.")

@@ -139,6 +139,40 @@ def test_a_command_that_runs_with_a_lock(server: Server, client: Client) -> None
     assert end(begin(server, "lock", "job", "no-such-program"))[0] == 1
 
 
+WORKERS = {
+    "a child": "sleep 600 & echo $!; wait",
+    "an orphan in a session of its own": "(setsid sleep 600 & echo $!); sleep 600",
+    "one that ignores SIGTERM": "trap 'exit 0' TERM; sh -c 'trap \"\" TERM; echo $$; exec sleep 600' & wait",
+}
+
+
+@pytest.mark.parametrize("script", WORKERS.values(), ids=WORKERS)
+def test_a_lost_lock_ends_the_command_with_its_children(server: Server, client: Client, script: str) -> None:
+    holder = begin(server, "lock", "job", "--", "sh", "-c", script)
+    assert first_line(holder).isdecimal()
+    client.existing_lease(client.get_prefix("job/").kvs[0].lease).revoke()
+    status, _, errors = end(holder)  # The output ends only with the last process that has it.
+    assert status == 1 and "the lock was lost while the command sh ran" in errors
+
+
+def test_a_killed_holder_leaves_no_command_behind(server: Server, client: Client) -> None:
+    holder = begin(server, "lock", "killed", "--", "sh", "-c", WORKERS["a child"])
+    assert first_line(holder).isdecimal()
+    assert end(holder, signal.SIGKILL) == (-signal.SIGKILL, "", "")
+    client.delete(client.get_prefix("killed/").kvs[0].key)
+
+
+def test_a_loss_is_noticed_although_the_command_ends_first(server: Server, client: Client, tmp_path) -> None:
+    os.mkfifo(gate := tmp_path / "gate")
+    holder = begin(server, "lock", "job", "--", "sh", "-c", f"echo; cat {gate}; echo done")
+    first_line(holder)
+    holder.send_signal(signal.SIGSTOP)
+    client.delete(client.get_prefix("job/").kvs[0].key)
+    gate.write_text("")
+    assert first_line(holder) == "done"
+    assert end(holder, signal.SIGCONT)[0] == 1
+
+
 def test_a_lock_is_held_until_a_signal(server: Server, client: Client) -> None:
     holder = begin(server, "lock", "job")
     assert first_line(holder).startswith("job/")
