@@ -1,72 +1,63 @@
-"""A mapping whose content is replaced as a whole. An iteration sees one version, and a lookup the newest.
+"""A mapping whose content is replaced as a whole. A loop sees one version, and any other lookup the newest.
 
-Two forms get the keys first and look them up afterwards, so each has a rule:
+Each iteration is remembered for its thread or task, and answers two kinds of lookups from its own version:
 
-- `for key in mapping: mapping[key]` raises no KeyError: while a loop is at a key that has been deleted, the
-  newest value of that key is its last one.
-- `dict(mapping)` and `**mapping` give one version. They read `keys()` to the end and at once look up each key
-  in order, which is all that a mapping sees of them. Any other call, or a pause, ends such a copy.
+- While it is under way, as in `for key in mapping`, it answers all of them.
+- After its end, an iteration over the keys answers one lookup with each key object that it has yielded, if
+  these lookups begin at once. That is what `dict(mapping)` and `for key in sorted(mapping)` do.
+
+An iterator that the program has left and still keeps looks like a slow loop. So an iteration answers only for
+a limited time after each of its steps.
 """
 
 from __future__ import annotations
 
 import os
-from collections import deque
-from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
+from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from time import monotonic
-from typing import TypeVar, cast, overload
+from typing import cast
 
-T = TypeVar("T")
-
-_MISSING = object()
-_LONGEST_PAUSE_S = 1.0
-"""Between two steps of a copy. `", ".join(mapping.keys())` begins like one, and must not affect a lookup that
-comes much later."""
+_LONGEST_STEP_S = 10.0
+_LONGEST_START_S = 1.0
+"""From the end of an iteration to the first lookup of its keys. A program may only have wanted the names."""
 
 
 @dataclass(slots=True)
-class _Loop:
-    """An iteration over the keys. key: where it is, None after its end. value: the last one seen there."""
+class _Iteration:
+    """An iteration over one version."""
 
     mapping: VersionedMapping
+    version: Mapping[str, str]
     process_id: int  # A process that was started in the loop inherits it, and never advances it.
     key: str | None = None
-    value: str = ""
+    """The key that it is at; None after its end."""
+    unread: dict[str, str] = field(default_factory=dict)
+    """The key objects that it has yielded and that were not looked up since, each under itself."""
+    answers_until_s: float = 0.0
+    is_rereading: bool = False
+    """Whether one of its keys was looked up after its end."""
 
-    def is_at(self, mapping: VersionedMapping, key: str) -> bool:
-        """Whether the body of this loop is running for that key, in this process."""
-        is_running = self.key is not None and self.process_id == os.getpid()
-        return is_running and self.mapping is mapping and self.key == key
+    @property
+    def is_current(self) -> bool:
+        return monotonic() < self.answers_until_s
 
-
-@dataclass(slots=True)
-class _Copy:
-    """A reading of `keys()`. due: the items to be looked up next, once it has reached its end."""
-
-    mapping: VersionedMapping
-    due: deque[tuple[str, str]]
-    last_step_s: float = 0.0
-
-    def take(self, key: str) -> str | None:
-        """Returns the value of `key` if its lookup is the next step of this copy."""
-        now_s = monotonic()
-        if not self.due or self.due[0][0] != key or now_s - self.last_step_s >= _LONGEST_PAUSE_S:
-            return None
-        self.last_step_s = now_s
-        return self.due.popleft()[1]
-
-
-# Each thread and each task has its own.
-_loops: ContextVar[tuple[_Loop, ...]] = ContextVar("etcd_client.loops", default=())
-_copy: ContextVar[_Copy | None] = ContextVar("etcd_client.copy", default=None)
+    def answers(self, key: str) -> bool:
+        """Whether a lookup of `key` belongs to this iteration. If so, the key counts as read."""
+        if self.key is not None:
+            self.unread.pop(key, None)
+            # A loop whose step is overdue still raises no KeyError for the key that it is at.
+            return self.is_current or (key == self.key and key not in self.mapping._newest())
+        if not self.is_current or self.unread.get(key) is not key:
+            return False
+        del self.unread[key]
+        self.is_rereading, self.answers_until_s = True, monotonic() + _LONGEST_STEP_S
+        return True
 
 
-def end_copy() -> None:
-    """Makes the next lookups of this thread or task give the newest values, whatever came before."""
-    if _copy.get() is not None:
-        _copy.set(None)
+# Each thread and each task has its own. The latest is first.
+_iterations: ContextVar[tuple[_Iteration, ...]] = ContextVar("etcd_client.iterations", default=())
 
 
 class VersionedMapping(Mapping[str, str]):
@@ -76,53 +67,27 @@ class VersionedMapping(Mapping[str, str]):
         """Returns the present version, which never changes."""
         raise NotImplementedError
 
-    def _read(self) -> Mapping[str, str]:
-        """Returns the present version for a call that is no step of a copy."""
-        end_copy()
-        return self._newest()
-
     def __len__(self) -> int:
-        return len(self._read())
+        pinned = self._pinned()
+        return len(self._newest() if pinned is None else pinned)
 
     def __iter__(self) -> Iterator[str]:
-        return self._keys_of(self._read())
-
-    def __contains__(self, key: object) -> bool:
-        return self.get(cast(str, key), _MISSING) is not _MISSING
+        return (key for key, _ in self._loop(keys_only=True))
 
     def __getitem__(self, key: str) -> str:
-        copy = _copy.get()
-        if copy and copy.mapping is self and (copied := copy.take(key)) is not None:
-            return copied
-        value = self._read().get(key)
-        for loop in _loops.get():
-            if loop.is_at(self, key):
-                if value is None:
-                    return loop.value
-                loop.value = value
-        if value is None:
-            raise KeyError(key)
-        return value
+        for iteration in self._own_iterations():
+            if iteration.answers(key):
+                return iteration.version[key]
+        return self._newest()[key]
 
-    @overload
-    def get(self, key: str, /) -> str | None: ...
-
-    @overload
-    def get(self, key: str, /, default: str | T) -> str | T: ...
-
-    def get(self, key: str, default: object = None) -> object:
-        """Returns the newest value, or `default` if the key is gone, also in a loop that is at this key."""
-        end_copy()
-        loops = _loops.set(())
+    def __contains__(self, key: object) -> bool:
+        """As a lookup, which it does not use up: `if key in mapping: mapping[key]` sees one version."""
+        was_unread = [each for each in self._own_iterations() if each.unread.get(cast(str, key)) is key]
         try:
-            return self[key]  # A subclass may convert keys or values.
-        except KeyError:
-            return default
+            return super().__contains__(key)
         finally:
-            _loops.reset(loops)
-
-    def keys(self) -> KeysView[str]:
-        return _Keys(self)
+            for iteration in was_unread:
+                iteration.unread[cast(str, key)] = cast(str, key)
 
     def items(self) -> ItemsView[str, str]:
         return _Items(self)
@@ -130,43 +95,54 @@ class VersionedMapping(Mapping[str, str]):
     def values(self) -> ValuesView[str]:
         return _Values(self)
 
-    def _keys_of(self, version: Mapping[str, str]) -> Iterator[str]:
-        """Yields the keys of a version, and tells the lookups where the loop is."""
-        loop = _Loop(self, os.getpid())
-        _loops.set((loop, *(outer for outer in _loops.get() if outer.key is not None)))
+    def _show_newest(self) -> None:
+        """Makes the lookups of this thread or task give the newest values until a loop's next step."""
+        for iteration in self._own_iterations():
+            if not iteration.is_rereading:
+                iteration.answers_until_s = 0.0
+
+    def _own_iterations(self) -> list[_Iteration]:
+        return [each for each in _iterations.get() if each.mapping is self and each.process_id == os.getpid()]
+
+    def _pinned(self) -> Mapping[str, str] | None:
+        """Returns the version of the loop in whose body the caller is."""
+        loops = (each for each in self._own_iterations() if each.key is not None and each.is_current)
+        return next((loop.version for loop in loops), None)
+
+    def _loop(self, *, keys_only: bool = False) -> Iterator[tuple[str, str]]:
+        """Returns the items of the present version, or in the body of a loop those of that loop's version."""
+        outer = self._pinned()
+        return self._pinning(self._newest(), keys_only) if outer is None else iter(outer.items())
+
+    def _pinning(self, version: Mapping[str, str], keys_only: bool) -> Iterator[tuple[str, str]]:
+        """Yields the items of a version, and tells the lookups where the iteration is."""
+        iteration = _Iteration(self, version, os.getpid())
+        others = [each for each in _iterations.get() if each.key is not None or self._still_rereads(each)]
+        _iterations.set((iteration, *others))
         try:
             for key, value in version.items():
-                loop.key, loop.value = key, value
-                yield key
-        finally:
-            loop.key = None
+                iteration.key, iteration.answers_until_s = key, monotonic() + _LONGEST_STEP_S
+                if keys_only:
+                    iteration.unread[key] = key
+                yield key, value
+        finally:  # Python also comes here when `break` or an exception drops the iterator.
+            iteration.key, iteration.answers_until_s = None, 0.0
+        iteration.answers_until_s = monotonic() + _LONGEST_START_S
 
-
-class _Keys(KeysView[str]):
-    _mapping: VersionedMapping
-
-    def __iter__(self) -> Iterator[str]:
-        version = self._mapping._read()
-        # Not in the generator: `list` and `sorted` ask for the length next, which must end the copy.
-        _copy.set(copy := _Copy(self._mapping, deque()))
-        return self._keys_before(copy, version)
-
-    def _keys_before(self, copy: _Copy, version: Mapping[str, str]) -> Iterator[str]:
-        """Yields the keys of a version, and then makes its items due."""
-        yield from self._mapping._keys_of(version)
-        copy.due.extend(version.items())
-        copy.last_step_s = monotonic()
+    def _still_rereads(self, ended: _Iteration) -> bool:
+        """Whether an iteration that has ended goes on answering beside a new one over this mapping."""
+        return bool(ended.unread) and ended.is_current and ended.mapping is not self
 
 
 class _Items(ItemsView[str, str]):
     _mapping: VersionedMapping
 
     def __iter__(self) -> Iterator[tuple[str, str]]:
-        return iter(self._mapping._read().items())
+        return self._mapping._loop()
 
 
 class _Values(ValuesView[str]):
     _mapping: VersionedMapping
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._mapping._read().values())
+        return (value for _, value in self._mapping._loop())

@@ -31,7 +31,7 @@ from etcd_client._background import Background
 from etcd_client._fork import is_before_uwsgi_fork
 from etcd_client._live_opener import LiveOpener
 from etcd_client._local_copy import LocalCopy
-from etcd_client._versioned_mapping import VersionedMapping, end_copy
+from etcd_client._versioned_mapping import VersionedMapping
 from etcd_client.arguments import all_of, check, check_given
 from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient, runtime_of
 from etcd_client.connection.runtime import THREADS, Scope, With, blocking, finish
@@ -85,8 +85,9 @@ class BaseLiveConfig(Scope, VersionedMapping):
     It loads the prefix, and raises the errors of `etcd_client.errors` if it cannot. After that a thread or
     task follows it until `close`, through every loss of servers; `healthy` and `last_error` tell how it
     goes. `on_change` is called from there, in order of revisions, after the new values are in force;
-    an exception that it raises is logged and stops nothing. Reading is safe from every thread; `snapshot`
-    gives a state that stays as it is, for reading several values that belong together.
+    an exception that it raises is logged and stops nothing. Reading is safe from every thread. A loop sees
+    one revision, and any other lookup the newest; `snapshot` gives a state that stays as it is, for reading
+    several values that belong together.
 
     In `layers`, %H is `host` (by default this machine's name), and %{NAME} is one of `labels`.
     `cache_file` keeps a local copy, which is loaded if the store is down at the start.
@@ -259,7 +260,6 @@ class BaseLiveConfig(Scope, VersionedMapping):
 
     def snapshot(self) -> Snapshot:
         """All values at one revision; it never changes."""
-        end_copy()  # No later lookup may be older than this revision.
         self._before_use()
         return self._state
 
@@ -273,7 +273,7 @@ class BaseLiveConfig(Scope, VersionedMapping):
         False when `timeout_s` is over, or when following has ended.
         """
         check(revision=revision, timeout_s=timeout_s)
-        end_copy()  # No later lookup may be older than this revision.
+        self._show_newest()
         self._background.resume_if_inherited()
 
         def reached() -> bool:

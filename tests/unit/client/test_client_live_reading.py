@@ -1,9 +1,11 @@
-"""What a program reads from a LiveConfig: the newest value, one revision in a copy, and the local copy."""
+"""What a program reads from a LiveConfig: the newest value, one revision in a loop, and the local copy."""
 
+import asyncio
 import os
 from contextvars import Context
 from itertools import count
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,14 +16,16 @@ from etcd_client.connection.transport import ConnectFailed
 from tests.limits import expiring
 from tests.unit.client.fakes import A, FakeTransport, Held, Stream, cancelled, created, put_events
 from tests.unit.client.test_client_live import Recorder, denied, listing
-from tests.waiting import FOREVER_S, WAIT_S
+from tests.waiting import WAIT_S
 
 DOWN = ConnectFailed("refused")
 
 
 @pytest.fixture(autouse=True)
-def copies_may_pause(monkeypatch):
-    monkeypatch.setattr(_versioned_mapping, "_LONGEST_PAUSE_S", FOREVER_S)
+def clock(monkeypatch):
+    clock = SimpleNamespace(now_s=1.0)
+    monkeypatch.setattr(_versioned_mapping, "monotonic", lambda: clock.now_s)
+    return clock
 
 
 class Settable(VersionedMapping):
@@ -48,6 +52,13 @@ class Restless(VersionedMapping):
     [
         lambda config: [value for _, value in config.items()],
         lambda config: config.values(),
+        lambda config: [config[key] for key in config],
+        lambda config: [config.get(key) for key in config.keys() if key in config],  # noqa: SIM118
+        lambda config: [config[key] for key in sorted(config) if key in config],
+        lambda config: [config[key] for key in list(config.keys())],
+        lambda config: [config["host"] for _ in config],
+        lambda config: [each for value in config.values() for each in (value, config["host"])],
+        lambda config: [config[inner] for _ in config for inner in config],
         lambda config: dict(config).values(),
         lambda config: {**config}.values(),
         lambda config: "{host} {password}".format(**config).split(),
@@ -67,43 +78,73 @@ def test_lookups_after_an_iteration_see_the_newest_version():
         assert config[name[0]] != config[name[0]]
 
 
-@pytest.mark.parametrize(
-    "names",
-    [
-        iter,
-        list,
-        dict,
-        lambda config: config.keys(),
-        lambda config: list(config.keys()),
-        lambda config: sorted(config.keys()),
-        lambda config: tuple(config.keys()),
-        lambda config: [*config.keys()],
-    ],
-)
-def test_a_lookup_in_a_loop_gives_the_newest_value(names):
+def test_a_slow_loop_sees_one_version(clock):
+    config, seen = Restless(), set()
+    for key in config:
+        seen.add(config[key])
+        clock.now_s += 3600
+    assert len(seen) == 1
+
+
+def test_a_loop_that_is_left_pins_nothing():
     config = Settable(a="old", b="old")
-    for name in names(config):
-        for value in ("new", "newer"):
-            config.version = {"a": value, "b": value}
-            assert config[name] == config.get(name) == value
+    for _ in config:
+        config.version = {"a": "new"}
+        break
+    assert config["a"] == "new"
+    with pytest.raises(KeyError) as kept:
+        for _ in config.items():
+            config.version = {"a": "newer"}
+            config["missing"]
+    assert kept and config["a"] == "newer"
 
 
-@pytest.mark.parametrize("names", [iter, lambda config: config.keys()])
-def test_a_deleted_key_keeps_its_last_value_only_for_the_loop_that_is_at_it(names, monkeypatch):
-    config = Settable(one="1", two="2")
-    for name in names(config):
-        config.version = {name: "last"}
-        assert config[name] == "last"
+def test_an_iterator_that_is_kept_pins_its_version_only_for_a_while(clock):
+    config = Settable(a="old", b="old")
+    kept = iter(config)
+    assert next(kept) == "a"
+    config.version = {"b": "new"}
+    clock.now_s += 10
+    assert (config["b"], dict(config)) == ("new", {"b": "new"})
+    assert config["a"] == "old"  # The loop is at this deleted key.
+
+
+def test_an_iterator_that_replaces_a_kept_one_does_not_pass_the_version_on_for_ever():
+    config = Settable(a="0", b="0")
+    for number in "123":
+        config.version = {"a": number, "b": number}
+        kept = iter(config)
+        next(kept)
+    assert config["b"] == "3"
+
+
+def test_a_loop_pins_its_version_only_for_its_own_thread_and_process(monkeypatch):
+    config = Settable(a="old")
+    for name in config:
         config.version = {}
-        assert [config[name.upper().lower()] for _ in Settable(inner="")] == ["last"]
-        assert name not in config and config.get(name) is None
-        with pytest.raises(KeyError):
-            Context().run(config.__getitem__, name)  # as in another thread
-        with monkeypatch.context() as child, pytest.raises(KeyError):
+        assert [config[name] for _ in Settable(inner="")] == ["old"] and len(config) == 1
+        assert Context().run(config.get, name) is None  # as in another thread
+        with monkeypatch.context() as child:
             child.setattr(os, "getpid", lambda: 0)
-            config[name]
-    with pytest.raises(KeyError):
-        config["two"]
+            assert name not in config
+    assert "a" not in config
+
+
+def test_each_task_has_its_own_loop():
+    config = Restless()
+
+    async def read():
+        seen = set()
+        for key in config:
+            await asyncio.sleep(0)
+            seen.add(config[key])
+        return seen
+
+    async def both():
+        return await asyncio.gather(read(), read())
+
+    [first], [second] = asyncio.run(both())
+    assert first != second
 
 
 def test_get_and_in_use_the_lookup_of_a_subclass():
@@ -119,24 +160,25 @@ def test_a_loop_raises_no_key_error():
     assert len([config[key] for key in config]) == 3
 
 
-def test_keys_that_were_listed_a_while_ago_begin_no_copy(monkeypatch):
-    monkeypatch.setattr(_versioned_mapping, "_LONGEST_PAUSE_S", 0.0)
-    config = Settable(a="old")
-    assert ",".join(config.keys()) == "a"
-    config.version = {"a": "new"}
-    assert config["a"] == "new"
+def test_keys_that_were_only_listed_pin_nothing(clock):
+    config = Settable(host="old")
+    [name] = config
+    config.version = {"host": "new"}
+    assert config["HOST".lower()] == "new"
+    clock.now_s += 1
+    assert config[name] == "new"
 
 
-@pytest.mark.parametrize("ask", [lambda config: config.wait_for(6, 0), lambda config: config.revision])
-def test_no_lookup_is_older_than_a_revision_that_the_program_has_seen(ask):
+@pytest.mark.parametrize("begin", [list, lambda config: (next(kept := iter(config)), kept)])
+def test_no_lookup_is_older_than_a_revision_that_the_program_has_waited_for(begin):
     told, change = Recorder(), Held(listing(6, a="new"))
     compacted = Stream(cancelled(compact_revision=6))
     script = (listing(5, a="old"), compacted, change, Stream(created(6), end=Stream.hold))
     with started(None, *script, on_change=told) as config:
-        assert ",".join(config.keys()) == "a"
+        begun = begin(config)
         change.release.set()
         told.first(1)
-        assert ask(config) and config["a"] == "new"
+        assert config.wait_for(6, 0) and config[begun[0]] == "new"
 
 
 def started(path, *script, prefix="/app/", on_change=None):
