@@ -239,13 +239,14 @@ def http_problem(url: str, expect: int, timeout_s: float, host: str | None = Non
     """
     import requests  # imported on first use: it is slow to load
 
+    from etcd_client.connection.over_requests import trust_the_system
+
     with requests.Session() as session:
         session.trust_env = False
         if host:
             session.headers["Host"] = host
-            adapter = requests.adapters.HTTPAdapter()
-            adapter.init_poolmanager(1, 1, server_hostname=urlsplit(f"//{host}").hostname)
-            session.mount("https://", adapter)
+        if urlsplit(url).scheme == "https":
+            trust_the_system(session, urlsplit(f"//{host}").hostname if host else None)
         try:
             with workers.idle():
                 answer = session.get(url, timeout=timeout_s, allow_redirects=False)

@@ -16,7 +16,6 @@ from pathlib import Path
 from asn1crypto import pem, x509
 
 from etcd_client.certificates.fields import Certificate, blocks_of, readable
-from etcd_common.textfiles import TextError, refuse_wide
 
 _HASHED_NAME = re.compile(r"[0-9a-f]{8}\.\d+")
 _POLICY_CHECK = 0x80
@@ -159,30 +158,31 @@ def read_ca_file(path: str) -> list[Certificate]:
     raise ValueError(f"CA file {path}: expected PEM")
 
 
-def read_system_cas() -> list[bytes]:
-    """Return the CAs of the system in DER. As in OpenSSL, an unusable file is skipped."""
+def system_ca_files() -> list[Path]:
+    """Return the files in which OpenSSL finds the system's CAs: its bundle, and those of hashed folders."""
     defaults = ssl.get_default_verify_paths()
     paths = [Path(defaults.cafile)] if defaults.cafile else []
     folders = os.environ.get(defaults.openssl_capath_env, defaults.openssl_capath)
     for folder in filter(None, folders.split(os.pathsep)):
-        paths += [path for path in Path(folder).glob("*.*") if _HASHED_NAME.fullmatch(path.name)]
+        paths += sorted(path for path in Path(folder).glob("*.*") if _HASHED_NAME.fullmatch(path.name))
+    return paths
+
+
+def read_system_cas() -> list[bytes]:
+    """Return the CAs of the system in DER, each once. As in OpenSSL, an unusable file is skipped."""
     found = []
-    for path in paths:
+    for path in system_ca_files():
         with suppress(OSError, ValueError):
             found += blocks_of(path.read_bytes())
-    return found
+    return list(dict.fromkeys(found))
 
 
 def _check_file(what: str, path: str) -> None:
-    """Raises ValueError for the faults that OpenSSL reports without the file or without the cause."""
+    """Raises ValueError if a file cannot be opened. OpenSSL reports that without the file's name."""
     try:
-        with open(path, "rb") as file:
-            if file.seekable():  # a pipe can be read only once
-                refuse_wide(file.read(4))
+        open(path, "rb").close()
     except OSError as error:
         raise ValueError(f"{what} {path}: {error.strerror}") from error
-    except TextError as error:
-        raise ValueError(f"{what} {path}: {error}") from None
 
 
 @contextmanager

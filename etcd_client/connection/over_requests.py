@@ -23,7 +23,7 @@ from urllib3.connection import HTTPConnection, HTTPSConnection
 
 from etcd_client._fork import ForkAware, ProcessLock
 from etcd_client._tls.server import Server
-from etcd_client.connection.tls import LiveVerifier, Tls
+from etcd_client.connection.tls import LiveVerifier, Tls, verifier_of
 from etcd_client.connection.transport import (
     ConnectFailed,
     ConnectionLost,
@@ -334,3 +334,8 @@ class TlsAdapter(HTTPAdapter):
 
     def cert_verify(self, *arguments: Any, **options: Any) -> None:
         """Files are not given to the connection: the context has them."""
+
+
+def trust_the_system(session: requests.Session, server_name: str | None = None) -> None:
+    """Make a session verify servers with the system's CAs. requests would use the list of certifi."""
+    session.mount("https://", TlsAdapter(verifier_of(Tls()), server_name))

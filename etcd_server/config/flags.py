@@ -362,7 +362,7 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             "false",
             "Require a certificate of clients; also if --trusted-ca-file is given.",
         ),
-        _text("trusted-ca-file", "", "CAs that may issue clients' certificates, in PEM."),
+        _text("trusted-ca-file", "", "CAs of clients' certificates, in PEM; empty: the system's."),
         _text("client-crl-file", "", "Revoked certificates of clients: lists in DER or PEM."),
         _list(
             "client-cert-allowed-hostname",
@@ -383,7 +383,11 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             "false",
             "Require a certificate of other members; also if --peer-trusted-ca-file is given.",
         ),
-        _text("peer-trusted-ca-file", "", "CAs that may issue members' certificates, in PEM."),
+        _text(
+            "peer-trusted-ca-file",
+            "",
+            "CAs of members' certificates, in PEM; empty: the system's.",
+        ),
         _text("peer-crl-file", "", "Revoked certificates of members: lists in DER or PEM."),
         _list("peer-cert-allowed-cn", "", "Common names of which a member's certificate must have one."),
         _list(

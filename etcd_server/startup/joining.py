@@ -126,8 +126,8 @@ def _fetch_from(
     try:
         with requests.Session() as session:
             session.trust_env = False
-            if tls is not None and url.startswith("https:"):
-                _secure(session, tls)
+            if url.startswith("https:"):
+                _secure(session, tls or TlsFiles())
             if source is not None:
                 for adapter in session.adapters.values():
                     assert isinstance(adapter, requests.adapters.HTTPAdapter)

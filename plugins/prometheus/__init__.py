@@ -133,8 +133,11 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
     url = f"{settings.api}/api/v1/targets"
     import requests  # slow to import
 
+    from etcd_client.connection.over_requests import trust_the_system
+
     with requests.Session() as session:
         session.trust_env = False
+        trust_the_system(session)
         try:
             with idle():
                 answer = session.get(url, timeout=resource.health.timeout_s)

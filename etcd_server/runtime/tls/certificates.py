@@ -45,25 +45,27 @@ class TlsUse:
     """{argument of the wire: path}."""
     configure: Callable[..., None]
     """Passes the contents to the wire. Raises WireError, whose text begins with the name of an argument."""
+    trusts_system: bool = False
+    """Whether the system's CAs take the place of a file `ca`."""
     loaded: State = ()
     failed: State = ()
     is_reported: bool = False
 
     def state(self) -> State:
-        return tuple(map(_state, self.files.values()))
+        paths = list(self.files.values())
+        if self.trusts_system:
+            from etcd_client._tls.contexts import system_ca_files  # slow to import, and rarely needed
+
+            paths += map(str, system_ca_files())
+        return tuple(map(_state, paths))
 
     def load(self) -> None:
         """Read the TLS files, and pass them to the wire. Raises ConfigError, which names the file."""
-        from etcd_common.textfiles import TextError, refuse_wide  # Needed only with TLS.
-
-        contents = {}
+        contents = {"ca": _system_authorities()} if self.trusts_system else {}
         for argument, path in self.files.items():
             try:
                 with open(path, "rb") as file:
                     contents[argument] = file.read()
-                refuse_wide(contents[argument])
-            except TextError as error:
-                raise ConfigError(f"{path}: {error}") from None
             except OSError as error:
                 raise ConfigError(f"cannot read {path}: {explained(error, path)}") from None
         try:
@@ -75,6 +77,7 @@ class TlsUse:
 
 
 _FLAGS = {
+    "ca": "trusted-ca-file or --peer-trusted-ca-file is not given, and the system's CAs cannot be used",
     "min_version": "tls-min-version",
     "max_version": "tls-max-version",
     "cipher_suites": "cipher-suites",
@@ -106,7 +109,8 @@ def uses(config: Config, transport: Transport) -> list[TlsUse]:
         if not config.peer_tls.auto:
             arguments |= _allowed_names(config.peer_tls)
         configure = partial(transport.configure_client_tls, **arguments)
-        found.append(TlsUse(outgoing_files(config.peer_tls), configure))
+        files = config.peer_tls
+        found.append(TlsUse(outgoing_files(files), configure, not files.auto and not files.trusted_ca_file))
     if found:
         warn_of_lacking_suites(config.tls_protocols)
     return found
@@ -128,7 +132,7 @@ def listener_use(transport: Transport, name: str, files: TlsFiles, protocols: Tl
         **_allowed_names(files),
         check_address=not files.skip_address_check,
     )
-    return TlsUse(_listener_files(files), configure)
+    return TlsUse(_listener_files(files), configure, files.requires_certificate and not files.trusted_ca_file)
 
 
 def _allowed_names(files: TlsFiles) -> dict[str, Any]:
@@ -149,7 +153,7 @@ def _arguments(protocols: TlsProtocols) -> dict[str, Any]:
 
 
 def _listener_files(files: TlsFiles) -> dict[str, str]:
-    ca = (files.trusted_ca_file or system_authorities()) if files.requires_certificate else ""
+    ca = files.trusted_ca_file if files.requires_certificate else ""
     found = {"certificate": files.cert_file, "key": files.key_file, "ca": ca, "crl": files.crl_file}
     return {argument: path for argument, path in found.items() if path}
 
@@ -160,19 +164,19 @@ def outgoing_files(files: TlsFiles) -> dict[str, str]:
         "certificate": files.client_cert_file or files.cert_file,
         "key": files.client_key_file or files.key_file,
         # Generated certificates have no common authority: they encrypt, but do not identify.
-        "ca": "" if files.auto else files.trusted_ca_file or system_authorities(),
+        "ca": "" if files.auto else files.trusted_ca_file,
         "crl": files.crl_file,
     }
     return {argument: path for argument, path in found.items() if path}
 
 
-def system_authorities() -> str:
-    """The file of the CAs that this machine trusts."""
+def _system_authorities() -> bytes:
+    """Return the CAs that OpenSSL trusts on this machine, in PEM. The wire refuses an empty list."""
     import ssl  # both are slow to import, and rarely needed
 
-    from requests.utils import DEFAULT_CA_BUNDLE_PATH
+    from etcd_client._tls.contexts import read_system_cas
 
-    return ssl.get_default_verify_paths().cafile or DEFAULT_CA_BUNDLE_PATH
+    return "".join(map(ssl.DER_cert_to_PEM_cert, read_system_cas())).encode()
 
 
 @dataclass(slots=True)

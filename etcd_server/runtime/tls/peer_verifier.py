@@ -24,8 +24,8 @@ def peer_verifier(tls: TlsFiles) -> Verifier:
     """Raises ValueError, which names the file that cannot be used."""
     files = outgoing_files(tls)
     pair = (files["certificate"], files["key"]) if "certificate" in files else None
-    verifier = verifier_of(Tls(files.get("ca"), pair, insecure_skip_verify="ca" not in files))
-    if "ca" in files:
+    verifier = verifier_of(Tls(files.get("ca"), pair, insecure_skip_verify=tls.auto))
+    if not tls.auto:
         verifier.objection = partial(_objection, tls, _revoked(tls.crl_file) if tls.crl_file else ())
     return verifier
 

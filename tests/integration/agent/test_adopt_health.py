@@ -229,7 +229,7 @@ def test_a_health_url_with_a_host(web: Web, monkeypatch: pytest.MonkeyPatch) -> 
     status, said = web.put("shop", 201)
     assert status == 6 and "answers 500, expected 200" in said, said
 
-    monkeypatch.setattr("requests.adapters.DEFAULT_CA_BUNDLE_PATH", str(web.issuer.ca))
+    monkeypatch.setenv("SSL_CERT_FILE", str(web.issuer.ca))
     secure = f"https://127.0.0.1:{web.tls_port}/"
     assert http_problem(secure, 200, WAIT_S, "localhost") is None
     assert http_problem(secure, 200, WAIT_S, "other.test") == "no answer: SSLError"

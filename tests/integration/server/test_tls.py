@@ -240,3 +240,24 @@ def test_generated_certificates(tmp_path: Path) -> None:
             server.stop()
         assert (server.data_dir / "fixtures" / "client" / "key.pem").stat().st_mode & 0o777 == 0o600
     assert server.log_path.read_text().count("generated a TLS certificate") == 1
+
+
+def test_the_system_may_have_its_cas_in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As on EL 10, which has no bundle where OpenSSL looks for one."""
+    issuer, stranger = Issuer(tmp_path), Issuer(tmp_path, "stranger")
+    (folder := tmp_path / "trusted").mkdir()
+    (folder / "0123abcd.0").symlink_to(issuer.ca)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "missing"))
+    monkeypatch.setenv("SSL_CERT_DIR", str(folder))
+    server = SecureServer(tmp_path, issuer, "--client-cert-auth", "--trusted-ca-file=")
+    server.start()
+    try:
+        assert server.get().ok
+        with pytest.raises(requests.ConnectionError):
+            server.get(identity=stranger.issue("tester", use=Use.USER))
+    finally:
+        server.stop()
+
+    (folder / "0123abcd.0").unlink()
+    refused = server.run_to_the_end()
+    assert refused.returncode and "the system's CAs cannot be used" in refused.stderr
