@@ -56,8 +56,9 @@ class PublicKey:
     @classmethod
     def parse(cls, content: bytes, source: str) -> PublicKey:
         """Return the one public key in a text. Raises InputError, which names the source."""
+        text = _text_of(content, source)
         with suppress(ValueError):
-            (found,) = set(_PUBLIC.findall(text_of(content, wide=True)))
+            (found,) = set(_PUBLIC.findall(text))
             return cls(ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), decoded(found.encode())))
         raise InputError(f"{source}: expected one public key, as `etcd-pyctl secret list` prints it")
 
@@ -97,12 +98,16 @@ class PrivateKey:
         raise SealError(f"{printable(sealed.name)} is sealed, but does not open: seal the secret again")
 
 
+def _text_of(content: bytes, source: str) -> str:
+    try:
+        return text_of(content)
+    except TextError as error:
+        raise InputError(f"{source} is no file of keys: {error}") from None
+
+
 def private_keys(content: bytes, source: str) -> list[PrivateKey]:
     """Return the keys in a key file. Raises InputError, which names the source."""
-    try:
-        blocks = _PRIVATE.findall(text_of(content, wide=True))
-    except TextError:
-        blocks = []
+    blocks = _PRIVATE.findall(_text_of(content, source))
     if not blocks:
         raise InputError(f"{source} {'has no private key' if content.strip() else 'is empty'}: {_EXPECTED}")
     keys = [_private_key("".join(body.split())) if end else None for body, end in blocks]

@@ -404,7 +404,7 @@ def _mock(path: str) -> Snapshot:
     if state is None:
         raise ConfigError(f"{path}: there is no such file")
     try:
-        data: Any = textfiles.parse_json(textfiles.text_of(state.content, wide=True))
+        data: Any = textfiles.parse_json(textfiles.text_of(state.content))
     except textfiles.TextError as error:
         raise ConfigError(error.located(path)) from error
     if not isinstance(data, dict) or not all(isinstance(value, str) for value in data.values()):

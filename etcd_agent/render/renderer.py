@@ -50,7 +50,7 @@ class _PluginLoader(jinja2.PrefixLoader):
 
 
 class _Loader(jinja2.FileSystemLoader):
-    """Names the encoding of a template that is not UTF-8. A byte order mark stays: it is text there."""
+    """Names the line of a template that is not UTF-8. A byte order mark stays: it is text there."""
 
     def __init__(self, directory: str) -> None:
         super().__init__(directory, encoding="latin-1")  # which keeps each byte

@@ -14,7 +14,6 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from etcd_client.certificates import CertificateError
-from etcd_common.textfiles import TextError, refuse_wide
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
@@ -50,12 +49,9 @@ def read_key(path: Path) -> ec.EllipticCurvePrivateKey:
 def content_of(path: Path) -> bytes:
     """Read the bytes of a PEM file. Raises CertificateError."""
     try:
-        refuse_wide(content := path.read_bytes())
+        return path.read_bytes()
     except OSError as error:
         raise CertificateError(f"{path}: {error.strerror}") from None
-    except TextError as error:
-        raise CertificateError(f"{path}: {error}") from None
-    return content
 
 
 def text_of(certificates: Iterable[x509.Certificate]) -> str:

@@ -6,6 +6,7 @@ may be a secret. Importing this module imports PyYAML, which is slow.
 
 from __future__ import annotations
 
+import codecs
 import json
 import re
 import tomllib
@@ -332,14 +333,13 @@ def _write_toml(document: Mapping[str, Any]) -> str:
 
 
 def _properties_text(content: bytes, warn: Warn) -> str:
-    """Decode a file of properties. Java reads these files as UTF-8 or ISO-8859-1."""
+    """Decode a file of properties as Java does: as UTF-8, or else as ISO-8859-1."""
     try:
         return textfiles.text_of(content)
     except TextError as error:
-        if not textfiles.may_be_latin_1(content):
-            raise
+        text = textfiles.text_of(content.removeprefix(codecs.BOM_UTF8).decode("latin-1").encode())
         warn(TextError("not UTF-8, so the file is read as ISO-8859-1, as Java does", error.line))
-        return textfiles.with_line_feeds(content.decode("latin-1"))
+        return text
 
 
 def _read_properties(text: str, warn: Warn) -> list[Document]:

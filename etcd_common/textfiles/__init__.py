@@ -8,12 +8,9 @@ A file is UTF-8. A byte order mark is dropped, and lines may end as on any syste
 
 from __future__ import annotations
 
-import codecs
 import json
 import os
-import re
 import unicodedata
-from contextlib import suppress
 from typing import Any
 
 MARK = "\ufeff"
@@ -65,14 +62,8 @@ def password_of(line: str) -> str:
     return text_of(line.encode("utf-8", "surrogateescape")).rstrip("\n")
 
 
-def text_of(content: bytes, *, wide: bool = False) -> str:
-    """The text without a byte order mark, and with line feeds as its only line ends. Raises TextError.
-
-    `wide`: UTF-16 and UTF-32 are read too, as `json.loads` does.
-    """
-    if wide and _wide_encoding(content):
-        with suppress(UnicodeError):
-            content = content.decode(json.detect_encoding(content)).encode()
+def text_of(content: bytes) -> str:
+    """The text without a byte order mark, and with line feeds as its only line ends. Raises TextError."""
     return with_line_feeds(decode(content).lstrip(MARK))
 
 
@@ -81,53 +72,22 @@ def with_line_feeds(text: str) -> str:
 
 
 def decode(content: bytes) -> str:
-    """Decode UTF-8, and keep each character as it is in the file.
+    """Decode UTF-8, and keep each character as it is in the file. Raises TextError.
 
-    Raises TextError, which names the encoding if it is another.
+    A NUL byte is refused too. It is valid UTF-8 but no text, and would let a file in UTF-16 pass as garbage.
     """
-    refuse_wide(content)
     try:
-        return content.decode("utf-8")
+        text = content.decode("utf-8")
     except UnicodeDecodeError as error:
-        reason = f"not UTF-8 at byte {error.start}: the file seems to be {_likely_encoding(content)}"
-        raise TextError(f"{reason}; save it as UTF-8", content.count(b"\n", 0, error.start) + 1) from None
+        raise _not_utf_8(content, error.start, error.reason) from None
+    if "\0" in text:
+        raise _not_utf_8(content, content.index(0), "a NUL byte")
+    return text
 
 
-def refuse_wide(content: bytes) -> None:
-    """Raises TextError for UTF-16 and UTF-32. For input that may hold any other bytes, such as PEM files."""
-    if wide := _wide_encoding(content):
-        raise TextError(f"the file is {wide}, not UTF-8; save it as UTF-8")
-
-
-def _wide_encoding(content: bytes) -> str | None:
-    """The name "UTF-16" or "UTF-32" if the content looks so, else None.
-
-    Without a mark, such a file can be valid UTF-8: it then has NUL beside its first character.
-    """
-    if content.startswith((codecs.BOM_UTF32_LE, b"\0\0")) or content[1:4] == b"\0\0\0":
-        return "UTF-32"
-    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or b"\0" in content[:2]:
-        return "UTF-16"
-    return None
-
-
-def _likely_encoding(content: bytes) -> str:
-    if b"\n\0" in content or b"\0\n" in content:
-        return "UTF-16"
-    # GBK also decodes most western text; its subset GB2312 does not.
-    for codec, name in (("gb2312", "GBK"), ("gb18030", "GBK or Windows-1252")):
-        if "\ufffd" not in content.decode(codec, "replace"):
-            return name
-    return "Windows-1252, or in another old encoding"
-
-
-def may_be_latin_1(content: bytes) -> bool:
-    """Whether bytes that are not UTF-8 can be taken for ISO-8859-1.
-
-    Its bytes from 0x80 to 0x9f are no text; they are the quotes and the euro sign of Windows-1252.
-    """
-    has_utf_8 = not content.decode("utf-8", "ignore").isascii()
-    return not (has_utf_8 or re.search(rb"[\0\x80-\x9f]", content) or _likely_encoding(content) == "GBK")
+def _not_utf_8(content: bytes, offset: int, cause: str) -> TextError:
+    line = content.count(b"\n", 0, offset) + 1
+    return TextError(f"not UTF-8 at byte {offset} ({cause}); save it as UTF-8", line)
 
 
 def is_in_curly_quotes(value: str) -> bool:

@@ -10,7 +10,7 @@ from typing import TypeVar
 import click
 
 from etcd_client.types import Json, base64_text
-from etcd_common.textfiles import MARK, TextError, refuse_wide
+from etcd_common.textfiles import MARK
 from etcd_ctl.commandline import INPUT, Failure
 from etcd_ctl.data.keys import delete, delete_request, get, put, put_request, range_request, write_and_show
 from etcd_ctl.fleet.options import Delivery
@@ -76,13 +76,8 @@ def txn(settings: Settings, *, interactive: bool, note: str = "") -> None:
 
 
 def input_line() -> str:
-    """The next line of standard input without a byte order mark; "" at its end. Raises Failure for UTF-16."""
-    line = sys.stdin.readline()
-    try:
-        refuse_wide(line.encode("utf-8", "surrogateescape"))
-    except TextError as error:
-        raise Failure(f"standard input: {error.reason}", INPUT) from None
-    return line.lstrip(MARK)
+    """The next line of standard input without a byte order mark; "" at its end."""
+    return sys.stdin.readline().lstrip(MARK)
 
 
 def _lines() -> Iterator[str]:

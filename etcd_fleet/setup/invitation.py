@@ -9,7 +9,7 @@ import zlib
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 
-from etcd_common.textfiles import text_of
+from etcd_common.textfiles import TextError, text_of
 from etcd_fleet.setup import SetupError
 from etcd_fleet.setup.profiles import checked_name
 
@@ -68,17 +68,16 @@ class Invitation:
         return self.kind.user(self.name)
 
     def encode(self) -> str:
-        # Earlier releases refuse unknown fields. zlib's checksum and end mark show any damage.
-        fields = {name: value for name, value in asdict(self).items() if value or name != "private_keys"}
-        return _MARK + base64.b64encode(zlib.compress(json.dumps(fields).encode())).decode()
+        # zlib's checksum and end mark show any damage.
+        return _MARK + base64.b64encode(zlib.compress(json.dumps(asdict(self)).encode())).decode()
 
 
 def decode(content: bytes, kind: Kind, *others: Kind) -> Invitation:
     """Parse an invitation of one of these kinds, also if a mail wraps or quotes it. Raises SetupError."""
     try:
-        text = re.sub(r"[\s>]", "", text_of(content, wide=True))
-    except ValueError:
-        text = "?"
+        text = re.sub(r"[\s>]", "", text_of(content))
+    except TextError as error:
+        raise SetupError(f"the input is not an invitation: {error}") from None
     encoded = re.findall(rf"(?={_MARK}([A-Za-z0-9+/=]*))", text)
     if not encoded:
         found = "not an invitation" if text else "empty"

@@ -18,8 +18,8 @@ def signed_tokens(auth_token: str) -> JsonWebTokens | None:
     try:
         private_key, public_key = _read(options.private_key_path), _read(options.public_key_path)
         if not options.sign_method.startswith("HS"):
-            _check_encoding(private_key, options.private_key_path)
-            _check_encoding(public_key, options.public_key_path)
+            _require_pem(private_key, options.private_key_path)
+            _require_pem(public_key, options.public_key_path)
             public_key = _key_of_certificate(public_key, options.public_key_path) or public_key
         return JsonWebTokens(options.sign_method, private_key, public_key, options.ttl_s)
     except OSError as error:
@@ -28,13 +28,10 @@ def signed_tokens(auth_token: str) -> JsonWebTokens | None:
         raise ConfigError(f"--auth-token: {error}") from None
 
 
-def _check_encoding(pem: bytes, path: str) -> None:
-    from etcd_common.textfiles import TextError, refuse_wide  # Needed only with signed tokens.
-
-    try:
-        refuse_wide(pem)
-    except TextError as error:
-        raise ValueError(f"{path}: {error}") from None
+def _require_pem(content: bytes, path: str) -> None:
+    """Name a file that is not PEM. The error of the library does not say which of the two it is."""
+    if path and b"-----BEGIN " not in content:
+        raise ValueError(f"{path}: expected a key in PEM")
 
 
 def _key_of_certificate(content: bytes, path: str) -> bytes | None:

@@ -115,11 +115,7 @@ def curly_quotes(body: bytes) -> str:
 
     They are searched everywhere, because the parser stops far behind one that stands for the end of a string.
     """
-    try:
-        text = body.decode()
-    except UnicodeDecodeError:
-        text = body.decode("cp1252", "replace")  # as a console of Windows sends them
-    found = _CURLY_QUOTE.search(text)
+    found = _CURLY_QUOTE.search(body.decode(errors="replace"))
     return f'; it has curly quotes ({found[0]}): expected straight ones (")' if found else ""
 
 

@@ -218,7 +218,7 @@ def test_curly_quotes_are_named(tmp_path: Path) -> None:
             return requests.request(method, f"{server.url}/{page}", data=body, headers=kind, timeout=WAIT_S)
 
         for page in pages:
-            for body in (text.encode(code) for text in bodies for code in ("utf-8", "cp1252")):
+            for body in map(str.encode, bodies):
                 answer = send(page, body)
                 assert answer.status_code >= 400 and "curly quotes" in answer.text, (page, body)
             assert "curly" not in send(page, b"{key}").text

@@ -24,7 +24,7 @@ from etcd_client import PermissionDenied, Unauthenticated
 from etcd_ctl.settings import taken
 from etcd_fleet.setup import SetupError, profiles
 from etcd_fleet.setup.accounts import record_key
-from etcd_fleet.setup.invitation import Invitation, Kind, _unpacked, decode
+from etcd_fleet.setup.invitation import Invitation, Kind, decode
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.limits import with_agent_limits
@@ -257,8 +257,9 @@ def test_profiles_are_saved_chosen_and_removed(admin):
 def test_damage_never_yields_another_invitation():
     invitation = Invitation(Kind.AGENT, "web1", ["https://127.0.0.1:1"], "CA", "password", "key")
     text, chance = invitation.encode(), random.Random(1)
-    for encoding in ("utf-8-sig", "utf-16"):
-        assert decode(f"{text[:70]}\r\n {text[70:]}\r\n".encode(encoding), Kind.AGENT) == invitation
+    assert decode(f"{text[:70]}\r\n {text[70:]}\r\n".encode("utf-8-sig"), Kind.AGENT) == invitation
+    with pytest.raises(SetupError, match="not UTF-8 at byte 0"):
+        decode(text.encode("utf-16"), Kind.AGENT)
     content = text.encode()
     for at in range(len(content)):
         with pytest.raises(SetupError):
@@ -405,7 +406,7 @@ def test_a_writer_seals_but_publishes_no_key_and_an_invitation_brings_the_privat
     assert person("put /shop/password --seal", "hunter2").stdout == "OK\n"
 
     plain = admin("invite agent sealed1 --group sealed --read /shop/").stdout
-    assert b"private_keys" not in _unpacked(plain.partition(":")[2])  # Earlier agents would refuse it.
+    assert not decode(plain.encode(), Kind.AGENT).private_keys
     text = admin(f"invite agent sealed1 --group sealed --read /shop/ --private-key {key_file}").stdout
     (path := tmp_path / "agent.toml").write_text(with_agent_limits(f'state_dir = "{tmp_path}/state"\n'))
     joined = CliRunner().invoke(agent_cli, ["--config", str(path), "join"], input=text)

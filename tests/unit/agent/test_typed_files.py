@@ -44,12 +44,14 @@ def test_mock_data_and_templates(tmp_path: Path, codec: str) -> None:
     command = ("--config", f"{tmp_path}/agent.toml", "render", "a", "--mock-data", f"{tmp_path}/keys.json")
     (tmp_path / "keys.json").write_bytes('{\r\n"/a": "\u4e2d"}'.encode(codec))
     _, output, said = run(*command)
-    assert "keys.json:2: not UTF-8" in said if codec == "gbk" else output == "# /x/a\n\u4e2d\n"
-    if codec != "utf-8-sig":
+    if codec == "utf-8-sig":
+        assert output == "# /x/a\n\u4e2d\n"
+    else:
+        assert re.search(r"keys.json:\d: not UTF-8", said)
         (tmp_path / "keys.json").write_text("{}")
         (tmp_path / "templates/a").write_bytes("\u4e2d\n".encode(codec))
         status, _, said = run(*command)
-        assert status and "a:1: " in said and codec.upper() in said
+        assert status and "a:1: " in said and "not UTF-8" in said
 
 
 def test_a_mark_is_no_part_of_the_password(tmp_path: Path) -> None:

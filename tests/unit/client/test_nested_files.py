@@ -133,9 +133,7 @@ def test_values_stay_as_they_are_written(form, text, expected, saved):
         ("json", '{\n/* x\n"a": 1}', 2, "not JSON"),
         ("json", '{"a":\n' + "[" * 70 + "]" * 70 + "}", 2, "too deeply"),
         ("properties", "a=1\nb=C:\\users\n", 2, "hexadecimal"),
-        ("properties", "a=1\nb=数据库".encode("gbk"), 2, "GBK"),
-        ("properties", "a=1\nb=5 €".encode("cp1252"), 2, "Windows-1252"),
-        ("properties", "a=é\n".encode() + "b=é".encode("latin-1"), 2, "not UTF-8"),
+        ("properties", "a=1\n".encode("utf-16"), 1, "not UTF-8"),
         ("yaml", "a: 1\nb: café".encode("latin-1"), 2, "not UTF-8"),
     ],
 )
@@ -163,6 +161,8 @@ def test_quotes_are_dropped_or_kept(form, text):
     ("content", "expected", "warning"),
     [
         ("\na=café\n".encode("latin-1"), {"a": "café"}, "ISO-8859-1"),
+        ("\na=Größe\nb=Informação".encode("latin-1"), {"a": "Größe", "b": "Informação"}, "ISO-8859-1"),
+        ("\ufeffa=1\n".encode() + "b=Ã©é".encode("latin-1"), {"a": "1", "b": "Ã©é"}, "ISO-8859-1"),
         ("\na=C:\\data\n", {"a": "C:data"}, "backslash"),
         ('\na="x"\n', {"a": '"x"'}, "quotes are a part"),
         ("\na=“x”\n", {"a": "“x”"}, "curly"),
@@ -243,7 +243,7 @@ def test_a_damaged_file_is_refused_or_comes_back(form):
         try:
             found = keys(form, whole[:at] + any_text(random) + whole[at + random.randrange(3) :], "keep", [])
         except TextError as error:
-            assert error.line or "UTF-16" in error.reason, seed
+            assert error.line, seed
         else:
             assert keys(form, text_of(form, found), "keep", []) == found, seed
 

@@ -79,7 +79,13 @@ def test_a_line_opens_as_people_save_it_and_a_plain_value_stays(keyring: Keyring
         OURS.public.seal(NAME, LINE)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("read", [private_keys, PublicKey.parse])
+def test_keys_in_another_encoding_are_refused_with_the_cause(read) -> None:
+    with pytest.raises(InputError, match="f is no file of keys: line 1: not UTF-8 at byte 0"):
+        read(OURS.file_text().encode("utf-16"), "f")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_keys_are_read_as_people_save_them(encoding: str) -> None:
     text = (OURS.file_text() + "\n" + OTHER.file_text().rstrip()).replace("\n", "\r\n  ")
     assert [key.public.id for key in private_keys(text.encode(encoding), "f")] == [
@@ -97,7 +103,7 @@ def test_a_damaged_key_is_an_error_that_does_not_quote_it() -> None:
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     for content in (b"", public, text[:150], text + text[:150], of_other_curve, draw.randbytes(99)):
-        with pytest.raises(InputError, match=r"^shop\.key .*secret keygen`$"):
+        with pytest.raises(InputError, match=r"^shop\.key .*(secret keygen`|save it as UTF-8)$"):
             private_keys(content, "shop.key")
     for original, read in ((text, lambda *given: private_keys(*given)[0].public), (public, PublicKey.parse)):
         for at in range(len(original)):

@@ -30,8 +30,8 @@ def test_marks_and_line_ends_change_nothing(lines: list[str], end: str, marks: i
 
 @SEEDED
 @given(LINES, st.sampled_from(["16-le", "16-be", "32-le", "32-be"]), st.sampled_from(["\ufeff", "{"]))
-def test_wide_encodings_are_named(lines: list[str], codec: str, first: str) -> None:
-    with pytest.raises(TextError, match=f"UTF-{codec[:2]}, not UTF-8"):
+def test_wide_encodings_are_refused(lines: list[str], codec: str, first: str) -> None:
+    with pytest.raises(TextError, match=r"line \d+: not UTF-8 at byte"):
         text_of((first + "\n".join(lines)).encode(f"utf-{codec}"))
 
 
@@ -40,13 +40,13 @@ def test_wide_encodings_are_named(lines: list[str], codec: str, first: str) -> N
     [
         (
             "a = 1\n# \u6570\u636e\u5e93\n".encode("gbk"),
-            "line 2: not UTF-8 at byte 8: the file seems to be GBK;",
+            r"line 2: not UTF-8 at byte 8 \(invalid continuation byte\); save it as UTF-8",
         ),
-        ("# caf\u00e9\n".encode("cp1252"), "line 1: .* Windows-1252, or"),
-        ("\u5bc6\u7801\r\n".encode("utf-16-le"), "UTF-16"),
+        ("# caf\u00e9\n".encode("cp1252"), "line 1: not UTF-8 at byte 5"),
+        ("\u5bc6\u7801\r\n".encode("utf-16-le"), "not UTF-8"),
     ],
 )
-def test_other_encodings_are_named(content: bytes, expected: str) -> None:
+def test_other_encodings_are_refused_with_the_place(content: bytes, expected: str) -> None:
     with pytest.raises(TextError, match=expected):
         text_of(content)
 

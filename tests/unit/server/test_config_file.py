@@ -185,7 +185,7 @@ def test_an_unreadable_file(tmp_path: Path) -> None:
 def test_a_file_as_editors_save_it(tmp_path: Path, name: str, text: str) -> None:
     assert config_of(tmp_path, "\ufeff" + text.replace("\n", "\r\n"), name).name == "a"
     (tmp_path / name).write_bytes(text.encode("utf-16"))
-    with pytest.raises(ConfigError, match="the file is UTF-16"):
+    with pytest.raises(ConfigError, match="line 1: not UTF-8 at byte 0"):
         from_file(tmp_path / name)
 
 
