@@ -61,6 +61,15 @@ def values_of(settings: Iterable[Setting], wanted: str) -> list[str]:
     return values
 
 
+def redirections(folder: str) -> tuple[str, ...]:
+    """Return the settings that connect a unit to the files input and output of a folder below /run.
+
+    systemd opens these itself. SELinux would not let it take over a service's pipes, sockets or temporary
+    files, which is what `systemd-run --pipe` asks of it.
+    """
+    return f"StandardInput=file:{folder}/input", f"StandardOutput=file:{folder}/output"
+
+
 def oneshot_text(
     unit: str, settings: Iterable[Setting], command: Iterable[str], folder: str, timeout_s: float
 ) -> str:
@@ -76,8 +85,7 @@ def oneshot_text(
         f"ExecStart={' '.join(map(quoted, command))}",
         f"TimeoutStartSec={timeout_s:.0f}",
         "RuntimeDirectoryPreserve=yes",  # it is that of the running service
-        f"StandardInput=file:{folder}/input",
-        f"StandardOutput=file:{folder}/output",
+        *redirections(folder),
         "StandardError=journal",
     ]
     return "\n".join(lines) + "\n"

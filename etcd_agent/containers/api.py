@@ -6,7 +6,6 @@ import contextlib
 import json
 import os
 import socket
-import subprocess
 from collections.abc import Iterator
 from typing import Any
 
@@ -54,15 +53,11 @@ def _connected(engine: str) -> Iterator[socket.socket]:
             yield own
         return
     # Docker's client knows where its daemon is.
-    own, theirs = socket.socketpair()
-    with own, theirs:
-        own.settimeout(privileged.ASK_LIMIT_S)
-        command = privileged.command((engine, "system", "dial-stdio"), privileged.ASK_LIMIT_S)
-        end = theirs.fileno()
-        with subprocess.Popen(command, stdin=end, stdout=end, stderr=subprocess.DEVNULL) as client:
-            theirs.close()
-            try:
-                yield own
-            finally:
-                own.close()
-                client.kill()
+    client, own = privileged.start_connected((engine, "system", "dial-stdio"), privileged.ASK_LIMIT_S)
+    with client:
+        try:
+            own.settimeout(privileged.ASK_LIMIT_S)
+            yield own
+        finally:
+            own.close()
+            client.kill()

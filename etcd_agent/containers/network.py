@@ -19,6 +19,7 @@ from typing import Any
 from etcd_agent.containers import network_helper, privileged
 from etcd_agent.containers.container import Container
 from etcd_agent.model.probe import NO_CONTAINER
+from etcd_agent.process import commands
 
 # As `ip netns exec`. The host's caches and resolved would answer for the host's network.
 _WITH_ITS_NAMES = """set -e
@@ -35,9 +36,9 @@ _HELPER_LIFE_S = 60.0
 class HostNetwork:
     """The network of a service on the host. The methods raise OSError."""
 
-    def command(self, words: Sequence[str], limit_s: float | None) -> tuple[str, ...]:
-        """Return the command line that runs a program of the host in this network."""
-        return tuple(words)
+    def run(self, words: Sequence[str], timeout_s: float, **options: Any) -> commands.Result:
+        """Run a program of the host in this network, as ``commands.run`` does."""
+        return commands.run(tuple(words), timeout_s=timeout_s, **options)
 
     def path(self, path: str) -> str:
         """Return the host's path of a Unix socket or a certificate that the service names."""
@@ -67,14 +68,18 @@ class ContainerNetwork(HostNetwork):
             raise PermissionError(errno.EPERM, NO_CONTAINER)
         return self._container
 
-    def command(self, words: Sequence[str], limit_s: float | None) -> tuple[str, ...]:
+    def run(self, words: Sequence[str], timeout_s: float, **options: Any) -> commands.Result:
+        return privileged.run(self.entering(words), timeout_s, **options)
+
+    def entering(self, words: Sequence[str]) -> tuple[str, ...]:
+        """Return the command line that enters this network and runs a program. It needs all rights."""
         container = self._running()
         names = (
             container.on_host(path) or container.get(field) or "/"
             for path, field in (("/etc/hosts", "HostsPath"), ("/etc/resolv.conf", "ResolvConfPath"))
         )
         entering = ("nsenter", f"--net=/proc/{container.pid}/ns/net", "unshare", "--mount")
-        return privileged.command((*entering, "sh", "-c", _WITH_ITS_NAMES, "sh", *names, *words), limit_s)
+        return (*entering, "sh", "-c", _WITH_ITS_NAMES, "sh", *names, *words)
 
     def path(self, path: str) -> str:
         container = self._running()
@@ -118,7 +123,7 @@ _helpers: dict[tuple[str, ...], socket.socket] = {}
 
 def _ask(network: ContainerNetwork, request: dict[str, Any]) -> tuple[dict[str, Any], list[int]]:
     """Return the answer of the network's helper, which is started if necessary. Raises PermissionError."""
-    command = network.command((sys.executable, "-I", "-S", "-B", network_helper.__file__), None)
+    command = network.entering((sys.executable, "-I", "-S", "-B", network_helper.__file__))
     for _ in range(2):  # The helper may just have reached the end of its life.
         ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with contextlib.suppress(OSError), ours:
@@ -134,10 +139,7 @@ def _ask(network: ContainerNetwork, request: dict[str, Any]) -> tuple[dict[str, 
 
 
 def _start_helper(command: tuple[str, ...]) -> socket.socket:
-    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-    with theirs:
-        quiet = subprocess.DEVNULL
-        process = subprocess.Popen(command, stdin=theirs.fileno(), stdout=quiet, stderr=quiet)
+    process, ours = privileged.start_connected(command, None, socket.SOCK_SEQPACKET)
 
     def end() -> None:
         with contextlib.suppress(subprocess.TimeoutExpired):

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar, copy_context
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from etcd_agent.containers import engine, privileged
 from etcd_agent.containers.container import Container
@@ -16,7 +16,7 @@ from etcd_agent.containers.files import ContainerFiles, HostFiles
 from etcd_agent.containers.network import ContainerNetwork, HostNetwork
 from etcd_agent.errors import CheckError, ReloadError
 from etcd_agent.model.settings import Resource
-from etcd_agent.process import procfs
+from etcd_agent.process import commands, procfs
 from etcd_agent.systemd import hidden_paths
 
 _P = ParamSpec("_P")
@@ -91,6 +91,6 @@ def is_hidden(path: str) -> bool:
     return hidden_paths.is_in_hidden_folder(path)
 
 
-def with_hidden_files(words: Sequence[str], limit_s: float) -> tuple[str, ...]:
-    """Return the command line that runs a program in a read-only sandbox that shows such paths."""
-    return privileged.command(words, limit_s, properties=_ONLY_READING)
+def run_with_hidden_files(words: Sequence[str], timeout_s: float, **options: Any) -> commands.Result:
+    """Run a program as ``commands.run`` does, in a read-only sandbox that shows such paths."""
+    return privileged.run(words, timeout_s, properties=_ONLY_READING, **options)

@@ -15,7 +15,6 @@ from etcd_agent import (
     Resource,
     Target,
     View,
-    commands,
     last_known,
     surroundings,
 )
@@ -214,10 +213,10 @@ def _run_helper(
     }
     limit_s = _START_S + 3 * timeout_s * sum(len(target.addresses) for target in wanted)
     command = (sys.executable, "-I", "-S", "-B", "-c", _HELPER, _FOLDER)
-    placed = surroundings.with_hidden_files if sees_homes else surroundings.network().command
-    done = commands.run(
-        placed(command, limit_s),
-        timeout_s=limit_s,
+    run = surroundings.run_with_hidden_files if sees_homes else surroundings.network().run
+    done = run(
+        command,
+        limit_s,
         ends_at_stop=True,
         stdin=json.dumps(request).encode(),
         most_bytes=_MOST_OUTPUT_BYTES,
