@@ -24,6 +24,27 @@ use_test_key() {
     fi
 }
 
+# public_key: prints the key for a repository. It lacks the signatures of others, which may have any digest.
+public_key() { gpg --quiet --armor --export-options export-minimal --export "$fingerprint"; }
+
+# refuse_weak_key STATUS: fails for what the default crypto policy of EL 9 and 10 refuses. STATUS is gpg's for a
+# signature. The digests 1, 2 and 3 are MD5, SHA-1 and RIPEMD-160.
+refuse_weak_key() {
+    if public_key | gpg --quiet --list-packets | grep -q 'digest algo [123],'; then
+        fail "SIGN_AS: the key $SIGN_AS is self-signed with SHA-1 or a weaker digest, so rpm of EL 9 and 10 cannot import it;" \
+            "renew its signatures: gpg --cert-digest-algo SHA256 --quick-set-expire $fingerprint never," \
+            "and for subkeys the same with '*' at the end"
+    fi
+    if echo "$1" | grep -q 'SIG_CREATED D 1 [123] '; then
+        fail "gpg signs with SHA-1 or a weaker digest, which EL 9 and 10 refuse; remove the setting of the digest from gpg.conf"
+    fi
+    signer=$(echo "$1" | awk '$2 == "SIG_CREATED" {print substr($NF, length($NF) - 15)}')
+    if public_key | gpg --quiet --with-colons --show-keys |
+        awk -F: -v signer="$signer" '($1 == "pub" || $5 == signer) && $3 < 2048' | grep -q .; then
+        fail "SIGN_AS: expected an RSA key of 2048 bits or more, because EL refuses the signatures of $SIGN_AS"
+    fi
+}
+
 # begin_signing REPOSITORY PUBLIC_KEY: sets `fingerprint` to a key that can sign, and `staged` to an empty folder.
 # PUBLIC_KEY is the file in which the repository has its key, if it exists already.
 begin_signing() {
@@ -46,6 +67,7 @@ begin_signing() {
     if [ "$(secret_keys | first_key 4)" != 1 ] || ! echo "$said" | grep -q 'SIG_CREATED D 1 '; then
         fail "SIGN_AS: expected an RSA key, because rpm of EL 8 cannot check the signatures of $SIGN_AS"
     fi
+    refuse_weak_key "$said"
     if [ -e "$2" ]; then
         earlier=$(gpg --quiet --with-colons --show-keys "$2" | first_key fpr)
         [ "$earlier" = "$fingerprint" ] ||

@@ -17,7 +17,7 @@ done
 add_staged "$repository" "$@"
 
 cd "$repository"
-gpg --quiet --armor --export "$fingerprint" >etcd-py.asc
+public_key >etcd-py.asc
 apt-ftparchive packages . >"$staged/Packages"
 release=$(apt-ftparchive -o APT::FTPArchive::Release::Origin=etcd-py release "$staged")
 printf '%s\n' "$release" | gpg --quiet --local-user "$fingerprint" --digest-algo SHA512 --clearsign >"$staged/InRelease"

@@ -19,7 +19,7 @@ for package in "$staged"/*.rpm; do
         fail "${package##*/} cannot be signed with the key $SIGN_AS: $said"
 done
 add_staged "$repository" "$@"
-gpg --armor --export "$fingerprint" >"$repository/RPM-GPG-KEY-etcd-py"
+public_key >"$repository/RPM-GPG-KEY-etcd-py"
 
 # The metadata is made beside the old one, which clients may be reading; its files have their hashes as names.
 createrepo_c --quiet --outputdir "$staged" "$repository"
