@@ -66,7 +66,9 @@ def maintainer_scripts(name: str, files: Sequence[File]) -> dict[str, str]:
     before, stop, removed = [], [], []
     if name == "etcd-py-libs":
         # What select-python has written belongs to no package.
-        removed.append(f"rm -rf {PRIVATE}/python-version {PRIVATE}/site-packages")
+        removed.append(
+            f"rm -rf {PRIVATE}/python-version {PRIVATE}/site-packages /etc/fapolicyd/trust.d/etcd-py"
+        )
         removed.append(f"rmdir {PRIVATE} 2>/dev/null || true")
     if any(file.path.startswith(f"{PRIVATE}/") for file in files):
         configure.append(SELECT_PYTHON)

@@ -253,7 +253,7 @@ exit 0
 %postun libs
 # The bytecode of select-python belongs to no package.
 if [ $1 -eq 0 ]; then
-    rm -rf %{site}
+    rm -rf %{site} /etc/fapolicyd/trust.d/etcd-py
     rmdir %{private} 2>/dev/null || :
 fi
 %{select_python}

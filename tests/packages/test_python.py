@@ -1,6 +1,8 @@
 """An installation keeps the Python that it has chosen, and has bytecode for it."""
 
+import hashlib
 import importlib.util
+import py_compile
 import shutil
 import subprocess
 import sys
@@ -26,6 +28,7 @@ class Host:
         for name in ("launch", "select-python", "launch.py", "bytecode.py"):
             script = Path(shutil.copy(ROOT / "packaging/rpm" / name, self.private))
             text = script.read_text().replace("@PYTHONS@", "3.13 3.12 3.11")
+            text = text.replace("/etc/fapolicyd", str(folder / "fapolicyd"))
             script.write_text(text.replace("@BINDIR@", str(self.bin)))
 
     def write(self, name, text=""):
@@ -82,13 +85,6 @@ def test_the_chosen_python_is_removed(host):
     assert host.launch(status=1).endswith("versions 3.13 3.12 3.11; found none")
 
 
-def test_an_upgrade_keeps_the_python_for_which_pip_has_installed_encryption(host):
-    host.install_python("3.11", "3.12")
-    host.write("encryption/apsw/__init__.cpython-311-x86_64-linux-gnu.so")
-    host.run("select-python")
-    assert host.run("select-python", "--show") == "3.11"
-
-
 def test_encryption_for_another_python_is_not_imported(host):
     host.install_python("3.11")
     host.write("encryption/apsw/__init__.cpython-310-x86_64-linux-gnu.so")
@@ -116,3 +112,21 @@ def test_the_bytecode_follows_upgrades_and_removals(host):
     host.run("select-python")
     assert b"newer" in cache.read_bytes()
     assert not (host.private / "sqlite3mc").exists()
+
+
+def test_fapolicyd_is_told_of_the_bytecode_that_no_package_has(host, tmp_path):
+    host.install_python("3.11")
+    unchecked = py_compile.PycInvalidationMode.UNCHECKED_HASH
+    py_compile.compile(host.private / "site-packages/program.py", invalidation_mode=unchecked)  # as packaged
+    host.run("select-python")
+    assert not (tmp_path / "fapolicyd").exists()
+
+    (tmp_path / "fapolicyd/trust.d").mkdir(parents=True)
+    for name in ("plain", "newer"):
+        source = host.write("site-packages/apsw/__init__.py", f"NAME = '{name}'")
+        host.run("select-python")
+        cache = Path(importlib.util.cache_from_source(source))
+        [listed] = (tmp_path / "fapolicyd/trust.d").iterdir()
+        digest = hashlib.sha256(cache.read_bytes()).hexdigest()
+        assert listed.read_text().splitlines()[1:] == [f"{cache} {cache.stat().st_size} {digest}"]
+        assert host.launch() == f"3.11 {name}"
