@@ -224,7 +224,6 @@ def _figures(client: Client, instances: _Instances, kinds: Mapping[str, _Hosts],
 def measure(binary: Binary, folder: Path, load: Load) -> Figures:
     """Yield the figures of one run, with a member and hosts of its own."""
     server = Server(binary, folder / "data", places(["bench"]), certificates=Certificates.create(folder))
-    server.flags["--cheap-invited-logins"] = ""
     with ExitStack() as stack:
         stack.callback(server.stop)
         server.start()

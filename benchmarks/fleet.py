@@ -82,7 +82,6 @@ def measure(
     server = Server(binary, folder / "data", places(["bench"]), certificates=Certificates.create(folder))
     (folder / "archive").mkdir()
     server.flags["--archive-dir"] = str(folder / "archive")
-    server.flags["--cheap-invited-logins"] = ""
     processes, pipes = [], []
     try:
         server.start()

@@ -67,7 +67,7 @@ class ClusterMember:
         self.is_running = False
         self.is_stopping = False
         self.version = "3.6.0"
-        self.release: Release | None = OWN_RELEASE
+        self.release = OWN_RELEASE
         """What it announces."""
         self.known: dict[int, Release] = {}
         """As the file `releases`."""
@@ -79,7 +79,7 @@ class ClusterMember:
         self.inbox: list[RaftMessage | Forwarded] = []
         self.connected: list[tuple[int, bool]] = []
         self.versions: list[tuple[int, str]] = []
-        self.releases: list[tuple[int, Release | None]] = []
+        self.releases: list[tuple[int, Release]] = []
         self.boots = 0
         self.protocol_violations: list[tuple[RaftMessage | Forwarded, str]] = []
         self.snapshots_sent: list[tuple[int, bool]] = []

@@ -16,35 +16,17 @@ from typing import Final, NamedTuple
 from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
-from etcd_server.api.proto import rpc_pb2
-
-FIRST_LEVEL: Final = 1
-"""Of release 7cd90b6: keys, leases, alarms and members."""
-SECOND_LEVEL: Final = 2
-"""Of release 8e58883: also users, the v2 API, downgrades and deeply nested txns."""
-THIRD_LEVEL: Final = 3
-"""Of release 0.2.0: also the times and notes of changes."""
-FOURTH_LEVEL: Final = 4
-"""Of release 0.5.0: also the replacement of a password's hash at a login."""
-LEVEL: Final = FOURTH_LEVEL
+LOWEST_LEVEL: Final = 4
+"""Of the releases from 0.5.0 on. A member with a lower level gets no link."""
+LEVEL: Final = LOWEST_LEVEL
 """Of this program."""
 
-INTRODUCED: Final[Mapping[str, int]] = {
-    "etcdpy.Command.auth": SECOND_LEVEL,
-    "etcdpy.Command.v2": SECOND_LEVEL,
-    "etcdpy.ClusterVersion.downgrade_target": SECOND_LEVEL,
-    "etcdpy.Command.note": THIRD_LEVEL,
-    "etcdpy.Batch.time": THIRD_LEVEL,
-    "etcdpy.AuthCommand.checked_revision": FOURTH_LEVEL,
-}
-"""The level of each field, and of each value of an enum ("package.Enum.VALUE"), that the first level lacks.
+INTRODUCED: Final[Mapping[str, int]] = {}
+"""The level of each field, and of each value of an enum ("package.Enum.VALUE"), that the lowest level lacks.
 What a field contained from its beginning needs no line."""
 
-STATE_LEVELS: Final[Mapping[int, int]] = {5: SECOND_LEVEL, 6: THIRD_LEVEL}
+STATE_LEVELS: Final[Mapping[int, int]] = {6: LOWEST_LEVEL}
 """By the version of state.db: the level of the members that can install it as a snapshot."""
-
-FIRST_LEVEL_NESTED: Final = 48
-"""The first level parses at most 100 nested messages, which are this many txns inside a txn."""
 
 
 class Release(NamedTuple):
@@ -56,18 +38,16 @@ class Release(NamedTuple):
 
 def level_of(message: Message) -> int:
     """The level that a Batch, a Command or a ConfChange needs."""
-    level = FIRST_LEVEL
+    level = LOWEST_LEVEL
     for field, value in message.ListFields():
-        level = max(level, INTRODUCED.get(field.full_name, FIRST_LEVEL))
+        level = max(level, INTRODUCED.get(field.full_name, LOWEST_LEVEL))
         values = value if field.is_repeated else (value,)
         if field.enum_type is not None:
             known = field.enum_type.values_by_number
             for name in (known[number].name for number in values if number in known):
-                level = max(level, INTRODUCED.get(f"{field.enum_type.full_name}.{name}", FIRST_LEVEL))
+                level = max(level, INTRODUCED.get(f"{field.enum_type.full_name}.{name}", LOWEST_LEVEL))
         elif field.message_type is not None and _has_newer_parts(field.message_type):
             level = max((level, *map(level_of, values)))
-        if isinstance(value, rpc_pb2.TxnRequest) and _is_deeper(value, FIRST_LEVEL_NESTED):
-            level = max(level, SECOND_LEVEL)
     return level
 
 
@@ -90,10 +70,3 @@ def parts_of(message: Descriptor) -> frozenset[str]:
 @cache
 def _has_newer_parts(message: Descriptor) -> bool:
     return not parts_of(message).isdisjoint(INTRODUCED)
-
-
-def _is_deeper(txn: rpc_pb2.TxnRequest, nested: int) -> bool:
-    return any(
-        operation.HasField("request_txn") and (not nested or _is_deeper(operation.request_txn, nested - 1))
-        for operation in (*txn.success, *txn.failure)
-    )

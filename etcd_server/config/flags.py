@@ -346,12 +346,11 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             "jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m.",
         ),
         _count("auth-token-ttl", "300", "Time after which an unused simple token expires, in seconds."),
-        _count("bcrypt-cost", "10", "Cost of hashing a password, from 4 to 31; each step doubles the time."),
-        _switch(
-            "cheap-invited-logins",
-            "false",
-            "Hash the long random passwords of invited users with the cost 4, and replace their slower "
-            "hashes at the next login. Without effect if --bcrypt-cost is set.",
+        _count(
+            "bcrypt-cost",
+            "10",
+            "Cost of hashing a password, from 4 to 31; each step doubles the time. Unless it is set, the "
+            "long random passwords of invited users get the cost 4.",
         ),
     ),
     "Security": (
@@ -613,7 +612,10 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
     ),
 }
 
-FLAGS: Final[dict[str, Flag]] = {flag.name: flag for flags in GROUPS.values() for flag in flags}
+_UNLISTED = (_switch("cheap-invited-logins", "true", "Hash the passwords of invited users with the cost 4."),)
+"""Flags that no help shows. The settings of members that were set up with 0.7.0 have them."""
+
+FLAGS: Final[dict[str, Flag]] = {flag.name: flag for flags in (*GROUPS.values(), _UNLISTED) for flag in flags}
 
 FORMER_NAMES: Final[dict[str, str]] = {
     "log-output": "log-outputs",

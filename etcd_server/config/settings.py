@@ -386,11 +386,8 @@ def _build(
         fields[new] = fields.pop(old)
     if values["debug"] and "log-level" not in given:
         fields["log_level"] = "debug"
-    if values["cheap-invited-logins"] and given.get("bcrypt-cost", ("", ""))[1]:
-        # `setup` sets the flag, and whoever sets a cost expects it of all hashes.
+    if given.get("bcrypt-cost", ("", ""))[1]:  # Whoever sets a cost expects it of all hashes.
         fields["cheap_invited_logins"] = False
-        effect = "--bcrypt-cost also applies to invited hosts, so many of them log in slowly after a restart"
-        notices.append(Notice("warn", effect, {"ignored": "--cheap-invited-logins"}))
     fields["log_rotation"] = _log_rotation(values)
     config = Config(**fields)  # type: ignore[arg-type]
     _check_logging(config)

@@ -26,11 +26,10 @@ def pause_s(passed_s: float, cpu_s: float) -> float:
     return PAUSE_S if passed_s < MOST_SLOWDOWN * cpu_s else 0.0
 
 
-def begin(reports: int | None = None) -> None:
+def begin(reports: int) -> None:
     """Pause after each step while there are clients. End the process with `os._exit`: the timer never stops.
 
-    reports: the end of the pipe for reading, which must not block. Members of 0.1.0 and 0.2.0 pass none, so
-    clients are always expected.
+    reports: the end of the pipe for reading, which must not block.
     """
     begun_s = time.monotonic()
     expected_until_s = 0.0
@@ -38,7 +37,7 @@ def begin(reports: int | None = None) -> None:
     def pause(number: int, frame: object) -> None:
         nonlocal expected_until_s
         now = time.monotonic()
-        if reports is None or _has_report(reports):
+        if _has_report(reports):
             expected_until_s = now + REPORT_HOLDS_S
         has_clients = now < expected_until_s
         if has_clients and (length_s := pause_s(now - begun_s, time.process_time())):

@@ -140,11 +140,6 @@ class Machine:
         """The revisions that the store had during one second; empty if that is not recorded."""
         return revisions_during(self._store, time_s, now_s)
 
-    @property
-    def has_authors(self) -> bool:
-        """Whether the author of any change was recorded."""
-        return self._store.writer.last_author is not None
-
     def time_of(self, revision: int) -> int:
         """The Unix time of a revision that is not compacted, in seconds; 0 if it was not recorded."""
         return self._keys.changes.author_of(revision)[0]

@@ -25,7 +25,7 @@ ASK_LIMIT_S = 5.0
 class Seen:
     """One member. error: why it has not answered; empty if it has.
 
-    log_end: the term and the index of its last entry; None if it does not tell them, as earlier releases.
+    log_end: the term and the index of its last entry; None if it has not told them.
     """
 
     name: str
@@ -35,10 +35,8 @@ class Seen:
     log_end: tuple[int, int] | None = None
 
     def __str__(self) -> str:
-        if self.error:
-            return f"{self.name} does not answer ({self.error})"
         if self.log_end is None:
-            return f"{self.name} runs an earlier release, which does not tell how new its data are"
+            return f"{self.name} does not answer ({self.error or 'its metrics lack the end of its log'})"
         return f"{self.name} has the log up to entry {self.log_end[1]} of term {self.log_end[0]}"
 
 

@@ -114,7 +114,6 @@ class Unit:
             metrics = _written(NAME, "ETCD_LISTEN_METRICS_URLS=http://") or metrics
         return (
             f"{_written_archive_setting()}Environment=ETCD_AUDIT_LOG=/var/log/etcd-py/audit.log\n"
-            "Environment=ETCD_CHEAP_INVITED_LOGINS=true\n"
             f"Environment=ETCD_LISTEN_METRICS_URLS=http://{metrics}\nEnvironmentFile={settings}\n"
             # Removing the package disables the timers; a member that is started again still needs them.
             f"[Unit]\nWants={' '.join(TIMERS)}\n"

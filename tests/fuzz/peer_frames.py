@@ -21,6 +21,7 @@ from etcd_server.api.errors import EtcdError
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.raft.messages import Message
 from etcd_server.services.turn.events import Batch
+from etcd_server.services.turn.state import OWN_RELEASE
 from etcd_server.transport.peer import frames as peer_frames
 from etcd_server.transport.peer.links import Handshake, Links
 from tests.cluster import CLUSTER_ID, Cluster, ClusterMember
@@ -163,7 +164,7 @@ class PeerFrames:
         link_id = self._link_ids.get(sender, 0)
         if not link_id or link_id in self._port.refused:
             link_id = self._link_ids[sender] = self._fed * 10 + len(self._link_ids)
-            handshake = Handshake(CLUSTER_ID, sender, 1, "3.6.0")
+            handshake = Handshake(CLUSTER_ID, sender, 1, "3.6.0", release=OWN_RELEASE)
             if not 0 < sender < 1 << 64:
                 return
             self._links.asked(link_id, handshake.to_headers(), batch)

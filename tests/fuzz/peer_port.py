@@ -13,6 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from etcd_server.api.proto import rpc_pb2
+from etcd_server.services.turn.state import OWN_RELEASE
 from etcd_server.transport.peer import frames as peer_frames
 from etcd_server.transport.peer.links import Handshake
 from etcd_server.transport.peer.snapshots import Offer
@@ -56,7 +57,7 @@ class PeerPort:
     def feed(self, draw: random.Random) -> tuple[str, object]:
         (member, status), (_, other) = draw.sample(self._known, 2)
         to, sender = status.header.member_id, other.header.member_id
-        handshake = Handshake(status.header.cluster_id, sender, to, "3.6.0")
+        handshake = Handshake(status.header.cluster_id, sender, to, "3.6.0", release=OWN_RELEASE)
         if draw.random() < 0.2:
             text = draw.choice((http1.requests, http2.connection))(draw)
             exchange(member.peer_port, text)
@@ -76,7 +77,9 @@ class PeerPort:
             kinds = {**TO_ANYBODY, **(TO_A_LEADER if status.leader == to else TO_A_FOLLOWER)}
             kind = draw.choice(list(kinds))
             if status.leader != to and kind in TO_A_FOLLOWER:
-                handshake = Handshake(status.header.cluster_id, status.leader, to, "3.6.0")
+                handshake = Handshake(
+                    status.header.cluster_id, status.leader, to, "3.6.0", release=OWN_RELEASE
+                )
             names = Names(to, handshake.member_id, status.raftTerm, status.raftIndex + 1000, status.raftTerm)
             given = link_frame(peer_frames.frames([kinds[kind](names)])[0])
         with PeerLink(member.peer_port, handshake) as link:

@@ -19,7 +19,6 @@ from etcd_client.admin.users import Users
 from etcd_common.invited import new_password, own_role
 from etcd_ctl.setup.permissions import of_group
 from etcd_fleet.setup.accounts import Accounts
-from etcd_server.api.levels import FIRST_LEVEL_NESTED
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.version import VERSION
 from tests.ctl import run_ctl
@@ -189,7 +188,6 @@ def use(calls: Calls) -> None:
 def test_a_mixed_cluster_serves_under_either_leader(earlier: list[str], tmp_path: Path) -> None:
     with cluster_of(earlier, tmp_path) as cluster:
         new, old, _ = cluster.members
-        had_users = has_users(old)
         new.add_flags("--corrupt-check-time", "1s")
         restart(cluster, new, THIS)
         for leader in (old, new):
@@ -197,15 +195,6 @@ def test_a_mixed_cluster_serves_under_either_leader(earlier: list[str], tmp_path
             for member in (old, new):
                 with member.calls() as calls:
                     use(calls)
-            assert error_of(new, TXN, nested_txn(FIRST_LEVEL_NESTED)) == ""
-            # This client cannot decode a response that is nested so deeply, so no branch is taken.
-            deep = rpc_pb2.TxnRequest()
-            inner = deep.failure.add().request_txn
-            for _ in range(FIRST_LEVEL_NESTED):
-                inner = inner.success.add().request_txn
-            inner.success.add(request_put=rpc_pb2.PutRequest(key=b"deep"))
-            error = error_of(new, TXN, deep)
-            assert error == "" if had_users else REFUSED in error
             assert_same_keys(cluster)
         assert not new.status(CALL_S).errors  # type: ignore[union-attr]
         lines = requests.get(f"{new.url}/metrics", timeout=CALL_S).text.splitlines()

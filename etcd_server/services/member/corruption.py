@@ -20,7 +20,6 @@ from functools import partial
 from google.protobuf.message import Message
 
 from etcd_server.api.errors import Compacted, EtcdError
-from etcd_server.api.levels import FIRST_LEVEL
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.raft.quorum import majority
 from etcd_server.services.service import Parts, Service
@@ -117,7 +116,7 @@ class Corruption(Service):
         state, now = self._state, self._state.turn.now
         members = [member.ID for member in state.machine.members.all()]
         values = comparable(check.hashes)
-        missing = [number for number in members if number not in values and self._can_answer(number)]
+        missing = [each for each in members if each not in values and self._state.peers.is_connected(each)]
         if check.is_over or not missing or now - check.begun_s >= LONGEST_CHECK_S:
             self._end()
             if not check.is_over:
@@ -130,10 +129,6 @@ class Corruption(Service):
                 check.asked_s[member] = now
                 request = rpc_pb2.HashKVRequest(revision=check.revision)
                 self._forwarding.ask(member, HASH_KV, request, partial(self._take, check, member))
-
-    def _can_answer(self, member: int) -> bool:
-        release = self._state.gate.release_of(member)
-        return self._state.peers.is_connected(member) and (release is None or release.level > FIRST_LEVEL)
 
     def _take(self, check: Check, member: int, answer: Message | EtcdError) -> None:
         if isinstance(answer, rpc_pb2.HashKVResponse):

@@ -49,7 +49,6 @@ from etcd_server.services.member.early_compaction import EarlyCompaction
 from etcd_server.services.member.handover import Handover
 from etcd_server.services.member.leader_duties import LeaderDuties
 from etcd_server.services.member.lost_entries import LostEntries, needs_the_cluster
-from etcd_server.services.member.probes import Probes
 from etcd_server.services.member.publication import Publication
 from etcd_server.services.member.root_password import RootPassword
 from etcd_server.services.member.snapshots import Snapshots
@@ -93,7 +92,6 @@ SERVICES: tuple[type[Service], ...] = (
     Hashes,
     Backups,
     Corruption,
-    Probes,
     Handover,
     AutoCompaction,
     EarlyCompaction,

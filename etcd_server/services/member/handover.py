@@ -6,7 +6,7 @@ Raft replaces a leader that is silent. It keeps one that sends heartbeats althou
 - it has lost the link to a voter that the others still reach. That voter cannot serve, nor win an election.
 
 Such a leader asks the voters whom they reach (`REACH`), and transfers the leadership with raft's usual
-messages. A member of an earlier release answers with an error, which still proves that it is reached.
+messages. An answer with an error still proves that the voter is reached.
 
 Invariants: the successor reaches a majority whose disks have been fast, so that it can win its election, and
 disks that are slow everywhere cause none. A leader whose own disk works hands over only to a member that

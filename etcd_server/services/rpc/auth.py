@@ -3,7 +3,7 @@
 Changes go through the log (`machine/auth/store.py`). Passwords do not: another thread hashes or checks them
 (`access/passwords.py`), and only the hash or the login enters the log. Reads are linearizable.
 
-The password of an invited user is too long to be guessed. With `--cheap-invited-logins` its hash has the
+The password of an invited user is too long to be guessed. Unless `--bcrypt-cost` is set, its hash has the
 smallest cost, and a slower hash is replaced at the next login. Invitations only add users, so a changed
 password is one that a person has chosen, whatever its form.
 
@@ -21,7 +21,6 @@ from google.protobuf.message import Message
 from etcd_common.implied_permissions import Consequences, Range, consequences, has_managed_name
 from etcd_common.invited import has_generated_form, own_role
 from etcd_server.api import errors
-from etcd_server.api.levels import FOURTH_LEVEL
 from etcd_server.api.proto import auth_pb2, command_pb2, rpc_pb2
 from etcd_server.machine.auth.permissions import is_valid_range
 from etcd_server.machine.auth.store import decode_hash, encode_hash
@@ -141,7 +140,7 @@ class Auth(Service):
                 self._logins.hash(call_id, password, hashed, cost=cost)
 
     def _gets_cheap_hash(self, user: str, password: bytes) -> bool:
-        """Whether `--cheap-invited-logins` applies: the user is invited, and has a generated password."""
+        """Whether the smallest cost applies: the user is invited, and has a generated password."""
         state = self._state
         is_random = has_generated_form(password) and state.machine.auth.has_role(own_role(user))
         return state.settings.cheap_invited_logins and is_random
@@ -185,7 +184,7 @@ class Auth(Service):
         is_slow = SMALLEST_COST < cost_of(password_hash) <= self._state.settings.bcrypt_cost
         may_be_cheap = not is_chosen(password_hash) and self._gets_cheap_hash(user, password)
         # Each change of a user ends all signed tokens, so their hosts would log in again and again.
-        may_replace = self._state.gate.permits(FOURTH_LEVEL) and self._access.signed_tokens is None
+        may_replace = self._access.signed_tokens is None
         if is_slow and may_be_cheap and may_replace:
             replace = partial(self._replace_hash, user, revision, issue_token)
             self._logins.hash(call_id, password, replace, cost=SMALLEST_COST)

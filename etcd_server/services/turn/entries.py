@@ -16,7 +16,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from etcd_server.api import errors, urls
-from etcd_server.api.levels import FIRST_LEVEL, level_of
+from etcd_server.api.levels import LOWEST_LEVEL, level_of
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.machine.txn import MAX_NESTED, check_txn
@@ -81,14 +81,10 @@ rules, and a follower that rejects an entry of the leader's log can never commit
 
 
 def needed_level(part: bytes) -> int | None:
-    """The level that the commands of a serialised Batch need; None if they cannot be parsed.
-
-    Its time does not count: the proposer has added it because it knows all members, which the leader may not
-    know yet.
-    """
+    """The level that the commands of a serialised Batch need; None if they cannot be parsed."""
     try:
         commands = command_pb2.Batch.FromString(part).commands
-        return max(map(level_of, commands), default=FIRST_LEVEL)
+        return max(map(level_of, commands), default=LOWEST_LEVEL)
     except DecodeError:
         return None
 

@@ -150,8 +150,8 @@ class Batch:
     that went down may be lost."""
     versions: tuple[tuple[int, str], ...] = ()
     """Versions that other members have reported: (member id, "major.minor.patch")."""
-    releases: tuple[tuple[int, Release | None], ...] = ()
-    """What the same members have announced about etcd-py: (member id, release or None for nothing)."""
+    releases: tuple[tuple[int, Release], ...] = ()
+    """What the same members have announced about etcd-py: (member id, release)."""
     snapshots_sent: tuple[tuple[int, bool], ...] = ()
     """Results of `Effects.make_snapshots`: (member id, whether the member has installed the snapshot)."""
     snapshots_received: tuple[ReceivedSnapshot, ...] = ()

@@ -234,7 +234,7 @@ class Forwarding:
                     self._state.proposals.rejected(one.proposal_id)
 
     def stops(self, proposal: ForwardProposal) -> bool:
-        """Reject a proposal if it does not pass the gate; its sender may be of a release that has none."""
+        """Reject a proposal if it does not pass the gate; its sender may know less of the members."""
         is_stopped = proposal.kind is EntryKind.NORMAL and self._state.gate.stops(proposal.data)
         if is_stopped:
             self.reject((proposal,))

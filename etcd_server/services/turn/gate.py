@@ -1,8 +1,8 @@
 """The gate for commands of the log: which level each member has, and so what may be proposed or sent.
 
 A member exits when it meets a command that it cannot apply (`api/levels.py`). Members announce their release
-when they open a link; those that do not are probed (`member/probes.py`). A member keeps what it has learned
-across restarts, so that it can judge the others while they are down.
+when they open a link. A member keeps what it has learned across restarts, so that it can judge the others
+while they are down.
 
 If the state already depends on a level, its commands always pass: a member that lacks the level could not
 have applied them, so it is a new one. It gets no entries until it is upgraded.
@@ -15,13 +15,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from etcd_server.api import errors
-from etcd_server.api.levels import FIRST_LEVEL, SECOND_LEVEL, THIRD_LEVEL, Release
+from etcd_server.api.levels import LOWEST_LEVEL, Release
 from etcd_server.machine.apply import Machine
-from etcd_server.machine.v2.store import FIRST_INDEX
 from etcd_server.services.turn.entries import needed_level
 
-SILENT_VERSION = "0.1.0"
-"""Of both releases that announce nothing."""
 WAIT_S = 3.0
 """How long a command waits for members whose release is unknown. A link is retried at least every 2 s."""
 
@@ -34,11 +31,9 @@ class Gate:
         self._own = own
         self._machine = machine
         self._known: dict[int, Release] = {}
-        self._lowest_level = FIRST_LEVEL
-        self.silent: set[int] = set()
-        """The members that have opened a link without an announcement, and are still to be probed."""
-        self._doubtful: frozenset[int] = frozenset()
-        """The members that have a lower level than this one, or may have."""
+        self._lowest_level = LOWEST_LEVEL
+        self._older: frozenset[int] = frozenset()
+        """The members that have a lower level than this one."""
 
     # --- what the members run -----------------------------------------------------------------------------
 
@@ -51,40 +46,32 @@ class Gate:
         """The releases of the other members."""
         return self._known
 
-    def learn(self, member_id: int, release: Release | None) -> None:
-        """Record the release of another member. None: it has opened a link and announced nothing."""
-        if release is not None:
-            self._known[member_id] = release
-            self.silent.discard(member_id)
-        else:
-            self.silent.add(member_id)
-            # The result of an earlier probe stays until the next one, or each new link would close the gate.
-            if member_id in self._known and self._known[member_id].version != SILENT_VERSION:
-                del self._known[member_id]
+    def learn(self, member_id: int, release: Release) -> None:
+        """Record the release of another member."""
+        self._known[member_id] = release
         self.members_changed()
 
     def members_changed(self) -> None:
         """Note that the membership was loaded, or a change of it was applied."""
         members = self._machine.members
         self._known = {number: each for number, each in self._known.items() if not members.is_removed(number)}
-        self.silent = {number for number in self.silent if not members.is_removed(number)}
-        self._lowest_level = min((self.level_of(each.ID) for each in members.all()), default=FIRST_LEVEL)
-        heard = self._known.keys() | self.silent
-        self._doubtful = frozenset(number for number in heard if self.level_of(number) < self._own.level)
+        self._lowest_level = min((self.level_of(each.ID) for each in members.all()), default=LOWEST_LEVEL)
+        self._older = frozenset(
+            number for number, each in self._known.items() if each.level < self._own.level
+        )
 
     def level_of(self, member_id: int) -> int:
         """The level that a member has been shown to have."""
         release = self.release_of(member_id)
-        return FIRST_LEVEL if release is None else release.level
+        return LOWEST_LEVEL if release is None else release.level
 
     @property
     def level_in_use(self) -> int:
-        """The level that a member needs to have the state of this one."""
-        machine = self._machine
-        if machine.has_authors:
-            return THIRD_LEVEL
-        is_second = machine.auth.revision > 1 or machine.v2.index > FIRST_INDEX or machine.downgrade_target
-        return SECOND_LEVEL if is_second else FIRST_LEVEL
+        """The level that a member needs to have the state of this one.
+
+        A new level whose commands leave a trace in the state must be recognised here by that trace.
+        """
+        return LOWEST_LEVEL
 
     # --- what may be proposed and sent --------------------------------------------------------------------
 
@@ -95,16 +82,16 @@ class Gate:
     def stops(self, batch: bytes) -> bool:
         """Whether a serialised Batch has a command that is not permitted. It is read only if a member is
         older than this one, or may be."""
-        return not (self.permits(self._own.level) or self.permits(needed_level(batch) or FIRST_LEVEL))
+        return not (self.permits(self._own.level) or self.permits(needed_level(batch) or LOWEST_LEVEL))
 
     def may_open(self, level: int) -> bool:
         """Whether the only members that keep this level out are those whose release is unknown."""
         return all(release.level >= level for release in self._known.values())
 
-    def may_send(self, member_id: int, level: int = FIRST_LEVEL) -> bool:
+    def may_send(self, member_id: int, level: int = LOWEST_LEVEL) -> bool:
         """Whether a member can use the state of this one, and data of this level. One that has not opened a
         link yet gets nothing but raft's first probe, because it cannot answer."""
-        return member_id not in self._doubtful or self.level_of(member_id) >= max(level, self.level_in_use)
+        return member_id not in self._older or self.level_of(member_id) >= max(level, self.level_in_use)
 
     def refusal(self, level: int) -> errors.NotCapable:
         """The error for a command of a level that is not permitted."""

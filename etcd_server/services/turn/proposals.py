@@ -28,7 +28,6 @@ from typing import NamedTuple
 
 from etcd_server.api import errors
 from etcd_server.api.encoding import SHORT_VARINTS, integer_field, read_varint, varint
-from etcd_server.api.levels import THIRD_LEVEL
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.services.turn.caller import BY_MEMBER
 from etcd_server.services.turn.entries import Entries, needed_level
@@ -167,9 +166,7 @@ class Proposals:
 
     def _seal(self, gathered: Gathered, now: float, gate: Gate) -> None:
         proposal_id = self._next_id
-        start = b"\x08" + varint(proposal_id)
-        if gate.permits(THIRD_LEVEL):
-            start += integer_field(3, int(self._unix_time_s))
+        start = b"\x08" + varint(proposal_id) + integer_field(3, int(self._unix_time_s))
         data = b"".join((start, *gathered.parts))
         is_readable = self.entries.is_readable(data)
         if not is_readable or gate.stops(data):

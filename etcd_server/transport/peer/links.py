@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple, Protocol
 
-from etcd_server.api.levels import Release
+from etcd_server.api.levels import LOWEST_LEVEL, Release
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.messages import AppendRequest, InstallSnapshot, Message
@@ -62,6 +62,7 @@ class Rejection(NamedTuple):
 
 
 OTHER_CLUSTER = Rejection(412, "cluster ID mismatch")
+TOO_OLD = Rejection(412, "the sender runs a release of etcd-py before 0.5.0; upgrade it")
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +76,7 @@ class Handshake:
     lowest_version: str = LOWEST_PEER_VERSION
     introduction: Introduction | None = None
     release: Release | None = None
-    """None for the releases 0.1.0, which announce nothing."""
+    """None in the handshake of a snapshot. A link needs it."""
 
     def to_headers(self) -> list[tuple[str, str]]:
         release = self.release
@@ -224,8 +225,8 @@ class Links:
         self.sent, self.received = Traffic(), Traffic()
         """Frames with entries of the log."""
         self._incoming: dict[int, int] = {}  # id of an accepted link: the member at its other end
-        self._announced: dict[int, Release | None] = {}  # by the same id, oldest first
-        self._releases: list[tuple[int, Release | None]] = []
+        self._announced: dict[int, Release] = {}  # by the same id, oldest first
+        self._releases: list[tuple[int, Release]] = []
         self._rejected: dict[int, Rejection] = {}  # by member ID, latest last: each one is logged once
         self._rejection_log = SparingLog()
         self._connected: list[tuple[int, bool]] = []
@@ -357,16 +358,17 @@ class Links:
         except ValueError as error:
             self._port.refuse_link(link_id, 400, str(error))
             return
-        member_id, rejection = handshake.member_id, self.check(handshake)
-        if rejection is None:
+        member_id, release, rejection = handshake.member_id, handshake.release, self.check(handshake)
+        if rejection is None and release is not None and release.level >= LOWEST_LEVEL:
             self._rejected.pop(member_id, None)
-            self._incoming[link_id], self._announced[link_id] = member_id, handshake.release
+            self._incoming[link_id], self._announced[link_id] = member_id, release
             self._port.accept_link(link_id)
             if self._origins and handshake.introduction:
                 self._origins.accepted(link_id, handshake.introduction)
             batch.versions += ((member_id, handshake.version),)
-            self._releases.append((member_id, handshake.release))
+            self._releases.append((member_id, release))
             return
+        rejection = rejection or TOO_OLD
         self._port.refuse_link(link_id, *rejection)
         if self._rejected.get(member_id) != rejection:
             self._rejected.pop(member_id, None)

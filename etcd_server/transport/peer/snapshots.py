@@ -47,7 +47,6 @@ _MAX_DIGITS = 18
 """The maximum number of digits of terms, indexes and sizes, which are less than 2**63."""
 REFUSED, NOT_ENCRYPTED, UNUSABLE, NO_ROOM = 409, 415, 422, 507
 ENCRYPTED_ONLY = "this member has a data key and accepts only encrypted snapshots"
-"""Members up to 0.3.0 send this text with UNUSABLE, and look for it in a rejection. It must not change."""
 
 
 class Port(Protocol):
@@ -261,7 +260,7 @@ class SnapshotFiles:
         """End a transfer. error: empty if the receiver has installed the file. status: of its rejection."""
         outgoing = self._outgoing.pop(number, None)
         if outgoing is not None:
-            if status == NOT_ENCRYPTED or (status == UNUSABLE and ENCRYPTED_ONLY in error):
+            if status == NOT_ENCRYPTED:
                 self._requires_encryption.add(outgoing.to)
             self._end_sending(outgoing, error)
 

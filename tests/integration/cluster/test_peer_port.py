@@ -9,6 +9,7 @@ import pytest
 
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.raft.messages import AppendRequest, Entry, EntryKind, ForwardProposal, Heartbeat
+from etcd_server.services.turn.state import OWN_RELEASE
 from etcd_server.transport.peer import frames as peer_frames
 from etcd_server.transport.peer.links import Handshake
 from tests.limits import STEADY
@@ -38,7 +39,7 @@ def test_three_members_serve_while_one_link_carries_invalid_frames(cluster: Live
     assert status is not None and own is not None
     to, sender, term = status.header.member_id, own.header.member_id, status.raftTerm
     last = status.raftIndex
-    handshake = Handshake(status.header.cluster_id, sender, to, "3.6.0")
+    handshake = Handshake(status.header.cluster_id, sender, to, "3.6.0", release=OWN_RELEASE)
     entry = Entry(last + 1_000_000, term, EntryKind.NORMAL, b"")
     said = (
         b"\xff",

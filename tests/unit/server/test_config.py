@@ -88,7 +88,7 @@ def test_defaults_are_those_of_etcd() -> None:
         auth_token="simple",
         auth_token_ttl=300,
         bcrypt_cost=10,
-        cheap_invited_logins=False,
+        cheap_invited_logins=True,
         client_tls=TlsFiles(),
         peer_tls=TlsFiles(skip_address_check=False),
         tls_protocols=TlsProtocols(min_version="TLS1.2", max_version="", cipher_suites=()),
@@ -561,6 +561,6 @@ def test_the_table_is_consistent() -> None:
 def test_a_cost_that_is_set_outranks_cheap_invited_logins(cost, is_cheap):
     both = {"ETCD_CHEAP_INVITED_LOGINS": "true", "ETCD_BCRYPT_COST": cost}
     assert config(**both).cheap_invited_logins == is_cheap
-    ignored = [fields["ignored"] for _, fields in warnings(**both)]
-    assert ignored == ([] if is_cheap else ["--cheap-invited-logins"])
+    assert config(ETCD_BCRYPT_COST=cost).cheap_invited_logins == is_cheap
+    assert warnings(**both) == []
     assert warnings(ETCD_BCRYPT_COST=cost) == []

@@ -7,13 +7,12 @@ from pathlib import Path
 import pytest
 
 from etcd_server.api.levels import Release
-from etcd_server.api.proto import rpc_pb2
 from etcd_server.runtime.releases import KeptReleases
 from etcd_server.services.turn.gate import Gate
 from etcd_server.services.turn.state import OWN_RELEASE
 from tests.member import MEMBER_ID, Member
 
-OTHERS = {7: Release("0.1.0", 1), (1 << 64) - 1: Release("0.3.0.dev4+gabc", 3)}
+OTHERS = {7: Release("0.1.0", 1), (1 << 64) - 1: Release("0.7.0.dev4+gabc", 4)}
 
 
 @pytest.fixture
@@ -46,7 +45,6 @@ def test_the_file_is_read_again_unless_it_is_damaged(member: Member, tmp_path: P
 def test_a_member_that_is_too_old_for_the_data_is_logged(
     member: Member, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    member.call("/etcdserverpb.Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name="readers"))
     with caplog.at_level(logging.WARNING):
         start(member, tmp_path, OTHERS)
     [record] = caplog.records

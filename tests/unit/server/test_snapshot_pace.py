@@ -21,7 +21,7 @@ import os
 from etcd_server.interchange import pacing
 pauses = []
 pacing.pause_s = lambda passed_s, cpu_s: pauses.append(cpu_s) or 1e-6
-pacing.begin()
+pacing.begin(os.open('/dev/zero', os.O_RDONLY))
 while len(pauses) < 20:
     pass
 os._exit(0)

@@ -1,19 +1,22 @@
-"""A command enters the log only when all members can apply it."""
+"""A command enters the log only when all members can apply it.
+
+The tests make up a next level, which has the commands for users and for the v2 API.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from etcd_server.api import errors
-from etcd_server.api.levels import FIRST_LEVEL, FIRST_LEVEL_NESTED, SECOND_LEVEL, Release
+from etcd_server.api import errors, levels
+from etcd_server.api.levels import LEVEL, Release
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.raft.messages import EntryKind, ForwardProposal
 from etcd_server.services.rpc.v2.keys import V2Keys
 from etcd_server.services.turn.events import Batch
-from etcd_server.services.turn.gate import WAIT_S
-from etcd_server.services.turn.state import OWN_RELEASE
+from etcd_server.services.turn.gate import WAIT_S, Gate
+from etcd_server.storage.schema import STATE_SCHEMA_VERSION
 from tests.cluster import Cluster, ClusterMember
 from tests.member import CALLER
 
@@ -25,29 +28,32 @@ A_ROLE = rpc_pb2.AuthRoleAddRequest(name="readers")
 NEWER_REQUESTS = {
     "role": (ROLE_ADD, A_ROLE),
     "v2": (V2, V2Request(method=V2Request.PUT, path="/a", value="1")),
-    "downgrade": (
-        "/etcdserverpb.Maintenance/Downgrade",
-        rpc_pb2.DowngradeRequest(action=rpc_pb2.DowngradeRequest.ENABLE, version="3.5"),
-    ),
 }
+OLD, NEW = Release("0.7.0", LEVEL), Release("9.0.0", LEVEL + 1)
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(tmp_path, strict_reconfig_check=False, snapshot_count=20, catch_up_entries=5)
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    monkeypatch.setattr(
+        levels, "INTRODUCED", {f"etcdpy.Command.{kind}": NEW.level for kind in ("auth", "v2")}
+    )
+    monkeypatch.setattr(levels, "_has_newer_parts", levels._has_newer_parts.__wrapped__)
+    monkeypatch.setitem(levels.STATE_LEVELS, STATE_SCHEMA_VERSION, NEW.level)
+    in_use = property(lambda gate: NEW.level if gate._machine.auth.revision > 1 else OLD.level)
+    monkeypatch.setattr(Gate, "level_in_use", in_use)
+    monkeypatch.setattr("tests.cluster.OWN_RELEASE", NEW)
+    made = Cluster(tmp_path, release=NEW, strict_reconfig_check=False, snapshot_count=20, catch_up_entries=5)
     made.wait(lambda: all(each.engine.machine.cluster_version for each in made.running), "the version")
     yield made
     made.close()
 
 
-def start_as(member: ClusterMember, level: int | None) -> None:
-    """Restart a member as one of the releases that announce nothing; None: as this one."""
+def start_as(member: ClusterMember, release: Release) -> None:
+    """Restart a member so that it announces this release."""
     if member.is_running:
         member.crash()
-    member.release = None if level else OWN_RELEASE
+    member.release = release
     member.start()
-    if level == FIRST_LEVEL:
-        member.engine.forwarding.member_handlers = {}
     member.cluster.pass_time(0.5)
 
 
@@ -64,23 +70,23 @@ def add_learner(cluster: Cluster) -> int:
 @pytest.mark.parametrize("name", NEWER_REQUESTS)
 def test_a_newer_command_is_refused_until_the_last_member_is_upgraded(cluster: Cluster, name: str) -> None:
     old, new = cluster.followers
-    start_as(old, FIRST_LEVEL)
+    start_as(old, OLD)
     before, begun_s = last_index(cluster.leader), cluster.now
     for member in (cluster.leader, new):
         with pytest.raises(errors.NotCapable) as refused:
             member.call(*NEWER_REQUESTS[name])
         assert refused.value.text == (
             f'etcdserver: upgrade all members first: member "{old.name}" ({old.number:x}) runs '
-            "etcd-py 0.1.0, which cannot apply this request"
+            "etcd-py 0.7.0, which cannot apply this request"
         )
     assert cluster.now - begun_s < WAIT_S and last_index(cluster.leader) == before
-    start_as(old, None)
+    start_as(old, NEW)
     new.call(*NEWER_REQUESTS[name])
     assert last_index(old) > before
 
 
 def test_the_other_commands_of_the_same_turn_pass(cluster: Cluster) -> None:
-    start_as(cluster.followers[0], FIRST_LEVEL)
+    start_as(cluster.followers[0], OLD)
     leader = cluster.leader
     leader.turn(Batch(calls={ROLE_ADD: [(1, A_ROLE, CALLER)], PUT: [(2, A_PUT, CALLER), (3, A_PUT, CALLER)]}))
     cluster.wait(lambda: len(leader.answers) == 3, "the answers")
@@ -88,33 +94,16 @@ def test_the_other_commands_of_the_same_turn_pass(cluster: Cluster) -> None:
     assert [leader.result(PUT, call_id).header.revision for call_id in (2, 3)] == [2, 3]
 
 
-def test_the_second_release_is_recognised_by_its_answer(cluster: Cluster) -> None:
-    silent, new = cluster.followers
-    start_as(silent, SECOND_LEVEL)
-    assert new.engine.state.gate.release_of(silent.number) == Release("0.1.0", SECOND_LEVEL)
-    for path, request in NEWER_REQUESTS.values():
-        new.call(path, request)
-    cluster.pass_time(0.2)
-    assert silent.engine.machine.applied_index == new.engine.machine.applied_index
-
-
-def test_a_leader_of_the_first_release_is_recognised(cluster: Cluster) -> None:
-    leader, new = cluster.leader, cluster.followers[0]
-    leader.release, leader.engine.forwarding.member_handlers = None, {}
-    start_as(new, None)
-    assert new.engine.state.gate.release_of(leader.number) == Release("0.1.0", FIRST_LEVEL)
-
-
 def test_a_member_that_is_down_counts_as_it_was_last_seen(cluster: Cluster) -> None:
     down = cluster.followers[0]
     down.crash()
     for member in cluster.running:
-        start_as(member, None)
+        start_as(member, NEW)
     cluster.wait_for_leader().call(ROLE_ADD, A_ROLE)
 
 
 def test_commands_that_the_state_already_depends_on_need_no_member(cluster: Cluster) -> None:
-    """As in an upgrade from the second release, or after a restore: nothing is known about the others."""
+    """As after a restore: nothing is known about the others."""
     cluster.leader.call(ROLE_ADD, A_ROLE)
     cluster.pass_time(0.5)
     for member in cluster.running:
@@ -147,7 +136,7 @@ def test_a_command_at_the_gate_is_answered_when_the_member_stops(cluster: Cluste
 
 def test_the_removal_of_the_old_member_opens_the_gate(cluster: Cluster) -> None:
     old = cluster.followers[0]
-    start_as(old, FIRST_LEVEL)
+    start_as(old, OLD)
     old.crash()
     with pytest.raises(errors.NotCapable, match=old.name):
         cluster.leader.call(ROLE_ADD, A_ROLE)
@@ -160,11 +149,11 @@ def test_an_old_member_that_joins_gets_no_entries_that_would_end_it(cluster: Clu
     cluster.leader.call(ROLE_ADD, A_ROLE)
     number = add_learner(cluster)
     late = cluster.members[number] = ClusterMember(cluster, number, "m4", is_first=False)
-    start_as(late, FIRST_LEVEL)
+    start_as(late, OLD)
     cluster.leader.call(*NEWER_REQUESTS["v2"])
     cluster.pass_time(1.0)
     assert last_index(late) == 0
-    start_as(late, None)
+    start_as(late, NEW)
     cluster.wait(lambda: late.engine.is_ready, "the upgraded member")
 
 
@@ -175,16 +164,16 @@ def test_no_snapshot_is_made_for_a_member_that_cannot_open_it(cluster: Cluster) 
         cluster.leader.call(PUT, A_PUT)
     cluster.wait(lambda: cluster.leader.log.first_index() > 20, "a shorter log", limit_s=30.0)
     cluster.tick()
-    start_as(old, FIRST_LEVEL)
+    start_as(old, OLD)
     cluster.pass_time(2.0)
     assert old.installed == []
-    start_as(old, None)
+    start_as(old, NEW)
     cluster.wait(lambda: bool(old.installed), "the snapshot")
 
 
-def test_the_leader_drops_a_newer_command_of_a_follower_without_a_gate(cluster: Cluster) -> None:
+def test_the_leader_drops_a_newer_command_that_a_follower_has_let_pass(cluster: Cluster) -> None:
     leader, (old, sender) = cluster.leader, cluster.followers
-    start_as(old, FIRST_LEVEL)
+    start_as(old, OLD)
     for command, is_taken in (
         (command_pb2.Command(auth=command_pb2.AuthCommand(role_add=A_ROLE)), False),
         (command_pb2.Command(put=A_PUT), True),
@@ -197,12 +186,3 @@ def test_the_leader_drops_a_newer_command_of_a_follower_without_a_gate(cluster: 
         effects = leader.turn(Batch(messages=[proposal]))
         assert (last_index(leader) - before, len(effects.forward)) == ((1, 0) if is_taken else (0, 1))
         assert leader.protocol_violations == []
-
-
-def test_the_deepest_txn_that_the_first_release_parses_passes(cluster: Cluster) -> None:
-    start_as(cluster.followers[0], FIRST_LEVEL)
-    request = inner = rpc_pb2.TxnRequest()
-    for _ in range(FIRST_LEVEL_NESTED):
-        inner = inner.success.add().request_txn
-    inner.success.add(request_put=A_PUT)
-    assert cluster.leader.call("/etcdserverpb.KV/Txn", request).header.revision == 2

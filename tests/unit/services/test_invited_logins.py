@@ -9,7 +9,6 @@ import pytest
 
 from etcd_common.invited import new_password, own_role
 from etcd_server.api import errors
-from etcd_server.api.levels import THIRD_LEVEL, Release
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.auth.store import encode_hash
 from etcd_server.runtime import passwords as threads
@@ -131,14 +130,6 @@ def test_hosts_with_one_user_all_log_in_while_its_hash_is_replaced(users):
     ]
     assert users.costs(HOST) == {CHEAP}
     assert all(member.result(AUTH + "Authenticate", call).token for member, call in calls)
-
-
-def test_the_hash_stays_while_a_member_is_older(users):
-    users.invite_as_before()
-    gate = users.cluster.followers[0].engine.state.gate
-    gate.learn(users.cluster.leader.engine.state.settings.member_id, Release("0.4.0", THIRD_LEVEL))
-    users.log_in(HOST, PASSWORD)
-    assert users.costs(HOST) == {COST}
 
 
 def test_a_replaced_hash_does_not_bring_back_a_password_that_was_changed_meanwhile(users, monkeypatch):

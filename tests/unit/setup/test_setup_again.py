@@ -50,11 +50,6 @@ def test_the_metrics_stay_on_the_network(unit_at, tmp_path):
         assert f"=http://{address}:2381\n" in (tmp_path / "etcd-py.service.d/setup.conf").read_text()
 
 
-def test_a_new_member_has_cheap_invited_logins(unit_at):
-    lines = unit_at("10.0.0.1").drop_in_text(unit.SETTINGS).splitlines()
-    assert "Environment=ETCD_CHEAP_INVITED_LOGINS=true" in lines
-
-
 @pytest.mark.parametrize(("second", "address"), [("203.0.113.5", "0.0.0.0"), ("127.0.0.2", "127.0.0.2")])
 def test_a_member_does_not_listen_on_the_address_of_a_load_balancer(unit_at, second, address):
     assert unit_at("m1.example.com", second).flags()["listen-peer-urls"] == f"https://{address}:2380"

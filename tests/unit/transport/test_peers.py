@@ -24,6 +24,7 @@ from etcd_server.transport.peer.links import REMEMBERED_REJECTIONS, Handshake, L
 
 CLUSTER, SELF, PEER, OTHER, STRANGER = 0xC1, 0xA, 0xB, 0xC, 0xD
 OWN = Handshake(CLUSTER, SELF, SELF, "3.6.0")
+RELEASE = Release("0.7.0", 4)
 KIND = command_pb2.ConfChange
 
 
@@ -78,6 +79,7 @@ class World:
     def ask(self, link_id: int, **differs: Any) -> tuple[Any, ...]:
         """Request a link as PEER, with the fields in `differs` replaced; returns the wire's last call."""
         said = {"cluster_id": CLUSTER, "member_id": PEER, "target_id": SELF, "version": "3.6.0"}
+        said["release"] = RELEASE
         handshake = Handshake(**{**said, **differs})
         self.batch = Batch()
         self.links.asked(link_id, handshake.to_headers(), self.batch)
@@ -167,13 +169,19 @@ def test_a_member_is_accepted_and_its_version_is_reported(world: World) -> None:
     world.port.take()
     assert world.ask(70) == ("accept", 70)
     assert world.batch.versions == ((PEER, "3.6.0"),)
-    assert world.batch.releases == ((PEER, None),)
-    assert world.ask(71, release=Release("0.2.0", 2)) == ("accept", 71)
-    assert world.batch.releases[-1] == (PEER, Release("0.2.0", 2))
+    assert world.batch.releases == ((PEER, RELEASE),)
+
+
+@pytest.mark.parametrize("release", [None, Release("0.4.0", 3)])
+def test_a_member_below_the_lowest_level_gets_no_link(world: World, release: Release | None) -> None:
+    world.port.take()
+    *refusal, text = world.ask(70, release=release)
+    assert refusal == ["refuse", 70, 412] and "before 0.5.0; upgrade it" in text
+    assert world.batch.releases == ()
 
 
 def test_the_release_of_a_link_counts_only_while_it_is_open(world: World) -> None:
-    new = Release("0.2.0", 3)
+    new = Release("9.0.0", 5)
     world.ask(70, release=new)
     world.ask(71)
     for link_id, expected in ((71, ((PEER, new),)), (70, ())):

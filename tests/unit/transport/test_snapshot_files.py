@@ -174,7 +174,7 @@ def test_files_that_are_not_needed(setting: Setting) -> None:
     assert outside.take() == []
 
 
-@pytest.mark.parametrize("rejection", [("in any words", 415), (ENCRYPTED_ONLY, 422)], ids=["now", "0.3.0"])
+@pytest.mark.parametrize("rejection", [("in any words", 415)])
 def test_members_with_and_without_a_data_key(rejection: tuple[str, int], setting: Setting) -> None:
     """One with a key rejects a readable copy; the sender makes the next one encrypted."""
     files, outside = setting.files, setting.outside
