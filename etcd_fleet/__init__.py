@@ -5,7 +5,6 @@
     views/      lines and JSON documents for commands to print
     operator/   what people see of a rollout group, and what they can do with it
     state/      a group's records in memory, and the values of its last good state
-    legacy.py   everything that is needed only for agents of earlier releases
     protocol/   keys, records and codes; no I/O
 
 Imports go down this list. etcd_agent/rollout/DESIGN.md explains the terms.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-VERSION = "0.7.0"
+VERSION = "0.8.0"
 """Of etcd-py, and stated only here. In a wheel or a package it ends with the time of the commit, as in
 1.2.3.post20270131120000; see scripts/version.py."""
 

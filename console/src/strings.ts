@@ -485,8 +485,8 @@ export const CHINESE = {
   "the group {group} is halted: {error}": "分组 {group} 已中止：{error}",
   "the hosts of {group} disagree on the rollout settings of {name}; these are overruled: {names}":
     "{group} 的主机对 {name} 的发布设置不一致；以下主机的设置被覆盖：{names}",
-  "older agents ignore the policy of {group} whenever they coordinate it: {names}":
-    "旧版代理在协调 {group} 时会忽略其策略：{names}",
+  "these hosts of {group} have an agent of an earlier release: {names}":
+    "{group} 的以下主机运行旧版代理：{names}",
   "these agents have refused their new configuration or templates: {names}":
     "这些代理拒绝了新的配置或模板：{names}",
   "two agents have the same id, and hide each other's reports: {names}":

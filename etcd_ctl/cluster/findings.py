@@ -650,6 +650,9 @@ def _rollouts(cluster: Cluster) -> Iterator[Finding]:
     for group in cluster.groups:
         name = group.paths.group
         show = f"etcd-pyctl rollout status {shlex.quote(name)}"
+        if group.old_members:
+            text = f"these hosts of {name} have an agent of an earlier release: {group.old_hosts_text}"
+            yield Finding(WARNING, "rollout", text, show)
         if group.halt is not None:
             text = f"the group {name} is halted: {group.halt.error or 'by an operator'}"
             fix = f"etcd-pyctl rollout resume {shlex.quote(name)}  # after removing the cause; see: {show}"
@@ -664,10 +667,10 @@ def _rollouts(cluster: Cluster) -> Iterator[Finding]:
 
 
 def _policies(cluster: Cluster) -> Iterator[Finding]:
-    """Find hosts that disagree on the settings of rollouts, and agents that cannot obey a policy."""
+    """Find hosts that disagree on the settings of rollouts."""
     for group in cluster.groups:
         name = shlex.quote(group.paths.group)
-        fix = f"etcd-pyctl group show {name}  # `group set` settles a disagreement; upgrade older agents"
+        fix = f"etcd-pyctl group show {name}  # `group set` settles a disagreement"
         for text in policy_warnings(group):
             yield Finding(WARNING, "policy", text, fix)
 

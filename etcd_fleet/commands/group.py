@@ -20,7 +20,7 @@ from etcd_fleet.operator.groups import readable_groups
 from etcd_fleet.operator.queries import check_group_exists, read_group
 from etcd_fleet.operator.status import policy_warnings
 from etcd_fleet.protocol.codec import dump
-from etcd_fleet.protocol.group_policy import SETTINGS, GroupPolicy, is_stated
+from etcd_fleet.protocol.group_policy import DEFAULT_POLICY, SETTINGS, GroupPolicy, is_stated
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.policies import policy_in, write_policy
@@ -50,7 +50,7 @@ def group_list(caller: Caller, as_json: bool) -> None:
         return
     rows = [["GROUP", "AGENTS", "POLICY"]]
     for each in groups:
-        policy = policies.summary(policies.held_texts(each.policy or GroupPolicy()))
+        policy = policies.summary(policies.held_texts(each.policy or DEFAULT_POLICY))
         rows.append([each.paths.group, str(len(each.members)), policy or "none"])
     echo(*table(rows))
 
@@ -79,10 +79,10 @@ def group_show(caller: Caller, name: str, as_json: bool) -> None:
 def _lines(caller: Caller, records: Group) -> Iterator[str]:
     """Yield what ``group show`` shows to a person."""
     policy = records.policy
+    yield from policies.policy_lines(policy or DEFAULT_POLICY)
     if policy is None:
-        yield f"group {records.paths.group} has no policy, so the hosts' agent.toml decides"
+        yield f"{'author':<15} nobody; this is the default, which gives way to what agent.toml states"
     else:
-        yield from policies.policy_lines(policy)
         origin = "the default of invite, " if policy.is_default else ""
         yield f"{'author':<15} {origin}{policy.by}, {age(time.time() - policy.at)} ago"
         yield f"{'history':<15} {caller.program} history {records.paths.policy}"
@@ -208,7 +208,7 @@ def _change(
     """Give settings of the stored policy these fields, and return it. Raises NotApplicable after a race."""
     with needing(f"read and write {paths.policy} and {paths.policy_copy}", "--group", paths.group):
         stored = client.get(paths.policy)
-        policy = policy_in(stored) or GroupPolicy()
+        policy = policy_in(stored) or DEFAULT_POLICY
         for setting, fields in settings.items():
             policy = replace(policy.without(setting), **fields)
         policy = replace(policy, is_default=False, by=caller.signature(), at=round(time.time(), 3))

@@ -21,11 +21,17 @@ from etcd_fleet.commands.caller import NOT_WELL, Caller, json_option, paths_of, 
 from etcd_fleet.commands.held import force_held, resume_held, retry_held
 from etcd_fleet.commands.reviewing import changes_to_review, check_number, review, yes_option
 from etcd_fleet.commands.undoing import Undo
-from etcd_fleet.operator import actions
+from etcd_fleet.operator import actions, old_agents
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.groups import readable_groups
 from etcd_fleet.operator.held import command_for, held_by, release
-from etcd_fleet.operator.queries import check_group_exists, read_group, read_history, with_authors
+from etcd_fleet.operator.queries import (
+    check_group_exists,
+    read_group,
+    read_history,
+    read_overview,
+    with_authors,
+)
 from etcd_fleet.operator.reach import hosts_by_warning
 from etcd_fleet.operator.status import GroupView
 from etcd_fleet.operator.undone import failed_hosts, resume_warning, undos_in_force
@@ -319,6 +325,7 @@ def _retry_one(client: Client, caller: Caller, paths: Paths, resource: str, numb
 @_number
 @click.option("--all", "to_all", is_flag=True, help="skip all further stages and pauses")
 @click.option("--now", is_flag=True, help="in an outage: all hosts change at once, without a bake time")
+@click.option("--without-old-agents", is_flag=True, help="stop waiting for the agents that are not upgraded")
 @yes_option
 def rollout_promote(
     caller: Caller,
@@ -328,12 +335,14 @@ def rollout_promote(
     to_all: bool,
     yes: bool,
     now: bool = False,
+    without_old_agents: bool = False,
 ) -> None:
     """Let a paused or blocked rollout go on.
 
     It goes on only if the hosts that have the change still pass their health checks.
     With --all, the hosts still change max_concurrent at a time, with checks, health check and bake time.
     With --now, only probes, checks and health checks remain, and the history records who has run it.
+    With --without-old-agents, it only ends the wait for an upgrade; the old agents get no further changes.
 
     \b
     Example:
@@ -342,6 +351,11 @@ def rollout_promote(
     paths = paths_of(caller, group)
     with caller.connect() as client:
         _check_group(client, caller, paths, is_refused=True)
+        if without_old_agents:
+            old_agents.leave_out(client, paths)
+            echo(f"group {paths.group} goes on without its old agents")
+            return
+        old_agents.check_is_upgraded(read_overview(client, paths), caller.program)
         to_all = to_all or now
         records = (
             _with_newest_write(client, caller, paths, resource)
@@ -406,6 +420,7 @@ def rollout_force(
     with caller.connect() as client:
         _check_group(client, caller, paths, is_refused=True)
         records = read_group(client, paths, resource)
+        old_agents.check_is_upgraded(records, caller.program)
         is_held = (
             held_by(records, resource, number)
             if resource and number
@@ -458,4 +473,5 @@ def rollout_undo(
     paths = paths_of(caller, group)
     with caller.connect() as client:
         _check_group(client, caller, paths, is_refused=True)
+        old_agents.check_is_upgraded(read_overview(client, paths), caller.program)
         Undo(client, caller, paths, resource, number, to, keys=keys, yes=yes, is_forced=force).run()

@@ -6,7 +6,6 @@ The console writes the same keys. Every function raises EtcdError. ``by`` names 
 from __future__ import annotations
 
 from etcd_client import Client, DeleteResult, compare, ops
-from etcd_fleet import legacy
 from etcd_fleet.operator.errors import NotApplicable, needing
 from etcd_fleet.operator.queries import await_group
 from etcd_fleet.protocol.codec import dump
@@ -36,13 +35,10 @@ def end_halt_of_person(client: Client, paths: Paths) -> bool:
 
 def resume_group(client: Client, paths: Paths) -> bool:
     """End a halt and each undo, and delete the recorded failures. Returns whether there was any of these."""
-    operations = [ops.get(paths.halt), ops.delete(paths.halt), ops.delete_prefix(paths.failures)]
-    with needing(f"read and write {paths.halt}, and write {paths.failures}", "--group", paths.group):
-        responses = client.txn(success=operations).responses
-    deleted = sum(response.deleted for response in responses if isinstance(response, DeleteResult))
-    with legacy.tolerate_old_role():
-        deleted += client.delete_prefix(paths.folder("undo")).deleted
-    return deleted > 0
+    deletions = [ops.delete(paths.halt), *map(ops.delete_prefix, (paths.failures, paths.folder("undo")))]
+    with needing(f"read and write {paths.top}", "--group", paths.group):
+        responses = client.txn(success=[ops.get(paths.halt), *deletions]).responses
+    return any(response.deleted for response in responses if isinstance(response, DeleteResult))
 
 
 def resume_and_retry(client: Client, paths: Paths, *, by: str) -> None:

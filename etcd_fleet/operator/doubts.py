@@ -7,9 +7,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from operator import attrgetter
 
+from etcd_fleet.operator.old_agents import command_to_go_on
 from etcd_fleet.operator.problems import reported_problems
 from etcd_fleet.operator.reach import without_other_holds
-from etcd_fleet.operator.status import Reports, all_held, hosts_with_guarantees, rollouts_of
+from etcd_fleet.operator.status import Reports, all_held, rollouts_of
 from etcd_fleet.operator.stored_keys import StoredKeys
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, State
 from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part
@@ -54,6 +55,10 @@ def find_doubts(
 
     With ``own``, the troubles of the parts without such keys do not count.
     """
+    old_agents = f"{group.paths.group}: {group.old_agents_text}"
+    if group.awaits_upgrade:
+        yield Doubt(old_agents, advice=command_to_go_on(group, "etcd-py-agent"))
+        return
     rollouts = rollouts_of(group, stored)
     passed = {rollout.resource for rollout in rollouts if _carries_only_later_writes(group, rollout, stored)}
     arrived = {rollout.resource for rollout in rollouts if own and _has_arrived(group, rollout, stored, own)}
@@ -73,6 +78,8 @@ def find_doubts(
             doubts[:0] = _doubts_from_records(group, resource, stored, is_stopped=is_stopped)
         # A stopped rollout is the reason why its hosts wait or refuse.
         yield from filter(attrgetter("patience_s"), doubts) if resource in stopped else doubts
+    if any(member in state.statuses for state in group.resources.values() for member in group.old_members):
+        yield Doubt(old_agents)
 
 
 def held_parts_of(group: Group, own: OwnKeys | None) -> Iterator[tuple[str, HeldPart]]:
@@ -253,7 +260,8 @@ def _doubts_from_reports(
         member_hosts.add(group.members[member].host)
         if status.error or status.unhealthy_parts:  # Its report would only repeat its status.
             skipped.add(group.members[member].host)
-    skipped |= hosts_with_guarantees(group) - member_hosts  # They have the resource outside of the group.
+    skipped |= group.living_hosts() - member_hosts  # They have the resource outside of the group.
+    skipped |= group.old_hosts
     last_change = max((version.since for version in group.latest_versions(resource).values()), default=0)
     for host, resources in reports.items():
         if host in skipped or resource not in resources:

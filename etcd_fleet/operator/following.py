@@ -174,7 +174,8 @@ class ChangeFollower:
         for paths, stored in self._stored.items():
             group = read_group(self._client, paths)
             for resource in list(group.resources):
-                followed = {name for status in group.living(resource).values() for name in status.subtrees}
+                statuses = group.resources[resource].statuses.values()  # Those of old agents too.
+                followed = {name for status in statuses for name in status.subtrees}
                 if not self._is_in_scope(map(root_of, followed)):
                     del group.resources[resource]
             if group.resources:
@@ -200,6 +201,12 @@ class ChangeFollower:
             for view in views
             for resource in view.group.resources
             for member in view.group.living(resource)
+        }
+        in_groups |= {
+            (host, resource)
+            for view in views
+            for resource in view.group.resources
+            for host in view.group.old_hosts
         }
         for host in hosts:
             for resource, report in host.resources.items() if host.is_alive else ():
@@ -234,6 +241,7 @@ def _without_v2(host: HostReports) -> HostReports:
 
 def _unfinished(views: Sequence[GroupView]) -> list[tuple[Group, Progress]]:
     """Return the rollouts that are not done, each with its group; paused ones last."""
+    views = [view for view in views if not view.group.awaits_upgrade]  # Their records stand still.
     rollouts = [(view.group, rollout) for view in views for rollout in view.rollouts if rollout.is_open]
     return sorted(rollouts, key=lambda pair: pair[1].state == RolloutPhase.PAUSED)
 

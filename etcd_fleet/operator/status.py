@@ -10,7 +10,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from etcd_fleet import legacy
 from etcd_fleet.operator.stored_keys import StoredKeys
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, State
 from etcd_fleet.protocol.progress import Progress
@@ -73,14 +72,13 @@ class GroupView:
         """Why the group is halted or blocked; None if it is neither."""
         if self.group.halt is not None:
             return Trouble(RolloutPhase.HALTED, self.group.halt.reason)
+        if self.group.awaits_upgrade:
+            return Trouble(RolloutPhase.BLOCKED, self.group.old_agents_text)
         for phase in (RolloutPhase.HALTED, RolloutPhase.BLOCKED):
             if resources := self._resources_in(phase):
                 return Trouble(phase, f"the rollout of {', '.join(resources)}")
         if held := list({f"{part.name} of {resource}": None for resource, part in all_held(self.group)}):
             return Trouble(RolloutPhase.BLOCKED, f"only the held parts: {', '.join(held[:MOST_NAMES])}")
-        is_idle = not self.group.has_coordinator and not self.group.slots
-        if is_idle and (host := legacy.long_waiting_host(self.hosts, self.now)):
-            return Trouble(RolloutPhase.BLOCKED, f"{host} waits, and no host is changing")
         return None
 
     @property
@@ -231,8 +229,10 @@ def warnings_of(group: Group, reports: Reports, stopped: Collection[str] = ()) -
     for host in sorted(_hosts_with_two_agents(group)):
         yield f"two agents have the same id {host}; give each its own [host] id"
     reporting = {host for host, resources in reports.items() if resources.keys() & group.resources.keys()}
-    if names := _listed((group.living_hosts() | reporting) - hosts_with_guarantees(group)):
-        yield f"the guarantees do not hold for older agents, and those that have not joined: {names}"
+    if names := _listed(reporting - group.living_hosts() - group.old_hosts):
+        yield f"the guarantees do not hold for hosts that have not joined the group: {names}"
+    if group.old_members and not group.awaits_upgrade:
+        yield group.old_agents_text
     yield from policy_warnings(group)
     yield from template_remarks(group)
 
@@ -252,28 +252,19 @@ def shared_names(group: Group, reporting: Collection[str]) -> list[str]:
 
 
 def policy_warnings(group: Group) -> Iterator[str]:
-    """Yield lines about hosts that disagree on the settings, and about agents that know no policy."""
+    """Yield lines about hosts that disagree on the settings."""
     for resource, state in sorted(group.resources.items()):
         if state.settings is not None and state.settings.overruled:
             yield (
                 f"the hosts of {group.paths.group} disagree on the rollout settings of {resource}; "
                 f"these are overruled: {', '.join(state.settings.overruled)}"
             )
-    older = {member.host for member in group.members.values() if legacy.ignores_policy(member)}
-    if older and group.policy is not None:
-        names = ", ".join(sorted(older)[:MOST_NAMES])
-        yield f"older agents ignore the policy of {group.paths.group} whenever they coordinate it: {names}"
 
 
 def lacks_canary(group: Group) -> bool:
     """Whether the group has several hosts, and a resource whose first stage takes a change to them all."""
     in_force = [state.settings.settings for state in group.resources.values() if state.settings]
     return len(group.members) > 1 and not all(settings.has_several_stages for settings in in_force)
-
-
-def hosts_with_guarantees(group: Group) -> set[str]:
-    """Return the hosts that are members by today's protocol."""
-    return {member.host for member in group.members.values() if not legacy.is_old(member)}
 
 
 def _former_hosts(group: Group) -> set[str]:

@@ -104,9 +104,7 @@ class GroupObserver:
         while True:
             view = self.look()
             if not view.group.resources:
-                raise NotApplicable(
-                    f"no agent of 0.2.0 or later has joined group {self._paths.group}: nothing to wait for"
-                )
+                raise NotApplicable(f"no agent has joined group {self._paths.group}: nothing to wait for")
             if awaited is None:
                 awaited, steady = self._stored.values_on_their_way(view.group), _steady_keys(view.group)
                 reported = _reported_steady_keys(view.group)

@@ -81,7 +81,7 @@ class GroupPolicy(SparseRecord):
 DEFAULT_POLICY = GroupPolicy(
     canaries=1, bake_s=30.0, reload_bake_s=3.0, concurrent_percent=25, on_failure="undo", is_default=True
 )
-"""That of a group which ``invite`` creates."""
+"""That of a group for which nobody has set one."""
 
 
 def values_of(settings: Rollout, setting: str) -> tuple[object, ...]:

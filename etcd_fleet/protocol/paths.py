@@ -163,6 +163,11 @@ class Paths:
         """The key whose put makes each host try again what it has refused until then."""
         return f"{self.top}retry"
 
+    @property
+    def protocol(self) -> str:
+        """The key of the protocol that the group has upgraded to. The coordinator writes it too."""
+        return f"{self.top}protocol"
+
     # --- written by operators; after failures, the first two also by the coordinator ---
 
     @property

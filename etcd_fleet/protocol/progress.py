@@ -146,7 +146,7 @@ class Progress:
     known_hosts: int = 0
     """The most hosts that have had the resource since the rollout before. While some miss, pauses hold."""
     inherited: int | None = None
-    """At least so many hosts count as exposed, with or without a record; see ``legacy.take_over``."""
+    """At least so many hosts count as exposed, with or without a record; see ``take_over``."""
 
     # --- bookkeeping ---
 

@@ -1,6 +1,6 @@
 """The records of a rollout group, except ``Progress``. ``Paths`` has their keys. Pure.
 
-Agents of earlier releases read and write them too, so a stored field keeps its name and meaning. A new field
+They outlast an upgrade and the way back, so a stored field keeps its name and meaning. A new field
 needs a default that is right for the records without it. Times are seconds since the epoch, for people.
 """
 
@@ -13,10 +13,8 @@ from etcd_fleet.protocol.codec import SparseRecord, load, stored_as
 from etcd_fleet.protocol.codes import Along, GrantVerdict, HaltedBy, HostState, State, WaitNotice
 from etcd_fleet.protocol.policy import Rollout
 
-PROTOCOL = 6
-"""Agents from 3 on keep the guarantees of docs/how-to/rollouts.md. From 4 on they know a group's policy,
-from 5 on urgent keys without a setting, and ``Guidance``, and from 6 on ``exact_subtrees`` and
-``holds.py``."""
+PROTOCOL = 7
+"""Only agents of one protocol work together. ``Group.old_members`` has those of an earlier one."""
 MAX_ERROR = 500
 """The most characters of an error in a record."""
 MOST_NAMES = 10
@@ -57,8 +55,6 @@ class Version:
     """If held parts have their last good keys in it: the name of the keys as the store had them."""
     earlier_keys: Mapping[str, int] | None = field(default=None, kw_only=True, compare=False)
     """With ``in_store``: the revisions of the first of those last good keys; 0 for a key that it lacks."""
-    applied: str = field(default="", metadata=stored_as("has"))
-    """Only in a host's status: the name of the version that the host runs."""
     subtree: str = ""
     """Only in the last good state: the id of the subtree."""
     rollout: int = 0
@@ -307,16 +303,6 @@ class HostStatus(SparseRecord):
     """It reads its keys through the v2 API, whose revisions are not those of the group's records."""
     policy: Rollout = field(default_factory=Rollout)
 
-    # Only for ``legacy.py``
-    took: int = 0
-    """The rollout in which it changed its files."""
-    returned: int = 0
-    """The rollout for which it has tried to go back."""
-    busy_parts: tuple[str, ...] = field(default=(), kw_only=True)
-    """The parts whose holds an agent of 0.6.0 would end with the next write of a program."""
-    exact_subtrees: Mapping[str, Version] | None = field(default=None, kw_only=True)
-    """Only in the store: the versions that ``subtrees`` has in the form of older commands."""
-
     # Set by the reader, and never stored
     is_ahead_of_store: bool = False
     """The store was restored, and the host still has the keys from before that."""
@@ -523,7 +509,7 @@ class Grant:
     """The open rollout that the step belongs to; 0 for a repair, or for catching up."""
     bake_s: float = 0.0
     reload_bake_s: float | None = field(default=None, kw_only=True)
-    """The bake time if no service is restarted. An older agent does not know it, and takes the longer one."""
+    """The bake time if no service is restarted."""
     halt: int = 0
     """The revision of a halt that the host may ignore."""
     last_good: int = 0
@@ -590,8 +576,6 @@ class Assignment(SparseRecord):
     protocol: int = 0
     guidance: Mapping[str, Guidance] = field(default_factory=dict, kw_only=True)
     """The guidance for each resource that needs any."""
-    may_adapt_statuses: bool = field(default=False, kw_only=True)
-    """No member would misread a status with ``exact_subtrees`` if it became the coordinator."""
 
 
 @dataclass(frozen=True, slots=True)

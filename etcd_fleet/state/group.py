@@ -10,7 +10,6 @@ from typing import Any, TypeVar
 from urllib.parse import unquote
 
 from etcd_client import KeyValue
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.codes import HostState
 from etcd_fleet.protocol.group_policy import GroupPolicy
@@ -19,6 +18,8 @@ from etcd_fleet.protocol.parts import HeldParts
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import (
+    MOST_NAMES,
+    PROTOCOL,
     Exposure,
     Halt,
     HostFailure,
@@ -47,8 +48,6 @@ class ResourceState:
     """The status of each member."""
     exposures: dict[str, Exposure] = field(default_factory=dict)
     """The record of each exposed member, living or dead."""
-    attempts: dict[str, Exposure] = field(default_factory=dict)
-    """The ``legacy.ATTEMPT`` of each old member that is changing."""
     failures: dict[str, HostFailure] = field(default_factory=dict)
     """The rollbacks, by host and not by member."""
     last_good: dict[str, tuple[Version, ...]] = field(default_factory=dict)
@@ -115,6 +114,10 @@ class Group:
     def __init__(self, paths: Paths, kvs: Iterable[KeyValue] = ()) -> None:
         self.paths = paths
         self.members: dict[str, Member] = {}
+        self.old_members: dict[str, Member] = {}
+        """The running agents of an earlier protocol. They get no grants, and no rule reads their statuses."""
+        self.protocol = 0
+        """The protocol that the group has upgraded to."""
         self.slots: dict[int, Slot] = {}
         self.resources: defaultdict[str, ResourceState] = defaultdict(ResourceState)
         self.halt: Halt | None = None
@@ -131,6 +134,29 @@ class Group:
     def has_coordinator(self) -> bool:
         """Whether an agent holds the key of the election."""
         return self.paths.coordinator in self._revisions
+
+    @property
+    def awaits_upgrade(self) -> bool:
+        """Whether rollouts stand still until the old agents are upgraded, or a person leaves them out."""
+        return bool(self.old_members) and self.protocol < PROTOCOL
+
+    @property
+    def old_hosts(self) -> set[str]:
+        """The hosts of the old agents."""
+        return {member.host for member in self.old_members.values()}
+
+    @property
+    def old_hosts_text(self) -> str:
+        """The first of those hosts, as a list for people."""
+        hosts = sorted(self.old_hosts)
+        return ", ".join(hosts[:MOST_NAMES]) + (", ..." if len(hosts) > MOST_NAMES else "")
+
+    @property
+    def old_agents_text(self) -> str:
+        """The line that names the old agents, and says what follows from them."""
+        if self.awaits_upgrade:
+            return f"changes wait until the agents of these hosts are upgraded: {self.old_hosts_text}"
+        return f"these hosts get no changes until their agents are upgraded: {self.old_hosts_text}"
 
     def revision_of(self, key: str) -> int:
         """Return the revision of a key's last change; 0 if it does not exist."""
@@ -188,7 +214,13 @@ class Group:
             case ["slot", index] if index.isascii() and index.isdigit():
                 _set_or_remove(self.slots, int(index), _parsed(Slot, value))
             case ["member", member]:
-                _set_or_remove(self.members, member, _parsed(Member, value))
+                record = _parsed(Member, value)
+                is_old = record is not None and record.protocol < PROTOCOL
+                _set_or_remove(self.members, member, None if is_old else record)
+                _set_or_remove(self.old_members, member, record if is_old else None)
+                self.changed.update(self.resources)
+            case ["protocol"]:
+                self.protocol = int(value) if value and value.isdigit() else 0
                 self.changed.update(self.resources)
             case parts:
                 self._take_of_resource(parts, value, kv.mod_revision)
@@ -201,8 +233,6 @@ class Group:
                 _set_or_remove(state.statuses, member, status and completed(status, state.key_lists))
             case ["exposed", resource, member]:
                 _set_or_remove(self._touch(resource).exposures, member, _parsed(Exposure, value))
-            case [legacy.ATTEMPT, resource, member]:
-                _set_or_remove(self._touch(resource).attempts, member, _parsed(Exposure, value))
             case ["failed", resource, host]:
                 _set_or_remove(self._touch(resource).failures, host, _parsed(HostFailure, value))
             case ["good", resource, subtree_id]:
@@ -276,7 +306,7 @@ def _parsed_status(value: bytes | None, revision: int) -> HostStatus | None:
             policy=status.policy,
             is_ahead_of_store=True,
         )
-    return legacy.with_applied_names(legacy.with_exact_subtrees(status))
+    return status
 
 
 def _set_or_remove(table: dict[K, T], key: K, item: T | None) -> None:

@@ -15,7 +15,6 @@ from contextlib import suppress
 from itertools import chain
 
 from etcd_client import Client, OutOfRange, PermissionDenied, ops
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.entries import (
     Entries,
@@ -31,6 +30,7 @@ from etcd_fleet.protocol.paths import Paths, copies_folder
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Version
 from etcd_fleet.protocol.subtrees import KeySubtree, by_root, root_of, split_urgent, subtree_of
+from etcd_fleet.state import earlier_records
 from etcd_fleet.state.batches import read_all, subtree_reads
 from etcd_fleet.state.group import Group, ResourceState
 
@@ -105,7 +105,7 @@ class LastGoodStore:
             entries = self._find(version, present, running)
         if entries is None:
             return None
-        return subtree.select(legacy.with_unrecorded_urgent_keys(version, entries, present))
+        return subtree.select(earlier_records.with_unrecorded_urgent_keys(version, entries, present))
 
     def _find(self, version: Version, present: Entries, running: Entries | None) -> Entries | None:
         """Return the first keys that have the version's name, trying the cheapest source first."""

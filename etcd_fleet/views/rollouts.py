@@ -11,6 +11,7 @@ from typing import Any
 
 from etcd_common.display.streams import Styled, joined, styled
 from etcd_fleet.operator.held import advice_about
+from etcd_fleet.operator.old_agents import command_to_go_on
 from etcd_fleet.operator.problems import Problem, problems_of, problems_on, rollout_problems
 from etcd_fleet.operator.status import GroupView, all_held, hosts_by_version
 from etcd_fleet.protocol.advice import advice_for
@@ -40,6 +41,8 @@ def group_lines(view: GroupView) -> Iterator[str | Styled]:
     """Yield what ``rollout status`` shows to a person."""
     yield f"group    {view.group.paths.group}: {summary(view.hosts)}"
     yield _state_line(view)
+    if view.group.awaits_upgrade:
+        yield f"next     upgrade them, or run: {command_to_go_on(view.group, view.program)}"
     for index, slot in sorted(view.group.slots.items()):
         since = age(view.now - slot.since)
         yield f"slot {index:<3} {slot.host}: {slot.resource} to revision {slot.revision}, since {since}"

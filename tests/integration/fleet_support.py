@@ -55,6 +55,8 @@ group = "web"
 max_concurrent = 2
 canary = ["CANARY"]
 max_failures = 0
+bake = "0s"
+on_failure = "halt"
 lease_ttl = "8s"
 
 [report]

@@ -68,6 +68,8 @@ class World:
         self.active_at = self.died_at = 0.0
         if place == "store":
             self.store_policy(GroupPolicy(**{field: getattr(self.policy, field) for field in POLICY_FIELDS}))
+        else:
+            self.store_policy(GroupPolicy())  # It leaves each setting to the hosts.
         self.put("/app/a", "good")
         self.switch_site()
         for _ in range(hosts or choose.randint(3, 6)):

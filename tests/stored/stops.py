@@ -35,6 +35,8 @@ _GROUP = """\
 [rollout]
 group = "web"
 canary = ["a"]
+bake = "0s"
+on_failure = "halt"
 [report]
 enabled = true
 """

@@ -23,6 +23,7 @@ id = "{host}"
 [rollout]
 group = "web"
 waves = [{{ hosts = 1, pause = true }}, "100%"]
+bake = "0s"
 [report]
 enabled = true
 """

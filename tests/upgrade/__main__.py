@@ -1,8 +1,8 @@
-"""`make test-upgrade`: python -m tests.upgrade [COMMIT | FOLDER ...] [-- OPTIONS OF PYTEST]
+"""python -m tests.upgrade [COMMIT | FOLDER ...] [-- OPTIONS OF PYTEST]
 
 Builds each earlier commit of this repository in build/releases/, once, and runs the tests of this folder
 against it. A folder names a checkout that has been built already, with its programs in .venv/bin.
-`latest` is the latest release; the default is all releases.
+`latest`, the default, is the latest release.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASES = ("7cd90b6", "8e58883", "0b0d05f9", "39896998", "c8cd30a3", "d20b7092", "82167240", "2fe9098e")
+LATEST = "2fe9098e"
 PROGRAM = ".venv/bin/etcd-py"
 RUST = ("wire", "rows", ".cargo", ":!*.md")
 DEPENDENCIES = ("packaging/rpm/requirements.txt", "packaging/rpm/build-requirements.txt")
@@ -28,7 +28,7 @@ def checkout_of(name: str) -> Path:
     if (Path(name) / PROGRAM).exists():
         return Path(name).resolve()
     if name == "latest":
-        name = RELEASES[-1]
+        name = LATEST
     asked = ["git", "rev-parse", "--verify", "--quiet", "--short=7", f"{name}^{{commit}}"]
     commit = subprocess.run(asked, cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip()
     if not commit:
@@ -115,7 +115,7 @@ def build(commit: str, folder: Path) -> None:
 
 def main(arguments: list[str]) -> int:
     end = arguments.index("--") if "--" in arguments else len(arguments)
-    checkouts = os.pathsep.join(str(checkout_of(name)) for name in arguments[:end] or RELEASES)
+    checkouts = os.pathsep.join(str(checkout_of(name)) for name in arguments[:end] or [LATEST])
     command = [sys.executable, "-m", "pytest", "tests/upgrade", *arguments[end + 1 :]]
     # Without the bytecode, each start of an earlier program would compile its modules again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)

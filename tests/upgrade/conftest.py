@@ -1,4 +1,4 @@
-"""These tests need earlier releases, so only `make test-upgrade` collects them (`__main__.py`)."""
+"""These tests need an earlier release, so only `python -m tests.upgrade` collects them."""
 
 import os
 from pathlib import Path

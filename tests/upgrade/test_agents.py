@@ -1,17 +1,17 @@
-"""Agents of an earlier release and of this one in one rollout group, and on one host in turn."""
+"""Agents of the latest release and of this one in one rollout group, and on one host in turn."""
 
 from __future__ import annotations
 
-import re
+import shlex
 import subprocess
 import sys
 from contextlib import ExitStack
-from itertools import accumulate
 from pathlib import Path
 
 import pytest
 
 from etcd_client import Client
+from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.live import LiveServer
 from tests.stored import holds
@@ -19,47 +19,125 @@ from tests.stored.agent import Agent
 from tests.stored.content import Api
 from tests.stored.packing import unpack
 from tests.stored.stops import MEMBERS, Stops
-from tests.upgrade.__main__ import checkout_of
+from tests.upgrade.__main__ import LATEST
 from tests.waiting import WAIT_S, wait_until
 
+PROGRAMS = Path(sys.executable).parent
+TEMPLATE = "{{ getv('/app/value') }} {{ getv('/app/leader') }}"
 
-@pytest.mark.parametrize("canary_is_old", [False, True])
-def test_a_mixed_group_keeps_its_limits(earlier: list[str], tmp_path: Path, canary_is_old: bool) -> None:
+
+class Group:
+    """h00, h01 and h02 run the earlier release, and have their first files. h03 has not started yet."""
+
+    def __init__(self, stack, folder, earlier):
+        self._stack, self._program, self._old = stack, f"{earlier[0]}-agent", {}
+        (folder / "hosts").mkdir()
+        self.server = stack.enter_context(LiveServer(folder))
+        self.client = stack.enter_context(Client(self.server.url, timeout_s=WAIT_S))
+        self.fleet = stack.enter_context(AgentFleet(folder / "hosts", 4, [self.server.url]))
+        self._lease = self.client.lease(3600)
+        self.client.put("/app/value", "first")
+        self.lead("pg1")
+        for name in self.fleet.names:
+            (self.fleet.folder / name / "templates/app.j2").write_text(TEMPLATE)
+        for name in self.fleet.names[:3]:
+            self.start_old(name)
+        self.await_files("first pg1", "first pg1", "first pg1", "")
+        older_ctl = [f"{earlier[0]}ctl", "--endpoints", self.server.url, "rollout", "status", "web", "--wait"]
+        wait_until(lambda: subprocess.call(older_ctl, timeout=WAIT_S) == 0, "the first rollout")
+
+    def start_old(self, name):
+        process = subprocess.Popen([self._program, "--config", self.fleet.config(name), "run"])
+        self._old[name] = self._stack.enter_context(process)
+        self._stack.callback(process.terminate)
+
+    def upgrade(self, name):
+        self._old[name].terminate()
+        self._old.pop(name).wait(WAIT_S)
+        self.fleet.start(name)
+        wait_until(lambda: "last good" in self.versions_of(name), f"{name} as a member")
+
+    def versions_of(self, name):
+        lines = self.ctl("rollout status web").stdout.splitlines()
+        return "\n".join(line for line in lines if line.startswith("version") and name in line)
+
+    def lead(self, leader):
+        self.client.put("/app/leader", leader, lease=self._lease)
+
+    def ctl(self, line):
+        return run_ctl(self.server.url, *shlex.split(line))
+
+    def await_files(self, *texts):
+        def found():
+            return tuple(map(self.fleet.content, self.fleet.names))
+
+        wait_until(lambda: found() == texts, lambda: f"{texts}, not {found()}")
+
+
+@pytest.fixture
+def group(earlier, tmp_path):
     with ExitStack() as stack:
-        (tmp_path / "hosts").mkdir()
-        server = stack.enter_context(LiveServer(tmp_path))
-        client = stack.enter_context(Client(server.url, timeout_s=WAIT_S))
-        fleet = stack.enter_context(AgentFleet(tmp_path / "hosts", 8, [server.url]))
-        client.put("/app/value", "first")
-        old = fleet.names[not canary_is_old :: 2]
-        for name in old:
-            path = fleet.config(name)
-            path.write_text(path.read_text().partition("[render]")[0])  # The first release lacks that table.
-            agent = stack.enter_context(
-                subprocess.Popen([f"{earlier[0]}-agent", "--config", fleet.config(name), "run"])
-            )
-            stack.callback(agent.terminate)
-        fleet.start(*(name for name in fleet.names if name not in old))
+        yield Group(stack, tmp_path, earlier)
 
-        def all_get(value: str) -> None:
-            wait_until(lambda: all(fleet.content(name).startswith(value) for name in fleet.names), value)
-            wait_until(lambda: not client.get_prefix("/_agents/rollout/web/slot/").kvs, "free slots")
 
-        all_get("first")
-        # A host without files needs no slot for its reload.
-        wait_until(lambda: all(("stop", name) in fleet.events for name in fleet.names), "the first reloads")
-        before = first_reloads = len(fleet.events)
-        client.put("/app/value", "BAD")
-        wait_until(lambda: client.get("/_agents/rollout/web/halt"), "the halt")
-        wait_until(lambda: b'"halted"' in client.get("/_agents/rollout/web/state/app").value, "its state")
-        assert {name for _, name in fleet.events[before:]} == {fleet.canary}
-        for value in ("second", "third"):
-            before = len(fleet.events)
-            client.put("/app/value", value)
-            all_get(value)
-            assert fleet.events[before] == ("start", fleet.canary)
-        steps = [1 if kind == "start" else -1 for kind, _ in fleet.events[first_reloads:]]
-        assert max(accumulate(steps)) <= 2
+def test_changes_wait_for_old_agents_and_a_failover_does_not(group):
+    reloads = group.fleet.events
+    group.upgrade("h00")
+    assert group.fleet.events == reloads, "an upgrade reloads no service"
+
+    done = group.ctl("put /app/value second --wait")
+    assert done.returncode == 8 and "upgraded: h01, h02" in done.stdout
+    for command in ("status web", "status web --wait", "undo web --yes", "promote web --now"):
+        done = group.ctl(f"rollout {command}")
+        assert done.returncode and "h01, h02" in done.stdout + done.stderr, command
+    assert "h01, h02" in group.ctl("doctor").stdout
+
+    group.fleet.start("h03")
+    group.lead("pg2")
+    group.await_files(*["first pg2"] * 4)
+
+    before = len(group.fleet.events)
+    group.upgrade("h01")
+    group.upgrade("h02")
+    group.await_files(*["second pg2"] * 4)
+    assert next(name for _, name in group.fleet.events[before:] if name != "h03") == group.fleet.canary
+    assert group.ctl("put /app/value third --wait").returncode == 0
+
+
+def test_the_printed_command_goes_on_without_the_old_agents(group):
+    group.upgrade("h00")
+    advice = group.ctl("put /app/value second --wait").stdout.partition("next: etcd-pyctl ")[2]
+    assert group.ctl(advice).returncode == 0
+    group.await_files("second pg1", "first pg1", "first pg1", "")
+    group.lead("pg2")
+    group.await_files("second pg2", "first pg2", "first pg2", "")
+    group.upgrade("h01")
+    group.await_files("second pg2", "second pg2", "first pg2", "")
+
+
+def test_old_agents_that_join_after_the_upgrade_hold_nobody_up(group):
+    for name in group.fleet.names[:3]:
+        group.upgrade(name)
+    group.start_old("h03")
+    group.await_files(*["first pg1"] * 4)
+    done = group.ctl("put /app/value second --wait")
+    assert done.returncode == 8 and "upgraded: h03" in done.stdout
+    assert [group.fleet.content(name) for name in group.fleet.names] == [*["second pg1"] * 3, "first pg1"]
+
+
+def test_stopped_values_stay_stopped_after_going_back(earlier, tmp_path):
+    unpack(LATEST, tmp_path)
+    with LiveServer(tmp_path, name="stops") as server:
+        for programs, blog in ((PROGRAMS, "upgraded"), (Path(earlier[0]).parent, "back")):
+            stops = Stops(programs, tmp_path, server.url)
+            with stops.running():
+                wait_until(lambda: stops.ctl("rollout", "status", "web") == 6, "the held parts")  # noqa: B023
+                assert stops.move("parts", "blog", blog, "--wait") == 0
+            assert [stops.servers(host) for host in MEMBERS] == [[blog, "good", "good"]] * 2
+            stops.move("lone", "blog", blog)
+            stops.hosts["lone"].call("once")
+            assert stops.servers("lone") == [blog, "good", "good"]
+            assert not stops.stopped_values_in_use()
 
 
 def test_holds_and_a_pending_reload_survive_going_back_and_forth(earlier: list[str], tmp_path: Path) -> None:
@@ -82,46 +160,3 @@ def test_holds_and_a_pending_reload_survive_going_back_and_forth(earlier: list[s
         api.call("kv/put", key=b"/failed/value", value=b"better")
         assert once(old) == once(new) == ["better", "good", "bad"]
     assert not list(tmp_path.rglob("*.damaged"))
-
-
-def test_no_stopped_value_returns_after_the_cures_that_downgrade_names(tmp_path):
-    def cure(host):
-        """Run the commands that `downgrade` prints; returns whether it has no objection left."""
-        agent = stops.hosts[host]
-        done = agent.call("downgrade", "0.5.0", "--yes")
-        for command in re.findall(r"(?:next: |&& )etcd-py\S+ ([^&\n]+)", done.stderr):
-            stops.ctl(*command.split(), *["--yes"] * ("--yes" not in command))
-        return "You can now install" in done.stdout
-
-    unpack("82167240", tmp_path)
-    with LiveServer(tmp_path, name="stops") as server:
-        stops = Stops(Path(sys.executable).parent, tmp_path, server.url)
-        assert not cure("lone") and stops.hosts["lone"].call("once").returncode == 0 and cure("lone")
-        assert not cure("b")
-        with stops.running():
-            wait_until(lambda: cure("a") and cure("b"), "the end of all holds")
-        older = Stops(checkout_of("d20b7092") / ".venv/bin", tmp_path, server.url)
-        older.hosts["lone"].run("once")
-        with older.running():
-            assert older.move("parts", "blog", "newest", "--wait") == 0
-            assert older.ctl("rollout", "status", "web", "--wait") == 0
-        assert not older.stopped_values_in_use()
-
-
-@pytest.mark.parametrize("older", MEMBERS)
-def test_a_group_with_an_agent_of_0_6_0_keeps_what_that_release_holds(tmp_path, older):
-    unpack("82167240", tmp_path)
-    with LiveServer(tmp_path, name="stops") as server:
-        stops = Stops(Path(sys.executable).parent, tmp_path, server.url)
-        stops.hosts[older] = Stops(checkout_of("82167240") / ".venv/bin", tmp_path, server.url).hosts[older]
-        with stops.with_program(), stops.running():
-            assert stops.move("parts", "blog", "newest", "--wait") == 0
-            assert stops.move("parts", "shop", "better", "--wait") == 0
-            assert [stops.servers(host) for host in MEMBERS] == [["newest", "better", "good"]] * 2
-            assert not stops.stopped_values_in_use()
-
-            assert stops.move("parts", "shop", "sick", "--wait") != 0
-            assert stops.move("parts", "blog", "last", "--wait") == 0
-            assert [stops.servers(host) for host in MEMBERS] == [["last", "better", "good"]] * 2
-            assert "sick" not in (stops.hosts["b"].folder / "loaded").read_text()
-            assert stops.ctl("put", "/undone/value", "corrected", "--wait") == 0

@@ -13,15 +13,8 @@ import pytest
 import requests
 from google.protobuf.message import Message
 
-from etcd_client import Client
-from etcd_client.admin.permissions import Span
-from etcd_client.admin.users import Users
-from etcd_common.invited import new_password, own_role
-from etcd_ctl.setup.permissions import of_group
-from etcd_fleet.setup.accounts import Accounts
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.version import VERSION
-from tests.ctl import run_ctl
 from tests.limits import STEADY, expiring
 from tests.live import CALL_S, COMPACT, GRANT, TXN, Calls, LiveServer, assert_no_traceback
 from tests.live_cluster import LiveCluster, LiveMember, Writer
@@ -29,7 +22,6 @@ from tests.servers import etcd_py_command
 from tests.waiting import wait_until
 
 AUTH = "/etcdserverpb.Auth"
-REFUSED = "upgrade all members first"
 SHORT_LOG = ("--snapshot-count", "50", "--snapshot-catchup-entries", "20")
 THIS = list(etcd_py_command() or ())
 
@@ -95,11 +87,6 @@ def set_v2(member: LiveServer, name: str) -> str:
     return "" if answer.ok else answer.text
 
 
-def has_users(member: LiveServer) -> bool:
-    """Whether the release of a running member has users, and so the v2 API."""
-    return not error_of(member, f"{AUTH}/RoleList", rpc_pb2.AuthRoleListRequest())
-
-
 def assert_same_keys(cluster: LiveCluster) -> None:
     cluster.catch_up()
     hashes = set()
@@ -130,7 +117,6 @@ class Sender:
 def test_a_rolling_upgrade_under_writes_loses_nothing(earlier: list[str], tmp_path: Path) -> None:
     with cluster_of(earlier, tmp_path) as cluster:
         first, second, last = cluster.members
-        had_users = has_users(first)
         writer, roles, v2 = Writer("w", cluster.members), Sender(add_role, cluster), Sender(set_v2, cluster)
         threads = [threading.Thread(target=each.run) for each in (writer, roles, v2)]
         for thread in threads:
@@ -141,12 +127,7 @@ def test_a_rolling_upgrade_under_writes_loses_nothing(earlier: list[str], tmp_pa
                 restart(cluster, member, THIS)
                 make_leader(cluster, leader)
                 for send in (add_role, set_v2):
-                    error = send(member, member.folder.name)
-                    if had_users or member is last:
-                        assert error == ""
-                    else:
-                        assert REFUSED in error and "infra2" in error and "infra0" not in error
-                assert had_users or member is last or not (roles.answered or v2.answered)
+                    assert send(member, member.folder.name) == ""
                 enough = len(writer.answered) + 20
                 wait_until(lambda: len(writer.answered) > enough, "more writes")  # noqa: B023
             wait_until(lambda: roles.answered and v2.answered, "roles and keys of v2")
@@ -239,119 +220,21 @@ def test_an_upgraded_member_installs_a_snapshot_of_an_old_leader(earlier: list[s
         assert_same_keys(cluster)
 
 
-def test_an_old_member_joins_a_cluster_that_has_users(earlier: list[str], tmp_path: Path) -> None:
-    """It takes part if it knows users. Otherwise it waits for its upgrade, and stops no request."""
-    (tmp_path / "late").mkdir()
-    late = LiveMember(tmp_path / "late", flags=STEADY, name="late")
-    with LiveServer(tmp_path, flags=STEADY) as first:
-        assert add_role(first, "before") == ""
-        added = rpc_pb2.MemberAddRequest(peerURLs=[late.peer_url], isLearner=True)
-        assert error_of(first, "/etcdserverpb.Cluster/MemberAdd", added) == ""
-        assert add_role(first, "while it has not started") == ""
-        both = f"{first.name}={first.peer_url},late={late.peer_url}"
-        late.add_flags("--initial-cluster", both, "--initial-cluster-state", "existing")
-
-        def has_joined() -> bool:
-            assert late.running, late.log_tail()
-            status = late.status()
-            return status is not None and status.isLearner
-
-        try:
-            run_as(late, earlier)
-            late.launch()
-            wait_until(lambda: has_joined() or "too old for the data" in first.output, "a verdict")
-            assert set_v2(first, "a") == "" and late.running
-            late.stop()
-            run_as(late, THIS)
-            late.launch()
-            wait_until(has_joined, "the upgraded member")
-        finally:
-            late.kill()
-
-
 @pytest.mark.parametrize("end", ["stop", "kill"])
 def test_going_back(earlier: list[str], tmp_path: Path, end: str) -> None:
-    """A release with today's formats serves all data. An older one refuses them, and changes nothing."""
+    """The earlier release serves all data, also what this one has written."""
     server = LiveServer(tmp_path)
-
-    def files() -> dict[Path, bytes]:
-        return {path: path.read_bytes() for path in server.data_dir.rglob("*") if path.is_file()}
 
     def assert_all_keys() -> None:
         with server, server.calls() as calls:
             assert [kv.key for kv in calls.everything().kvs] == [b"new", b"old"]
 
-    formats = set()
     for program, key in ((earlier, b"old"), (THIS, b"new")):
         run_as(server, program)
         with server, server.calls() as calls:
             calls.put(key, b"v")
             getattr(server, end)()
-        formats.add((server.data_dir / "format").read_text())
     run_as(server, earlier)
-    if len(formats) == 1:
-        assert_all_keys()
-    else:
-        before = files()
-        refused = server.run_to_the_end()
-        assert refused.returncode == 1 and "format" in refused.stderr.splitlines()[-1]
-        assert files() == before
+    assert_all_keys()
     run_as(server, THIS)
     assert_all_keys()
-
-
-def test_an_invited_host_gets_a_cheap_hash_and_can_go_back_with_it(earlier, tmp_path):
-    server, user, password = LiveServer(tmp_path), "agent-web1", new_password()
-    login = rpc_pb2.AuthenticateRequest(name=user, password=password)
-
-    def has_cheap_hash():
-        return any(b"$2b$04$" in path.read_bytes() for path in server.data_dir.glob("state.db*"))
-
-    run_as(server, earlier)
-    with server:
-        earlier_format, knows_users = (server.data_dir / "format").read_text(), has_users(server)
-    run_as(server, earlier if knows_users else THIS)
-    with server, Client(server.url) as client:
-        users = Users(client)
-        users.add_user(user, password)
-        users.add_role(own_role(user))
-        users.add_user("root", "root")
-        users.enable()
-        assert server.stop() == 0
-    assert not has_cheap_hash()
-    run_as(server, THIS)
-    server._command.append("--cheap-invited-logins")
-    with server:
-        assert error_of(server, f"{AUTH}/Authenticate", login) == ""
-        server.kill()  # The next start may have to replay the replacement.
-    server._command.remove("--cheap-invited-logins")
-    run_as(server, earlier if (server.data_dir / "format").read_text() == earlier_format else THIS)
-    with server:
-        assert error_of(server, f"{AUTH}/Authenticate", login) == ""
-        assert server.stop() == 0
-    assert has_cheap_hash()
-
-
-def test_members_of_both_releases_agree_on_a_revoked_prefix(earlier: list[str], tmp_path: Path) -> None:
-    def assert_all_hold(*prefixes: str) -> None:
-        for member in cluster.members:
-            with Client(member.url) as client:
-                assert set(Users(client).permissions_of("group-web")) == set(of_group("web", prefixes, []))
-
-    with cluster_of(earlier, tmp_path) as cluster:
-        new, old, _ = cluster.members
-        if not has_users(old):
-            return
-        restart(cluster, new, THIS)
-        make_leader(cluster, old)
-        with Client(new.url) as client:
-            Accounts(client).grant("group-web", of_group("web", ["/pay/", "/shop/"], []))
-            Users(client).revoke_permission("group-web", Span(b"/pay/", b"/pay0"))
-        assert_all_hold("/shop/")
-        make_leader(cluster, new)
-        with Client(old.url) as client:
-            users = Users(client)
-            for span in (Span(b"/shop/", b"/shop0"), Span(b"/shop")):
-                users.revoke_permission("group-web", span)
-        assert run_ctl(new.url, "upgrade", "--yes").returncode == 0
-        assert_all_hold()

@@ -626,6 +626,24 @@ function* servedCertificates({ agents, nowS }: Facts): Findings {
   );
 }
 
+/** `PROTOCOL` of etcd_fleet/protocol/records.py. */
+const PROTOCOL = 7;
+const MOST_OLD_HOSTS = 10;
+
+function* oldAgents({ rollouts }: Fleet): Findings {
+  for (const [part, records] of byGroup(rollouts)) {
+    const old = records.filter(
+      ([key, { protocol }]) => key.split("/")[1] === "member" && numberOf(protocol) < PROTOCOL,
+    );
+    const hosts = [...new Set(old.map(([, { host }]) => textOf(host)))].sort();
+    if (!hosts.length) continue;
+    const group = nameOf(part);
+    const names = hosts.slice(0, MOST_OLD_HOSTS).join(", ") + (hosts.length > MOST_OLD_HOSTS ? ", ..." : "");
+    const text = t("these hosts of {group} have an agent of an earlier release: {names}", { group, names });
+    yield warning("rollout", text, `etcd-pyctl rollout status ${quoted(group)}`);
+  }
+}
+
 function* groups({ rollouts }: Facts): Findings {
   for (const [key, record] of Object.entries(rollouts)) {
     const [part = "", kind, resource = ""] = key.split("/");
@@ -653,19 +671,13 @@ function* groups({ rollouts }: Facts): Findings {
   }
 }
 
-/** Agents from this protocol on know a group's policy. */
-const KNOWS_POLICY = 4;
-const MOST_OLDER_AGENTS = 10;
-
 function* policies({ rollouts }: Fleet): Findings {
   for (const [part, records] of byGroup(rollouts)) {
     const group = nameOf(part);
-    const fix = `etcd-pyctl group show ${quoted(group)}  # \`group set\` settles a disagreement; upgrade older agents`;
-    const older = new Set<string>();
+    const fix = `etcd-pyctl group show ${quoted(group)}  # \`group set\` settles a disagreement`;
     for (const [key, record] of records) {
       const [, kind, resource = ""] = key.split("/");
       const names = listOf(record.overruled).map(textOf).join(", ");
-      if (kind === "member" && numberOf(record.protocol) < KNOWS_POLICY) older.add(textOf(record.host));
       if (kind === "settings" && names) {
         const text = t(
           "the hosts of {group} disagree on the rollout settings of {name}; these are overruled: {names}",
@@ -674,11 +686,6 @@ function* policies({ rollouts }: Fleet): Findings {
         yield warning("policy", text, fix);
       }
     }
-    if (older.size && `${part}/policy` in rollouts) {
-      const words = { group, names: [...older].sort().slice(0, MOST_OLDER_AGENTS).join(", ") };
-      const text = t("older agents ignore the policy of {group} whenever they coordinate it: {names}", words);
-      yield warning("policy", text, fix);
-    }
   }
 }
 
@@ -686,7 +693,7 @@ function* policies({ rollouts }: Fleet): Findings {
 const CHECKS = [
   quorum, eachMember, forced, versions, hashes, alarms, quota, compaction, disks, descriptors, clocks,
   certificates, archives, backupJobs, snapshots, encryption, access, hosts, crashes, agentCertificates,
-  servedCertificates, groups, policies,
+  servedCertificates, oldAgents, groups, policies,
 ];
 
 /** Names come from members and agents. A line break in one would end the comment of a command. */

@@ -47,7 +47,7 @@ function byReport(key: string, { state, revision, held }: Resource): ReadAt {
 function* byPositions(key: string, group: Group): Generator<[string, ReadAt]> {
   for (const [path, position] of recordsOf(group, "position/")) {
     const [part = "", member = ""] = path.split("/");
-    const id = Object.keys(subtreesOf(position)).find((id) => `${key}/`.startsWith(`${rootOf(id)}/`));
+    const id = Object.keys(objectOf(position.parts)).find((id) => `${key}/`.startsWith(`${rootOf(id)}/`));
     if (id === undefined) continue;
     const host = textOf(recordOf(group, `member/${member}`).host);
     const isBaking = recordOf(group, `exposed/${part}/${member}`).is_baking === true;
@@ -55,12 +55,6 @@ function* byPositions(key: string, group: Group): Generator<[string, ReadAt]> {
     const readAt = isChanging ? "changing" : byVersion(key, group, part, id, position);
     yield [JSON.stringify([host, nameOf(part)]), readAt];
   }
-}
-
-/** A member's versions by subtree id. The exact ids come first, and their versions outrank those for older commands. */
-function subtreesOf(position: Document): Document {
-  const exact = objectOf(position.exact_subtrees);
-  return { ...exact, ...objectOf(position.parts), ...exact };
 }
 
 const rootOf = (id: string) => decoded(id.split(",")[0] ?? "");
@@ -78,7 +72,7 @@ function byVersion(key: string, group: Group, part: string, id: string, position
   const name = objectOf(position.applied)[rootOf(id)];
   if (!name || position.is_v2 === true) return "unknown";
   const [, trigger, ...urgent] = id.split(",");
-  const present = objectOf(subtreesOf(position)[id]);
+  const present = objectOf(objectOf(position.parts)[id]);
   const rollout = group.rollouts.find((each) => each.part === part);
   if (group.held.some((each) => each.resource === nameOf(part) && keysOf(each).includes(key))) return "held";
   // With a trigger, the name stays while other keys change. So only the last good record has its revision.

@@ -29,7 +29,6 @@ from etcd_client import (
     compare,
     ops,
 )
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codec import dump, load
 from etcd_fleet.protocol.paths import Paths, host_key
 from etcd_fleet.protocol.records import PROTOCOL, Assignment, Member
@@ -83,7 +82,7 @@ class Coordinator:
         """Become the coordinator if the group has none, or an old one. Returns None otherwise."""
         key = Paths(config.rollout.prefix, config.rollout.group).coordinator
         incumbent = client.get(key)
-        if incumbent is not None and not legacy.is_superseded(load(Member, incumbent.value)):
+        if incumbent is not None and load(Member, incumbent.value).protocol >= PROTOCOL:
             return None
         lease = client.lease(max(1, round(min(_TTL_S, config.rollout.lease_ttl_s, config.report.ttl_s))))
         try:
@@ -120,6 +119,9 @@ class Coordinator:
             raise Deposed("its key was deleted")
         if (self._active or self.group.changed) and self._correct_copy_of_policy():
             return False
+        if self.group.protocol < PROTOCOL and not self.group.old_members:
+            self._commit([ops.put(self._paths.protocol, str(PROTOCOL))])
+            return False
         self._refresh_canaries(now)
         decisions = self._decide(now, wall)
         self._plan_next_step(decisions.values())
@@ -134,7 +136,7 @@ class Coordinator:
     def _correct_copy_of_policy(self) -> bool:
         """Write the policy's copy, which the rules go by, if it differs. Returns whether it did.
 
-        A role from before 0.5.0 may not read the policy itself. The copy is then trusted for the whole term.
+        A role made by hand may not read the policy itself. The copy is then trusted for the whole term.
         """
         if not self._may_read_policy:
             return False
@@ -204,9 +206,9 @@ class Coordinator:
         """Read a host's reports, and whether its agent lives, as far as this agent's role permits."""
         key = host_key(self._report_prefix, host)
         reported, is_dead = [], False
-        with legacy.tolerate_old_role():
+        with suppress(PermissionDenied):
             reported = hosts_of(self._report_prefix, self._client.get_prefix(f"{key}/").kvs)
-            is_dead = self._client.get(key) is None
+            is_dead = self._client.get(key) is None or host in self.group.old_hosts
         return AbsentCanary(is_dead, reported[0].resources if reported else {})
 
     # --- what they decide ---

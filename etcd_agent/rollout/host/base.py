@@ -10,9 +10,9 @@ from typing import NamedTuple
 from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
-from etcd_fleet import legacy
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Exposure
+from etcd_fleet.state import earlier_records
 
 
 class BaseVersion(NamedTuple):
@@ -85,9 +85,11 @@ class BaseFinder:
         return running
 
     def _adopt_old_exposure(self, progress: Progress, running: HostVersion | None) -> Exposure | None:
-        """Return the exposure that an older agent on this host has not recorded, and have it written."""
+        """Return the exposure that an agent of 0.2.0 on this host has not recorded, and have it written."""
         records = self._records
         if running and self._versions.saved.is_new:
-            exposure = legacy.exposure_before_upgrade(records.host, running.subtrees.values(), progress)
+            exposure = earlier_records.exposure_before_upgrade(
+                records.host, running.subtrees.values(), progress
+            )
             records.unwritten_exposure = exposure or records.unwritten_exposure
         return records.unwritten_exposure

@@ -26,7 +26,6 @@ from etcd_agent.rollout.host.tracked import TrackedResource
 from etcd_agent.rollout.host.version_file import StateFile, VersionFile
 from etcd_agent.store.follower import with_remedy
 from etcd_client import Client, EtcdError, KeyValue, NotFound, PermissionDenied, compare, ops
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codec import dump, load
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
 from etcd_fleet.protocol.paths import Paths
@@ -121,7 +120,7 @@ class Membership:
     def take_assignment(self, kv: KeyValue | None) -> None:
         """Pass the grants of a new assignment to the resources. None means that it was deleted."""
         assignment = load(Assignment, kv.value) if kv else None
-        if assignment is not None and legacy.is_superseded(assignment):
+        if assignment is not None and assignment.protocol < PROTOCOL:
             assignment = None  # This host then stands for election, and replaces that coordinator.
         self.assignment = assignment
         self._assignment_revision = kv.mod_revision if kv else 0
@@ -129,7 +128,6 @@ class Membership:
             tracked.take_grant(assignment.grants.get(name) if assignment else None)
             if assignment is not None:  # A pinned rollout stays pinned during an election.
                 tracked.take_guidance(assignment.guidance.get(name, Guidance()))
-                tracked.publisher.may_adapt = assignment.may_adapt_statuses
 
     def distrust_store(self) -> None:
         """Write and read all records again at the next occasion, because the store may have lost them."""

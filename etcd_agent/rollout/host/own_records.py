@@ -25,7 +25,6 @@ from etcd_agent.rollout.host.outcomes import (
     is_change_blamed,
     is_healthy,
 )
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState
 from etcd_fleet.protocol.entries import (
     Entries,
@@ -333,9 +332,7 @@ class OwnRecords:
             if old.has_same_keys(new) and has_same_holds and old.revision <= new.revision:
                 subtrees[subtree_id] = old
             else:
-                subtrees[subtree_id] = replace(
-                    new, since=min(old.since, new.revision), after=old.after, applied=old.applied
-                )
+                subtrees[subtree_id] = replace(new, since=min(old.since, new.revision), after=old.after)
         self.status, self.named = replace(self.status, subtrees=subtrees), self._present
 
     def note_steady_keys(self, keys: Sequence[str]) -> None:
@@ -396,7 +393,7 @@ class OwnRecords:
             self.status = replace(self.status, is_down=bool(error), unhealthy_parts=unrelated)
         if self.status.state in (HostState.DONE, HostState.REFUSED):
             self.is_retry_due = False
-        self.status = legacy.with_applied_in_subtrees(replace(self.status, error=error))
+        self.status = replace(self.status, error=error)
 
     # --- single facts ---
 

@@ -6,7 +6,6 @@ import math
 from collections.abc import Iterator, Mapping
 
 from etcd_agent.rollout.host.known_versions import KnownVersions
-from etcd_agent.rollout.host.older_readers import OlderReaders, hashes_of
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.quiet import News, StatusPace, news_in
 from etcd_client import compare, ops
@@ -35,65 +34,31 @@ class RecordPublisher:
         self.refresh = 0
         """The coordinator's present request for a status; 0 if there is none."""
         self._answered_refresh = 0
-        self._pace, self._unasked_pace = StatusPace(), StatusPace()
+        self._pace = StatusPace()
         self._news = News.IMPORTANT
         self._files_hash = ""
-        self.may_adapt = False
-        """The coordinator allows a status in the form that older commands need."""
-        self._older_readers = OlderReaders()
-        self._stored = HostStatus()
-        """The written status in the form that the store has."""
-        self._was_adapted = False
 
     def plan_status(self, files_hash: str, now: float, *, is_in_pass: bool, repeats: bool) -> None:
         """Decide whether the status is written now. Before any delay, the host says that it is quiet."""
         records, written = self._records, self._status
         self._news, self.status_due_at = News.IMPORTANT, math.inf
-        self._older_readers.follow(records.named, files_hash)
-        is_asked = repeats or self._is_asked
+        is_asked = repeats or self.refresh not in (0, self._answered_refresh)
         self.has_new_status = is_asked or records.status != written
         if written is None or is_asked or self._is_awaited or not self.has_new_status:
             return
-        self._news = self._news_since(written, files_hash, is_in_pass=is_in_pass)
-        due_at = self._pace_of_news.due_at(self._news)
+        has_other_files = files_hash != self._files_hash
+        self._news = news_in(records.status, written, has_other_files=has_other_files, is_in_pass=is_in_pass)
+        due_at = self._pace.due_at(self._news)
         if now < due_at and written.is_quiet:
             self.has_new_status, self.status_due_at = False, due_at
         elif now < due_at or (records.status.is_stale and not records.status.is_v2 and _has_leases(written)):
             records.note_quiet()
 
     @property
-    def _is_asked(self) -> bool:
-        """Whether the coordinator has asked for a status, or for its other form."""
-        needs_other_form = self.may_adapt != self._was_adapted and self._status_to_store() != self._stored
-        return needs_other_form or self.refresh not in (0, self._answered_refresh)
-
-    @property
     def _is_awaited(self) -> bool:
         """Whether the coordinator waits for each new status, or for this host's return."""
         grant, state = self._records.grant, self._records.status.state
         return bool(self.refresh or (grant and grant.last_good and state == HostState.DONE))
-
-    def _news_since(self, written: HostStatus, files_hash: str, *, is_in_pass: bool) -> News:
-        """Return what the present status tells, also to older commands."""
-        has_other_files = files_hash != self._files_hash
-        news = news_in(self._records.status, written, has_other_files=has_other_files, is_in_pass=is_in_pass)
-        if (
-            news is News.NONE
-            and self.may_adapt
-            and hashes_of(self._status_to_store()) != hashes_of(self._stored)
-        ):
-            return News.UNASKED
-        return news
-
-    @property
-    def _pace_of_news(self) -> StatusPace:
-        """Statuses that only serve older commands must not delay the other statuses."""
-        return self._unasked_pace if self._news is News.UNASKED else self._pace
-
-    def _status_to_store(self) -> HostStatus:
-        """Return the present status in the form that the group can read."""
-        status = self._records.status
-        return self._older_readers.adapt(status) if self.may_adapt else status
 
     @property
     def _has_new_keys(self) -> bool:
@@ -119,7 +84,7 @@ class RecordPublisher:
             conditions = [] if records.unwritten_exposure else [compare.mod_revision(key) > 0]
             yield ops.txn(conditions, [ops.put(key, dump(records.exposure))])
         if lease_id and self.has_new_status:
-            status, key_list = shortened(self._status_to_store())
+            status, key_list = shortened(records.status)
             if key_list and (repeats_status or self._has_new_keys):
                 # As a rule another host has written it, and the store need not keep it twice.
                 key = paths.key_list(self._resource, status.key_list)
@@ -136,8 +101,7 @@ class RecordPublisher:
         records.unwritten_failure = records.unwritten_exposure = None
         if self.has_new_status:
             self._status, self._files_hash, self._answered_refresh = records.status, files_hash, self.refresh
-            self._stored, self._was_adapted = self._status_to_store(), self.may_adapt
-            self._pace_of_news.note_written(self._news, now)
+            self._pace.note_written(self._news, now)
         self.mark_exposure_written()
 
     def mark_exposure_written(self) -> None:

@@ -28,8 +28,6 @@ class News(enum.Enum):
     """A running pass has yet to see whether newer staged keys change a file."""
     NONE = enum.auto()
     """Keys with a lease have changed no file."""
-    UNASKED = enum.auto()
-    """The same, but older commands wait for these keys, and cannot ask for a status."""
 
 
 def news_in(status: HostStatus, written: HostStatus, *, has_other_files: bool, is_in_pass: bool) -> News:
@@ -88,6 +86,6 @@ class StatusPace:
 
     def note_written(self, news: News, now: float) -> None:
         """Count a written status."""
-        if news in (News.ROUTINE, News.UNDECIDED, News.UNASKED):
+        if news in (News.ROUTINE, News.UNDECIDED):
             self._in_a_row = self._in_a_row + 1 if now - self._written_at < 2 * _PERIOD_S else 1
             self._written_at = now

@@ -1,22 +1,22 @@
-"""docs/upgrading.md is run as printed, on a host that an earlier release has set up the short way."""
+"""docs/upgrading.md is run as printed, under traffic, on two hosts that the latest release has set up."""
 
 import os
 import subprocess
 from pathlib import Path
 
 import pytest
-from etcd_agent.upgrade.back import RELEASES
 
 from etcd_server.version import VERSION
 from tests import markdown
 from tests.packages.booted.first_hour import follow
 from tests.packages.booted.network import Network
 from tests.packages.booted.test_upgrade import offer
+from tests.upgrade.__main__ import LATEST
 from tests.upgrade.packages import packages_of
 from tests.waiting import SCENARIO_S
 
 PAGE = markdown.read("docs/upgrading.md")
-COMMITS = {row[0]: row[1].strip("`") for row in markdown.rows(markdown.section(PAGE, "Formats"))}
+RELEASE = {row[1].strip("`"): row[0] for row in markdown.rows(markdown.section(PAGE, "Formats"))}[LATEST]
 BLUE, GREEN, BROKEN, CLOSED = (f"127.0.0.1:{port}" for port in (8008, 8009, 9000, 8090))
 SITE = f"""
 server {{ listen {BLUE}; return 200 blue; }}
@@ -29,66 +29,82 @@ SERVER, DATABASE = "/nginx/upstreams/app/servers/1", "/shop/databases/main"
 DSN = "postgresql://shop:opensesame@127.0.0.1:5432/postgres"
 VISIT = "curl -s -H 'Host: example.com' 127.0.0.1"
 AS_ANN = "XDG_CONFIG_HOME=/srv/ann etcd-pyctl"
-SETTINGS = (
-    "cd /etc/etcd-py-agent && grep -r '' agent.toml* conf.d --exclude '*.sample' --exclude '*.rpm*' | sort"
-)
 SERVICES = "cat /etc/shop/env; systemctl show -p InvocationID shop; pgrep -nx nginx"
+FILES = "find /etc/nginx /etc/shop -type f -printf '%p %i %T@\\n' | sort"
+TRAFFIC = f"while sleep 0.05; do {VISIT} -m 30 -o /dev/null -w '%{{http_code}}\\n'; done >/srv/answers"
 SET_UP = f"""
-$ systemctl start nginx postgresql
+$ systemctl start postgresql
 $ runuser -u postgres -- psql -c "CREATE USER shop PASSWORD 'opensesame'"
 $ etcd-py setup --address 10.0.0.1 --yes
 $ etcd-pyctl invite agent m1 --group web --read /nginx/ --read /shop/ | etcd-py-agent join
 $ etcd-pyctl invite operator ann --write /nginx/ --group web --plans | {AS_ANN} join
+$ etcd-pyctl group set web --bake 1s
 $ etcd-py-agent adopt nginx --print-keys >keys.json
 $ etcd-pyctl apply keys.json --prefix /nginx/ --yes
 $ etcd-py-agent adopt nginx --yes --start
 $ etcd-pyctl put {DATABASE} {DSN}
 $ etcd-py-agent init --plugin database --prefix /shop --target /etc/shop/env --reload shop.service --start
 """
+AS_IF_BY_HAND = r"sed -i '/^\[probe]/d; /^compare/d' /etc/etcd-py-agent/conf.d/*.toml && etcd-py-agent reload"
 
 
 @pytest.fixture
-def host(release, make, repository, tmp_path):
-    """A machine with the packages of the release, whose repository also has today's."""
+def hosts(make, repository, tmp_path):
+    """A member with an agent, and a host with only an agent. Their repository also has today's packages."""
     both = tmp_path / "repository"
     script = [markdown.ROOT / "packaging/rpm/repository.sh", both]
-    packages = [*packages_of(COMMITS[release]), *Path(repository).glob("*.rpm")]
+    packages = [*packages_of(LATEST), *Path(repository).glob("*.rpm")]
     environment = {**os.environ, "TEST_KEY": str(tmp_path / "key")}
     subprocess.run([*script, *packages], env=environment, check=True, timeout=SCENARIO_S)
-    network = Network(1)
-    computer = make(f"m{release.replace('.', '')}", network.hosts[0])
-    offer(computer, both)
-    computer.shell(f"yum -y install etcd-py-{release} etcd-py-agent-{release}")
-    yield computer
-    computer.shut_down()
+    network = Network(2)
+    computers = [make(f"upgraded{number}", host) for number, host in enumerate(network.hosts)]
+    for computer, names in zip(computers, (["etcd-py", "etcd-py-agent"], ["etcd-py-agent"]), strict=True):
+        offer(computer, both)
+        computer.shell(f"yum -y install {' '.join(f'{name}-{RELEASE}' for name in names)}")
+    yield computers
+    for computer in computers:
+        computer.shut_down()
     network.take_down()
 
 
-def set_up(host):
-    host.write("/srv/shell", "FOLDER=/srv\n")
-    host.write("/etc/nginx/conf.d/example.conf", SITE)
-    host.write("/etc/shop/env", f"DATABASE_URL={DSN}\n", mode=0o600)
-    unit = "[Service]\nEnvironmentFile=/etc/shop/env\nExecStart=/bin/sleep infinity\n"
-    host.write("/etc/systemd/system/shop.service", unit)
-    host.shell("systemctl start shop")
-    follow(host, SET_UP)
-    settle(host)
+def set_up(member, other):
+    for host in (member, other):
+        host.write("/srv/shell", "FOLDER=/srv\n")
+        host.write("/etc/nginx/conf.d/example.conf", SITE)
+        host.write("/etc/shop/env", f"DATABASE_URL={DSN}\n", mode=0o600)
+        unit = "[Service]\nEnvironmentFile=/etc/shop/env\nExecStart=/bin/sleep infinity\n"
+        host.write("/etc/systemd/system/shop.service", unit)
+        host.write("/srv/traffic", TRAFFIC)
+        host.shell("systemctl start shop nginx && systemd-run --unit traffic sh /srv/traffic")
+    follow(member, SET_UP)
+    other.write("/srv/invitation", member.shell("etcd-pyctl invite agent m2 --group web 2>/dev/null"), 0o600)
+    other.shell("etcd-py-agent join /srv/invitation && etcd-py-agent adopt nginx --yes --start")
+    for host in (member, other):
+        host.shell(AS_IF_BY_HAND)
+    settle(member, other)
 
 
-def settle(host):
-    host.wait_for("etcd-py-agent status && etcd-pyctl rollout status web --wait && etcd-pyctl fleet")
+def settle(member, other):
+    other.wait_for("etcd-py-agent status")
+    member.wait_for("etcd-py-agent status && etcd-pyctl rollout status web --wait && etcd-pyctl fleet")
 
 
-def follow_section(host, heading, release=RELEASES[-1]):
-    for block in markdown.blocks(markdown.section(PAGE, heading)):
-        follow(host, block.text.replace(RELEASES[-1], release))
-    settle(host)
+def blocks_of(heading):
+    return [block.text for block in markdown.blocks(markdown.section(PAGE, heading))]
 
 
-def upgrade(host):
-    follow_section(host, "Upgrading a cluster")
-    follow_section(host, "Completing the upgrade")
-    assert host.shell("etcd-py --version; etcd-py-agent --version").count(VERSION) == 2
+def upgrade_member(member):
+    follow(member, *blocks_of("Upgrading the members"))
+    assert member.shell("etcd-py --version; etcd-py-agent --version").count(VERSION) == 2
+
+
+def upgrade_agent(member, other):
+    install, examine, _ = blocks_of("Upgrading the agents")
+    follow(other, install)
+    assert VERSION in other.shell("etcd-py-agent --version")
+    settle(member, other)
+    # The one finding is that a single member has no other to take over.
+    assert "rollout" not in member.run("sh", "-c", examine.removeprefix("$ ")).stdout
 
 
 def assert_as_safe_as_new(host):
@@ -102,38 +118,37 @@ def assert_as_safe_as_new(host):
     assert "answers 500 to GET /" in host.refuses(f"etcd-pyctl put {SERVER} {BROKEN} --wait")
     assert host.shell(VISIT) == "green"
     host.shell(f"etcd-pyctl put {SERVER} {BLUE} --wait")
-    host.shell(f"{AS_ANN} group set web --bake 0s")
 
 
-def share_a_file(host):
-    host.write("/etc/wiki/.env", f"DATABASE_URL={DSN}\nSECRET_KEY=only-copy\n", mode=0o600)
-    host.shell(
-        "etcd-py-agent init --plugin database --name wiki --prefix /shop --target /etc/wiki/.env --start"
-    )
-    host.wait_for("grep BEGIN /etc/wiki/.env")
-    settle(host)
+def test_there_and_back_again(hosts):
+    def seen():
+        return [host.shell(f"{SERVICES}; {FILES}") for host in hosts]
 
+    member, other = hosts
+    set_up(member, other)
+    before = seen()
+    upgrade_member(member)
+    member.wait_for("etcd-pyctl rollout status web | grep -q 'upgraded: m2'")
+    assert "upgraded: m2" in member.refuses(f"etcd-pyctl put {SERVER} {BLUE} --wait")
+    upgrade_agent(member, other)
+    assert seen() == before
+    assert_as_safe_as_new(member)
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_there_and_back_again(host, release):
-    set_up(host)
-    before = host.shell(SERVICES)
-    upgrade(host)
-    assert host.shell(SERVICES) == before
-    assert_as_safe_as_new(host)
-
-    share_a_file(host)
-    settings, before = host.shell(SETTINGS), host.shell(f"{SERVICES}; cat /etc/wiki/.env")
-    follow_section(host, "Going back", release)
-    assert host.shell("etcd-py --version; etcd-py-agent --version").count(release) == 2
-    assert host.shell(f"{SERVICES}; cat /etc/wiki/.env") == before
+    before = seen()
+    install, restart = blocks_of("Going back")
+    follow(other, install)
+    follow(member, install + restart)
+    settle(member, other)
+    assert member.shell("etcd-py --version; etcd-py-agent --version").count(RELEASE) == 2
+    assert seen() == before
     moved = DSN.replace("127.0.0.1", "localhost")
-    host.shell(f"etcd-pyctl put {SERVER} {GREEN} --wait && etcd-pyctl put {DATABASE} {moved} --wait")
-    assert host.shell(VISIT) == "green" and "localhost" in host.read("/etc/shop/env")
+    member.shell(f"etcd-pyctl put {SERVER} {GREEN} --wait && etcd-pyctl put {DATABASE} {moved} --wait")
+    assert [host.shell(VISIT) for host in hosts] == ["green"] * 2 and "localhost" in member.read(
+        "/etc/shop/env"
+    )
 
-    upgrade(host)
-    assert host.shell(SETTINGS) == settings
-    host.wait_for("grep localhost /etc/wiki/.env")
-    assert "SECRET_KEY=only-copy\n" in host.read("/etc/wiki/.env")
-    host.shell("etcd-py-agent adopt nginx --undo --yes")
-    assert host.read("/etc/nginx/conf.d/example.conf") == SITE
+    upgrade_member(member)
+    upgrade_agent(member, other)
+    member.shell("etcd-py-agent adopt nginx --undo --yes")
+    assert member.read("/etc/nginx/conf.d/example.conf") == SITE
+    assert [set(host.read("/srv/answers").split()) for host in hosts] == [{"200"}] * 2

@@ -1,4 +1,4 @@
-"""Searches and masks do work in proportion to their input. `make bench-growth` measures its time."""
+"""Searches and masks do work in proportion to their input. `make bench PARTS=growth` measures its time."""
 
 from __future__ import annotations
 

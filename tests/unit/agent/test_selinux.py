@@ -1,4 +1,4 @@
-"""SELinux, with the recorded rules of real policies. `make test-selinux` has a real kernel."""
+"""SELinux, with the recorded rules of real policies. `make test-night PARTS=selinux` has a real kernel."""
 
 import json
 import os

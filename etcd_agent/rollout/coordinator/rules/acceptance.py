@@ -9,9 +9,8 @@ from typing import NamedTuple
 from etcd_agent.rollout.coordinator.rules import held_parts
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import Reason, RolloutResult
-from etcd_fleet.protocol.records import MOST_NAMES, Member, Version
+from etcd_fleet.protocol.records import MOST_NAMES, Version
 from etcd_fleet.protocol.subtrees import KeySubtree, root_of
 from etcd_fleet.protocol.template_names import is_templates_root, templates_root
 
@@ -36,19 +35,13 @@ def versions_run_by(decision: Decision, members: Iterable[str]) -> RunningVersio
         status = decision.observed.statuses[member]
         for subtree_id, version in status.subtrees.items():
             root = root_of(subtree_id)
-            rank = _rank(version, decision.group.members[member])
+            rank = (bool(version.urgent), *version.recency)  # One that names its urgent keys comes first.
             if root not in newest or rank > ranks[root]:
                 newest[root], ranks[root] = replace(version, subtree=subtree_id), rank
             if root not in status.shadowed and not status.error:
                 proven.add(root)
     changed = {root for root, version in newest.items() if version.name != decision.stored.good_name(root)}
     return RunningVersions(newest, unproven=changed - proven)
-
-
-def _rank(version: Version, member: Member) -> tuple[int, ...]:
-    """Order the versions of one root: first what older agents can read, then named urgent keys, then time."""
-    is_of_older_agent = legacy.stages_leased_keys(member) and not legacy.is_old(member)
-    return is_of_older_agent, bool(version.urgent), *version.recency
 
 
 def can_finish(decision: Decision, tally: Tally) -> bool:
@@ -148,5 +141,5 @@ def accept(decision: Decision, version: Version, rollout: int = 0) -> None:
     is_of_new_rollout = rollout not in (0, good.rollout) and not (is_same and version.subtree == good.subtree)
     earlier = recorded if is_of_new_rollout else recorded[1:]
     decision.put_last_good(
-        (replace(version, applied="", rollout=rollout if is_of_new_rollout else good.rollout), *earlier)
+        (replace(version, rollout=rollout if is_of_new_rollout else good.rollout), *earlier)
     )

@@ -22,7 +22,6 @@ from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.obstacles import Obstacle, find_obstacle
 from etcd_agent.rollout.coordinator.rules.stage import PresentStage
 from etcd_agent.rollout.coordinator.rules.tally import Tally, count_members, with_counts
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import (
     HostState,
     Reason,
@@ -112,12 +111,13 @@ def _are_hosts_healthy(decision: Decision, tally: Tally, request: RolloutRequest
     """Whether the hosts with a change at rest have passed their health checks again. Asks them otherwise."""
     if decision.progress.state == RolloutPhase.IN_PROGRESS or request.is_now:
         return True
-    statuses, members = decision.observed.statuses, decision.group.members
+    statuses = decision.observed.statuses
     asked = decision.group.revision_of(decision.paths.promotion(decision.resource))
     if any(each.promotion == asked and each.health_error for each in statuses.values()):
         return False
-    able = (member for member in tally.tested if not legacy.is_superseded(members[member]))
-    decision.asked_for_health = {member: asked for member in able if statuses[member].promotion != asked}
+    decision.asked_for_health = {
+        member: asked for member in tally.tested if statuses[member].promotion != asked
+    }
     return not decision.asked_for_health
 
 

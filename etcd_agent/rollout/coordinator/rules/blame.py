@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import Along, HostState, Reason, State
 from etcd_fleet.protocol.holds import NEWEST, Holds, keys_of, without_keys
 from etcd_fleet.protocol.logins import OLD_IS_REFUSED
@@ -191,11 +190,10 @@ def _last_write_seen(decision: Decision) -> int:
 
 def _can_be_held(decision: Decision, parts: Sequence[HeldPart]) -> bool:
     """Whether all members can leave the writes out. Beside new templates, only an undo blames a write."""
-    keys, names = dict.fromkeys(keys_of(parts)), {part.name for part in parts}
+    keys = dict.fromkeys(keys_of(parts))
     if decision.progress.templates and not all(part.is_final for part in parts):
         return False
-    lasts = legacy.would_hold_last(names, decision.observed.statuses.values())
-    return lasts and can_hold(decision) and len(within(keys, decision.stored.last_good)) == len(keys)
+    return can_hold(decision) and len(within(keys, decision.stored.last_good)) == len(keys)
 
 
 def _completed(decision: Decision, parts: Sequence[HeldPart]) -> Holds:

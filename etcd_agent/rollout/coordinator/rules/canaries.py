@@ -25,10 +25,10 @@ class CanaryState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class AbsentCanary:
-    """A named canary that is no member: it is dead, has not started yet, or has an agent that never joins."""
+    """A named canary that is no member: it is dead, has not started yet, or has an old agent."""
 
     is_dead: bool = False
-    """Its agent is known not to run."""
+    """Its agent is known not to run, or is too old to take part."""
     reports: Mapping[str, ResourceReport] = field(default_factory=dict)
     """Its last report about each resource."""
 

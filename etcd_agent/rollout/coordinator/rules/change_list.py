@@ -36,7 +36,7 @@ def list_changes(decision: Decision, asking: Sequence[HostStatus]) -> None:
 
 
 def keys_without_revision(status: HostStatus) -> set[str]:
-    """Return the changed keys that are in no put: deleted ones, and all of an agent before 0.4.0."""
+    """Return the changed keys that are in no put: the deleted ones."""
     return set(status.keys).difference(*(change.keys for change in status.changes))
 
 

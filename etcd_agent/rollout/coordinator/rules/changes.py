@@ -38,7 +38,7 @@ def follow(decision: Decision) -> None:
         chain.from_iterable(status.keys for status in statuses),
         observed.targets,
         _listed_templates(observed),
-        are_all_keys=not observed.old_members and all(status.has_all_keys for status in statuses),
+        are_all_keys=all(status.has_all_keys for status in statuses),
     )
     _record_writes(decision, asking)
     list_changes(decision, statuses)

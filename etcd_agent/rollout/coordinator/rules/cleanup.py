@@ -7,7 +7,6 @@ from dataclasses import replace
 from functools import partial
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import HostState, Reason
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES, HostStatus
@@ -80,8 +79,6 @@ def delete_outdated_records(decision: Decision) -> None:
         decision.delete(paths.undo(resource), is_guarded=True)
     if _has_retry_failed(decision):
         decision.delete(paths.retry, is_guarded=True)
-    for member in stored.attempts.keys() - decision.observed.old_members:
-        decision.delete(paths.key(legacy.ATTEMPT, resource, member), is_guarded=True)
     if not decision.progress.is_open:
         decision.clear_exposures(stored.exposures.keys() - stored.statuses.keys())
     elif decision.progress.reason_code == Reason.STAGE_FULL:

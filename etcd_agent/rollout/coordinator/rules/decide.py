@@ -24,13 +24,16 @@ from etcd_agent.rollout.coordinator.rules import (
 from etcd_agent.rollout.coordinator.rules.advance import advance
 from etcd_agent.rollout.coordinator.rules.decision import Decision, DecisionContext
 from etcd_agent.rollout.coordinator.rules.waves import size_of, stages_of
-from etcd_fleet import legacy
+from etcd_fleet.state import earlier_records
 from etcd_fleet.state.group import Group
 
 
 def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     """Apply all rules to one resource, and return the writes and grants that follow from them."""
     decision = Decision(group, resource, context)
+    if group.awaits_upgrade:
+        grants.answer_during_upgrade(decision)
+        return decision
     _complete_records(decision)
     _record_settings(decision)
     # Each changes the versions or the exposed hosts, which the other rules must first see in the store.
@@ -63,12 +66,12 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
 
 
 def _complete_records(decision: Decision) -> None:
-    """Record what could only be inferred: about older agents, and after the resource was renamed."""
+    """Record what could only be inferred: from an old record, and after the resource was renamed."""
     progress, observed = decision.progress, decision.observed
-    if legacy.needs_takeover(progress) and observed.statuses:
+    if earlier_records.needs_takeover(progress) and observed.statuses:
         stages = stages_of(decision.policy)
         wave = stages[min(progress.stage, len(stages) - 1)]
-        decision.progress = legacy.take_over(progress, size_of(wave, progress.followers))
+        decision.progress = earlier_records.take_over(progress, size_of(wave, progress.followers))
     for member, exposure in observed.exposures.items() - decision.stored.exposures.items():
         decision.put_exposure(member, exposure)
 

@@ -12,7 +12,6 @@ from dataclasses import replace
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import is_of_present_version
 from etcd_agent.rollout.coordinator.rules.tally import Tally
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitNotice, WaitReason
 from etcd_fleet.protocol.records import (
     ON_FAILURE,
@@ -23,6 +22,7 @@ from etcd_fleet.protocol.records import (
     describe_rollback,
 )
 from etcd_fleet.protocol.template_names import text_hash
+from etcd_fleet.state import earlier_records
 
 _FAILS_ANYWAY = "fails with the old value too; the change is tried again when it works"
 
@@ -83,11 +83,10 @@ def _counts_without_its_host(decision: Decision, failure: HostFailure, others: I
     if failure.rollout and failure.rollout == progress.number and progress.is_open_or_completed:
         return True
     for status in others:
-        template = legacy.tried_template(failure, status)
+        template = earlier_records.tried_template(failure, status)
         if failure.change == status.change and text_hash(template) == text_hash(status.template):
             return True
-    newest_revision = max((version.revision for version in decision.observed.latest.values()), default=0)
-    return legacy.is_failure_of_newer_keys(failure, newest_revision)
+    return False
 
 
 def _halt_group(decision: Decision) -> None:

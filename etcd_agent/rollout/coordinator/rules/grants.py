@@ -19,6 +19,19 @@ def answer_members(decision: Decision) -> None:
             decision.grants[member] = grant
 
 
+def answer_during_upgrade(decision: Decision) -> None:
+    """Fill ``decision.grants`` while the group has old agents: only urgent keys may change a file."""
+    notice = WaitNotice(WaitReason.BLOCKED, f"blocked: {decision.group.old_agents_text}")
+    for member, status in decision.observed.statuses.items():
+        if status.state != HostState.READY or decision.observed.is_changing(member):
+            continue
+        grant = Grant(ticket=status.ticket)
+        if status.request == ApplyKind.URGENT:
+            decision.grants[member] = _go(decision, grant, status.request, in_spite_of_halt=True)
+        else:
+            decision.grants[member] = grant.deferred(notice)
+
+
 def _grant_for(decision: Decision, member: str, *, is_admitted: bool) -> Grant | None:
     """Return the grant of a member that asks, must go back or must try again; otherwise None."""
     observed, status = decision.observed, decision.observed.statuses[member]
@@ -60,8 +73,6 @@ def _may_go_back_at_once(decision: Decision, member: str, *, is_asking: bool) ->
     status = decision.observed.statuses[member]
     if not (decision.progress.is_open or decision.progress.is_undone) or status.state == HostState.STARTING:
         return False
-    if member in decision.observed.old_members:  # They never ask for that.
-        return member in decision.sent_back
     return is_asking and status.request == ApplyKind.RESTORE
 
 

@@ -2,7 +2,7 @@
 
 A newer write replaces a rollout, because it may be a correction. When hosts have had to begin again, the
 rollout is *pinned*: members leave newer writes for the next rollout. That is only advice. A member that has
-read further, such as an older agent, moves the pin for all, so the stages need not know of it.
+read further moves the pin for all, so the stages need not know of it.
 """
 
 from __future__ import annotations

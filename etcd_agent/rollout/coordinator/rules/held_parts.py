@@ -12,9 +12,8 @@ from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules import blame
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_fleet import legacy
 from etcd_fleet.protocol import holds
-from etcd_fleet.protocol.codes import Along, HostState, Reason, RolloutPhase, State
+from etcd_fleet.protocol.codes import Along, Reason, RolloutPhase, State
 from etcd_fleet.protocol.holds import NEWEST, Holds, keys_of, without_keys
 from etcd_fleet.protocol.parts import HeldParts, keys_by_part
 from etcd_fleet.protocol.progress import Progress
@@ -46,17 +45,7 @@ def update(decision: Decision) -> bool:
         _patterns(decision),
         is_edited=any(map(observed.new_template_text, observed.up_to_date)),
     )
-    return put(decision, blame.with_dead_targets(decision, kept if _do_holds_last(decision) else ()))
-
-
-def _do_holds_last(decision: Decision) -> bool:
-    """Whether all members can hold, or only agents of 0.6.0 cannot: those keep an undone value out too."""
-    statuses, members = decision.observed.statuses, decision.group.members
-    unable = [
-        name for name, each in statuses.items() if not each.patterns and each.state != HostState.STARTING
-    ]
-    are_older = all(legacy.runs_0_6_0(members[member]) for member in unable)
-    return not unable or (are_older and len(unable) < len(statuses))
+    return put(decision, blame.with_dead_targets(decision, kept if blame.can_hold(decision) else ()))
 
 
 def note_completed(decision: Decision) -> None:
@@ -101,11 +90,8 @@ def _is_released(decision: Decision, part: HeldPart) -> bool:
         return decision.group.halt is None
     if part.lacks_verdict and _is_nothing_on_its_way(decision):
         return True
-    return any(
-        observed.has_read_held_parts(status)
-        and legacy.is_released_by(part, decision.group.members[member], status)
-        for member, status in observed.statuses.items()
-    )
+    statuses = filter(observed.has_read_held_parts, observed.statuses.values())
+    return not part.is_stopped and any(part.name in status.released for status in statuses)
 
 
 def _is_nothing_on_its_way(decision: Decision) -> bool:

@@ -6,12 +6,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.settings import settings_in_force
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import in_subtree
 from etcd_fleet.protocol.records import MOST_NAMES, Exposure, HostFailure, HostStatus, Version
 from etcd_fleet.protocol.subtrees import root_of
 from etcd_fleet.protocol.template_names import may_render_differently, templates_root, text_hash
+from etcd_fleet.state import earlier_records
 from etcd_fleet.state.group import Group, ResourceState
 
 
@@ -25,9 +25,6 @@ class ObservedState:
 
         self.statuses = group.living(resource)
         """The status of each living member that has the resource."""
-        self.old_members = {member for member in self.statuses if legacy.is_old(group.members[member])}
-        for member in self.old_members:
-            self.statuses[member] = legacy.with_request(self.statuses[member], self._stored.good_name)
 
         self.in_force = settings_in_force(group, resource)
         self.policy = self.in_force.settings
@@ -41,11 +38,7 @@ class ObservedState:
         """The newest versions that are not the last good ones: what there is to roll out."""
         self.new_templates = self._changed_templates()
         """The name of a member's deployed templates, if they are not its last good ones."""
-        self.exposures = {
-            **self._exposures_before_renaming(),
-            **self._stored.exposures,
-            **self._exposures_of_old_members(),
-        }
+        self.exposures = {**self._exposures_before_renaming(), **self._stored.exposures}
         """The exposure of each member, living or dead, whether it is recorded or inferred."""
 
     def _has_read_latest(self, status: HostStatus) -> bool:
@@ -96,21 +89,6 @@ class ObservedState:
             without_other = self.statuses.keys() - other.statuses.keys()
             if any(member in other.exposures or other.good_template(member) for member in without_other):
                 yield other
-
-    def _exposures_of_old_members(self) -> dict[str, Exposure]:
-        """Return the exposures of the members whose agents do not record their own."""
-        exposures = {}
-        for member in self.old_members:
-            exposure = legacy.exposure_of(
-                self.host_of(member),
-                self.statuses[member],
-                self._stored.progress,
-                attempt=self._stored.attempts.get(member),
-                recorded=self._stored.exposures.get(member),
-            )
-            if exposure is not None:
-                exposures[member] = exposure
-        return exposures
 
     # --- about several members ---
 
@@ -190,7 +168,7 @@ class ObservedState:
         """Whether the member has refused its version before an operator last asked for another try."""
         group, paths = self._group, self._group.paths
         refuses = self.statuses[member].state == HostState.REFUSED or self.statuses[member].left_out
-        if not refuses or legacy.ignores_policy(group.members[member]):
+        if not refuses:
             return False
         requested = group.revision_of(paths.retry)
         if self.statuses[member].is_refusal_old:  # A failure after the request would have ended that.
@@ -246,5 +224,5 @@ class ObservedState:
 
 def is_of_present_version(attempt: Exposure | HostFailure, status: HostStatus) -> bool:
     """Whether an attempt was made with the staged keys and the templates that the member has now."""
-    template = legacy.tried_template(attempt, status)
+    template = earlier_records.tried_template(attempt, status)
     return attempt.change == status.change and not may_render_differently(template, status.template)

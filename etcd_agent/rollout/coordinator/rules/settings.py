@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.waves import EVERY_HOST, size_of
-from etcd_fleet.protocol.group_policy import SETTINGS, GroupPolicy, values_of
+from etcd_fleet.protocol.group_policy import DEFAULT_POLICY, SETTINGS, values_of
 from etcd_fleet.protocol.policy import Rollout, Wave
 from etcd_fleet.protocol.records import MOST_NAMES, SettingsInForce
 from etcd_fleet.protocol.template_names import text_hash
@@ -25,7 +25,7 @@ def settings_in_force(group: Group, resource: str) -> SettingsInForce:
     settings = _most_careful(candidates, len(statuses))
     if state.progress.is_open and state.settings is not None:
         settings = _keeping_stages(settings, state.settings.settings, len(statuses))
-    policy = (group.policy or GroupPolicy()).yielding_to([*candidates, settings])
+    policy = (group.policy or DEFAULT_POLICY).yielding_to([*candidates, settings])
     settings = replace(policy.applied_to(settings), stated_defaults=())
 
     wishes = {own: _shared_values(policy.applied_to(own)) for own in candidates}

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import GrantVerdict, WaitNotice, WaitReason
 from etcd_fleet.protocol.records import PROTOCOL, Assignment, Grant, Guidance
 from etcd_fleet.state.group import Group
@@ -58,7 +57,6 @@ def assignments_of(
         for member, each in decision.guidance.items():
             guidance[member][resource] = each
     size = len(group.members).bit_length()
-    may_adapt_statuses = not any(map(legacy.runs_0_6_0, group.members.values()))
     return {
         member: Assignment(
             slot=pool.given.get(member, 0),
@@ -66,7 +64,6 @@ def assignments_of(
             grants=grants[member],
             protocol=PROTOCOL,
             guidance=guidance[member],
-            may_adapt_statuses=may_adapt_statuses,
         )
         for member in group.members
     }
@@ -127,7 +124,7 @@ class _SlotPool:
         self.given[member] = self._owned[member]
 
     def _take_lowest_free(self) -> int:
-        """Take the lowest free index. Below the limit, agents without grants compete too."""
+        """Take the lowest free index."""
         while self._lowest_free in self._taken:
             self._lowest_free += 1
         self._taken.add(self._lowest_free)

@@ -15,7 +15,6 @@ from etcd_agent.rollout.coordinator.rules import blame, held_parts
 from etcd_agent.rollout.coordinator.rules.change_list import keys_without_revision
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
-from etcd_fleet import legacy
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
 from etcd_fleet.protocol.holds import Holds, as_final
 from etcd_fleet.protocol.progress import Progress
@@ -208,21 +207,17 @@ def _members_not_back(decision: Decision) -> set[str]:
     """Return the living members that have a last good state, and are not in it yet."""
     return {
         member
-        for member, status in decision.observed.statuses.items()
-        if decision.stored.has_last_good_for(member)
-        and _may_run_other_version(decision, member)
-        and not legacy.has_returned(status, decision.progress)
+        for member in decision.observed.statuses
+        if decision.stored.has_last_good_for(member) and _may_run_other_version(decision, member)
     }
 
 
 def _may_run_other_version(decision: Decision, member: str) -> bool:
     """Whether a member's status or its attempt shows files that are not the last good ones."""
-    if decision.stored.is_off_last_good(member) or member in decision.stored.attempts:
+    if decision.stored.is_off_last_good(member):
         return True
     exposure = decision.observed.exposures.get(member)
-    if exposure is None or member in decision.observed.old_members:  # Those do not update their exposure.
-        return False
-    return exposure.is_baking or exposure.has_baked
+    return exposure is not None and (exposure.is_baking or exposure.has_baked)
 
 
 # --- its end ---
