@@ -1,4 +1,4 @@
-"""The case `churn` of `make bench-fleet`: instances register and depart, and each host of a group lists them.
+"""The case `churn` of `fleet.py`: instances register and depart, and each host of a group lists them.
 
 The first host is a real agent with a template and a reload command, and coordinates the group. The others are
 simulated (`churn_hosts.py`), and get the CPU time that is left. Each instance is a key with a lease of its

@@ -1,4 +1,4 @@
-"""Measures a large group: `make bench-fleet`, or `python -m benchmarks.fleet --help`.
+"""Measures a large group: `make bench PARTS=fleet`, or `python -m benchmarks.fleet --help`.
 
 In the case `churn` instances register and depart (`churn.py`). The rest is about the case `rollout`.
 

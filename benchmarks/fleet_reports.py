@@ -1,4 +1,4 @@
-"""Waits for the hosts of `make bench-fleet`, by their reports."""
+"""Waits for the hosts of `make bench PARTS=fleet`, by their reports."""
 
 from __future__ import annotations
 

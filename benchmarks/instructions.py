@@ -1,4 +1,4 @@
-"""Counts the instructions of frequent work: `make bench-instructions`.
+"""Counts the instructions of frequent work: `make bench PARTS=instructions`.
 
 Unlike a time, the count hardly depends on the machine's other load, so it can be compared with that of
 another release. The programs run under valgrind's callgrind, which counts all threads and child processes,

@@ -1,5 +1,5 @@
 #!/bin/sh
-# `make check-workflow`: runs actionlint on .github/workflows. micromamba installs it into build/ if it is not in PATH.
+# `make test-night PARTS=tools`: runs actionlint on .github/workflows. micromamba installs it into build/ if it is not in PATH.
 set -eu
 cd "$(dirname "$0")/.."
 PATH=$PATH:$PWD/build/actionlint/bin

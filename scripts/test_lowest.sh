@@ -1,5 +1,5 @@
 #!/bin/sh
-# `make test-lowest`: imports each module and runs the demo with the lowest version that pyproject.toml allows for each
+# `make test-night PARTS=tools`: imports each module and runs the demo with the lowest version that pyproject.toml allows for each
 # dependency. pip keeps such a version if it is installed already.
 set -eu
 cd "$(dirname "$0")/.."

@@ -1,4 +1,4 @@
-"""`make soak`: three members with TLS, users, archive and audit, and agents, with short intervals.
+"""The soak: three members with TLS, users, archive and audit, and agents, with short intervals.
 
 Keys change all the time, so the log is cut, the history is compacted and the archive is pruned many times.
 Memory, descriptors, threads and folders must level off: the peak in the last third of the run may exceed
@@ -207,7 +207,7 @@ def soak(folder: Path, minutes: int, counts: Counter[str]) -> dict[tuple[str, st
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="make soak", description=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=int, default=60, help="how long (default: 60)")
     minutes = parser.parse_args().minutes
     if minutes < 2:

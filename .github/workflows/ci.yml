@@ -68,7 +68,7 @@ jobs:
       matrix:
         release: [8, 9, 10]
     steps:
-      - run: dnf -y install git-core make
+      - run: dnf -y install git-core
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
@@ -76,4 +76,4 @@ jobs:
         with:
           name: kept
           path: build/rpm/repository
-      - run: make test-install
+      - run: tests/packages/install.sh build/rpm/repository

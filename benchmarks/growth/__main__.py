@@ -1,4 +1,4 @@
-"""`make bench-growth`: the cost of template functions and commands at ten times the usual input.
+"""`make bench PARTS=growth`: the cost of template functions and commands at ten times the usual input.
 
 Each row runs at a minimal size, at the usual size, and at ten times that in one dimension. The cost of the
 minimal run is subtracted from the other two, so that a slow start cannot hide a quadratic part.

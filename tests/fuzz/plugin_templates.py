@@ -345,7 +345,7 @@ def attempt(case: Case, keys: Mapping[str, str]) -> str | None:
 
 
 class PluginTemplates:
-    """All templates one after another, for ``make fuzz``."""
+    """All templates one after another, for a long run."""
 
     def __init__(self, folder: Path) -> None:
         """It writes no files."""

@@ -127,7 +127,7 @@ class Run:
         pages.write_text("")
         # A second build would replace the packages under the parts beside it.
         make = f'make() {{ command make {"".join(f"--old-file={each} " for each in self._built)}"$@"; }}'
-        # PARTS on make's command line would reach `make test-compatibility` too.
+        # PARTS on make's command line would reach `make bench` too.
         environment = {key: value for key, value in os.environ.items() if key not in ("MAKEFLAGS", "PARTS")}
         with log.open("w") as output:
             process = subprocess.Popen(

@@ -1,4 +1,4 @@
-"""These tests need MySQL, so only `make test-logins` runs them."""
+"""These tests need MySQL, so only `make test-release PARTS=logins` runs them."""
 
 import os
 from contextlib import ExitStack

@@ -1,4 +1,4 @@
-"""The files of the packages for aarch64 run under qemu-user: `make test-arm`."""
+"""The files of the packages for aarch64 run under qemu-user: `make test-night PARTS=arm`."""
 
 import os
 import shutil

@@ -1,4 +1,4 @@
-"""The files of the RPMs run on the glibc of EL 8, with each Python that they are for: `make test-glibc`.
+"""The files of the RPMs run on the glibc of EL 8, with each Python that they are for.
 
 conda-forge's sysroot_linux-64 2.28 is the glibc of AlmaLinux 8. Each Python comes from conda-forge too, and
 is changed to load that glibc instead of this machine's. ETCD_PY_REPOSITORY names another repository of RPMs.

@@ -1,4 +1,4 @@
-"""The guest with our packages; only with TEST_SELINUX=1 in the environment, as `make test-selinux` sets it.
+"""The guest with our packages; only with TEST_SELINUX=1 in the environment, as `make test-night` sets it.
 
 It needs root, qemu, mmdebstrap, and the packages of `make deb`. ETCD_PY_DEB_REPOSITORY names another folder
 of them, ETCD_PY_MACHINES the directory for the guest's disk.

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Makes the guest of `make test-selinux`: make_image.sh DIRECTORY. Needs root and mmdebstrap.
+# Makes the guest of `make test-night PARTS=selinux`: make_image.sh DIRECTORY. Needs root and mmdebstrap.
 # It writes a kernel, its initrd and a labelled disk with Debian's policy. Our packages are installed at each run.
 set -eu
 guest=$1

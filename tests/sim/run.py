@@ -257,7 +257,7 @@ def show_failure(report: Report, *, liveness: bool = False) -> None:
     for line in report.script:
         print(line)
     print(f"# seed {report.seed} failed: {report.failure}")
-    print(f"# again: make sim SEED={report.seed}{' ARGS=--liveness' if liveness else ''}", flush=True)
+    print(f"# again: python -m tests.sim.run {report.seed}{' --liveness' if liveness else ''}", flush=True)
 
 
 def parse_seeds(text: str) -> range:

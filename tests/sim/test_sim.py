@@ -1,6 +1,6 @@
 """Whole clusters under faults: SIM_SEEDS runs (default 20), starting with SIM_FIRST_SEED (default 1).
 
-A failing seed prints its last events; `make sim SEED=n` runs it alone.
+A failing seed prints its last events; `python -m tests.sim.run SEED` runs it alone.
 """
 
 import os
@@ -50,7 +50,7 @@ def test_the_canary_fails_with_a_report(capsys: pytest.CaptureFixture[str]) -> N
         assert main(["1"]) == 1
     output = capsys.readouterr().out
     assert "# seed 1 failed: reads" in output
-    assert "make sim SEED=1" in output
+    assert "tests.sim.run 1" in output
     assert output.count("  turn") > 50, "the report has the last events"
     assert output.splitlines()[-1].endswith("1 FAILED: 1")
 

@@ -136,7 +136,7 @@ def test_pip_first_says_that_rust_is_missing(sdist: Path, tmp_path: Path, cargo:
 
 
 def test_without_node_the_wheel_has_no_console(sdist: Path, tmp_path: Path) -> None:
-    """The crates are left out, because they take minutes; `make test-packages` runs a whole wheel."""
+    """The crates are left out, because they take minutes; `make test-release` runs a whole wheel."""
     source = shutil.copytree(sdist, tmp_path / "source", ignore=shutil.ignore_patterns("tests"))
     project = (source / "pyproject.toml").read_text()
     (source / "pyproject.toml").write_text(project.replace("tool.setuptools-rust.", "tool.unused."))

@@ -88,23 +88,26 @@ def test_the_release_leaves_only_the_repetitions_on_etcd_to_the_night(monkeypatc
     assert selection.chosen_for_release([*chosen, "t/b.py::x[3.4]"]) == set(chosen)
 
 
-def test_each_target_of_tests_belongs_to_a_level():
-    """A target that nothing runs decays."""
-    targets = set(
-        re.findall(r"^(test[a-z0-9-]*|fuzz|soak|bench-growth):.*##", read("Makefile"), re.MULTILINE)
-    )
-    commands = [part.run for level in ("release", "night") for part in parts_of(level).values()]
-    called = set(" ".join([*commands, *re.findall(r"^ *step .*", read(".ci/run"), re.MULTILINE)]).split())
-    # The levels have test-all and test-long in several parts. test-install needs a container of EL.
-    assert targets - called == {"test-release", "test-night", "test-all", "test-long", "test-install"}
+def test_each_judge_has_a_part_of_the_release():
+    """The part `packages` leaves them out, and a test that nothing runs decays."""
+    commands = " ".join(part.run for part in parts_of("release").values())
+    judges = re.search(r"judges='([^']+)'", read("scripts/test.sh"))[1].split()
+    assert [judge for judge in judges if f"tests/packages/booted/{judge}" not in commands] == []
 
 
-def test_no_part_of_the_release_builds_packages_beside_the_others():
+@pytest.mark.parametrize("level", ["release", "night"])
+def test_the_parts_name_only_what_exists(level):
+    targets = set(re.findall(r"^([a-z0-9-]+):", read("Makefile"), re.MULTILINE))
+    for name, part in parts_of(level).items():
+        assert {each for each in part.needs if not each.startswith("setup-")} <= targets, name
+        for path in re.findall(r"\b(?:tests|scripts|packaging)/[\w./]+", part.run):
+            assert (ROOT / path).exists(), name
+
+
+def test_a_part_on_booted_machines_needs_them_and_the_packages():
     for name, part in parts_of("release").items():
-        for target in re.findall(r"\bmake ([a-z][a-z0-9-]+)", part.run):
-            rule = re.search(rf"^{target}:([^#\n]*)", read("Makefile"), re.MULTILINE)[1]
-            builds = re.findall(r"\b(rpm|deb|mysql|machines[a-z-]*)(?![a-z-])", rule)
-            assert set(builds) <= set(part.needs), name
+        if re.search("test.sh (booted|packages)", part.run):
+            assert {"rpm", "deb"} & set(part.needs) and "machines" in " ".join(part.needs), name
 
 
 SEEDS = """

@@ -1,7 +1,7 @@
 """What a release has offered to programs, scripts and configuration files is still there.
 
-Do not remove a line of tools/surface/released.txt. If a name has moved, leave a module that forwards to it;
-if a table of a program has moved, add its new place to tools/surface/programs.py.
+Remove a line of tools/surface/released.txt only where users gain by the break, and give the upgrade step in
+the changelog. If a table of a program has moved, name its new place in tools/surface/programs.py.
 """
 
 from __future__ import annotations

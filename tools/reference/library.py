@@ -66,7 +66,7 @@ def _module(path: str) -> str:
     module = resolve_name(path)
     own = (node.name for node in _tree(module.__name__).body if isinstance(node, Function | ast.ClassDef))
     shown = (name for name in own if not name.startswith("Base"))  # Their subclasses show them.
-    public = [f"{path}.{name}" for name in shown if _is_public(f"{path}.{name}", f"{module.__name__}.{name}")]
+    public = [f"{path}.{name}" for name in shown if _is_public(f"{path}.{name}")]
     return joined(f"## {path}", paragraphs((module.__doc__ or "").partition("\n\n")[0]), _members(public))
 
 
@@ -97,7 +97,7 @@ def _class(path: str, title: str, value: type) -> str:
     methods = _methods(nodes)
 
     def is_public(name: str) -> bool:
-        return name[0] != "_" and _is_public(f"{path}.{name}", f"{value.__module__}.{value.__name__}.{name}")
+        return name[0] != "_" and _is_public(f"{path}.{name}")
 
     constructor = methods.get("__init__")
     # What a class shares with its twin for asyncio is explained in the base class, which has the constructor.
@@ -160,10 +160,10 @@ def _signature(name: str, node: Function) -> str:
     return fenced(line, "python")
 
 
-def _is_public(*paths: str) -> bool:
-    """Whether a name is public by one of its paths. A listed class includes its members."""
+def _is_public(path: str) -> bool:
+    """Whether a name is public. A listed class includes its members."""
     listed = surface.listed(ROOT)
-    return any(path in _released() or path in listed or path.rpartition(".")[0] in listed for path in paths)
+    return path in _released() or path in listed or path.rpartition(".")[0] in listed
 
 
 @cache

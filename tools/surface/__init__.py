@@ -1,6 +1,6 @@
 """The public surface of a release: what programs, scripts and configuration files may rely on.
 
-`released.txt` has one line for each fact of every release. `python -m tools.surface` adds those of a release;
+`released.txt` has one line for each fact that the manual shows. `python -m tools.surface` adds a release;
 tests/unit/test_surface.py checks that all lines still hold. The modules here import the product only when
 they are called, because it may be that of another checkout.
 """

@@ -22,9 +22,9 @@ def main() -> None:
         sys.exit(f"{sys.executable} has another etcd-py: expected {checkout}/.venv/bin/python")
     sys.path[0] = str(checkout)
     before = RECORD.read_text().splitlines()
-    comments = dict.fromkeys([*(line for line in before if line.startswith("#")), f"# release {name}"])
+    comments = [before[0], f"# release {name}"]
     added = {*library.lines(listed(checkout), before), *programs.lines(checkout)}.difference(before)
-    lines = sorted(added.union(before).difference(comments))
+    lines = sorted(line for line in added.union(before) if not line.startswith("#"))
     RECORD.write_text("\n".join([*comments, *lines, ""]))
     print(f"{RECORD}: {len(added)} lines added")
 

@@ -1,4 +1,4 @@
-"""Finds an internal name of the product, which has another path in each release, or is missing in some."""
+"""Finds an internal name of the product, which only some programs have."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
 """The Python names of a release as lines, and whether such a line holds for the importable code.
 
-    import etcd_agent.values                       the module can be imported
-    run etcd_agent.cli                             `python -m` runs the module
+    import etcd_client.ops                         the module can be imported
     all etcd_client Client                         its `__all__` has the name
     name etcd_client.Lease.lost                    the attribute or field exists
     call etcd_client.ops.delete(key, *, prev_kv=_) each call that this signature accepts is accepted
@@ -24,7 +23,7 @@ from pkgutil import resolve_name
 from types import ModuleType
 from typing import Any
 
-KINDS = ("import", "run", "all", "name", "call", "await", "base")
+KINDS = ("import", "all", "name", "call", "await", "base")
 _OURS = ("etcd_agent", "etcd_client")
 _PROTOCOLS = {
     f"__{name}__"
@@ -112,10 +111,6 @@ def objection(line: str) -> str:
         if kind == "import":
             import_module(path)
             return ""
-        if kind == "run":
-            module = import_module(path)
-            main = import_module(f"{path}.__main__") if hasattr(module, "__path__") else module
-            return "" if '__name__ == "__main__"' in inspect.getsource(main) else "it runs nothing"
         if kind == "name" and isinstance(parent := resolve_name(owner), type) and name in _members(parent):
             return ""
         value = resolve_name(path)

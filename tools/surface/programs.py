@@ -36,7 +36,7 @@ def lines(checkout: Path) -> Iterator[str]:
     yield from _agent_settings()
     yield from _plugins(project["entry-points"]["etcd_py_agent"])
     yield from _agent_interface()
-    yield from _routes(checkout)
+    yield from _routes()
     yield from _metrics()
     yield from _columns()
 
@@ -76,7 +76,7 @@ def _parameter(parameter: click.Parameter) -> Iterator[str]:
 
 
 def _server_flags() -> Iterator[str]:
-    flags = find("etcd_server.config.flags", "etcd_server.flags")
+    flags = find("etcd_server.config.flags")
     proxies = find("etcd_server.proxy.flags:COMMANDS") or {}
     tables = {f"etcd-py {name}": command.flags for name, command in proxies.items()}
     for words, table in {"etcd-py": flags.FLAGS.values(), **tables}.items():
@@ -86,7 +86,7 @@ def _server_flags() -> Iterator[str]:
                 yield f"default {words} --{flag.name} {flag.default!r}"
                 yield from (f"choice {words} --{flag.name} {choice}" for choice in flag.choices if choice)
     yield from (f"flag etcd-py --{name}" for name in flags.FORMER_NAMES)
-    commands = find("etcd_server.startup.commands", "etcd_server.cli")
+    commands = find("etcd_server.startup.commands")
     names = (*commands._COMMANDS, *getattr(commands, "_WITH_OWN_FLAGS", ()))
     yield from (f"command etcd-py {name}" for name in names)
     if "rekey" in names:
@@ -119,12 +119,11 @@ def _asked(file: str, read: Callable[[], object]) -> list[str]:
 
 
 def _agent_settings() -> Iterator[str]:
-    load = find("etcd_agent.config.agent_file:load", "etcd_agent.config:load")
-    resource = find("etcd_agent.config.resource_file:load_resource", "etcd_agent.config:load_resource")
-    service = find("etcd_agent.config.services_file:load_service", "etcd_agent.registration:load_service")
-    has_reloads = find("etcd_agent.config.resource_file:named_reloads")
+    load = find("etcd_agent.config.agent_file:load")
+    resource = find("etcd_agent.config.resource_file:load_resource")
+    service = find("etcd_agent.config.services_file:load_service")
     files = (
-        ("agent.toml", load, '[reloads.NAME]\ncmd = "a"' if has_reloads else ""),
+        ("agent.toml", load, '[reloads.NAME]\ncmd = "a"'),
         ("conf.d", resource, f'[resource]\nkeys = ["/a"]\n[[template]]\n{_TEMPLATE}'),
         ("confd", resource, f'[template]\nkeys = ["/a"]\n{_TEMPLATE}'),
         ("services.d", partial(service, host="host"), '[service]\naddress = "a:1"'),
@@ -152,42 +151,34 @@ def _read_settings(plugin: Any, resource: Any) -> None:
 
 
 def _agent_interface() -> Iterator[str]:
-    specs = find("etcd_agent.hooks.specs:AgentSpecs", "etcd_agent.hookspecs:AgentSpecs")
+    specs = find("etcd_agent.hooks.specs:AgentSpecs")
     for name, hook in inspect.getmembers(specs, inspect.isfunction):
         yield from (f"hook {name} {argument}" for argument in list(inspect.signature(hook).parameters)[1:])
     yield f"hook API {resolve_name('etcd_agent:HOOK_API').partition('.')[0]}"
-    functions = find("etcd_agent.templates.functions", "etcd_agent.render")
+    functions = find("etcd_agent.templates.functions")
     yield from (f"function {name}" for name in functions.FUNCTIONS)
     yield from (f"filter {name}" for name in getattr(functions, "FILTERS", ()))
     for name, error in inspect.getmembers(import_module("etcd_agent.errors"), inspect.isclass):
         if hasattr(error, "exit_status"):
             yield f"status etcd-py-agent {error.exit_status} for {name}"
-    endpoints = find("etcd_agent.daemon.control:Endpoints", "etcd_agent.operation:Operation")
+    endpoints = find("etcd_agent.daemon.control:Endpoints")
     yield from (f"route etcd-py-agent GET {path}" for path in endpoints._answers(mock.Mock()))
 
 
-def _routes(checkout: Path) -> Iterator[str]:
+def _routes() -> Iterator[str]:
     for rpc in resolve_name("etcd_server.api.methods:METHODS").values():
         yield f"rpc {rpc.path}"
         yield from (f"route etcd-py POST {path}" for path in rpc.gateway_paths)
-    if table := find("etcd_server.transport.http.front:routes"):
-        for route in table(*[mock.Mock()] * 5):
-            yield from (f"route etcd-py {method} {route.path}" for method in route.method_names or ("GET",))
-    else:  # 7cd90b6 has the table only in its manual
-        for method, path in re.findall(
-            r"^\| (\w* ?)`(/\S+)`", next(checkout.glob("docs/**/api.md")).read_text(), re.M
-        ):
-            yield f"route etcd-py {method.strip() or 'GET'} {re.sub('/(ID|leader)$', '/*', path)}"
+    for route in find("etcd_server.transport.http.front:routes")(*[mock.Mock()] * 5):
+        yield from (f"route etcd-py {method} {route.path}" for method in route.method_names or ("GET",))
 
 
 def _metrics() -> Iterator[str]:
-    fields = find("etcd_server.transport.metrics.exposition:FIELDS")
-    kinds = [kind for *_, kind in fields] if fields else find("etcd_server.transport.metrics:KINDS").values()
-    for kind in kinds:
+    for *_, kind in find("etcd_server.transport.metrics.exposition:FIELDS"):
         yield f"metric {kind.name} {kind.type}"
         labels = (each if isinstance(each, str) else each[0] for each in getattr(kind, "labels", ()))
         yield from (f"metric {kind.name} by {label}" for label in labels)
-    for metric in vars(find("etcd_agent.daemon.metrics:Metrics", "etcd_agent.metrics:Metrics")()).values():
+    for metric in vars(find("etcd_agent.daemon.metrics:Metrics")()).values():
         for family in metric.describe() if hasattr(metric, "describe") else ():
             yield f"metric {family.name} {family.type}"
             yield from (f"metric {family.name} by {label}" for label in metric._labelnames)

@@ -1,6 +1,6 @@
 //! The calls of invited hosts after a restart of their member, all at the same moment.
 //!
-//! The hosts of `make bench-fleet` run the agent's code, which takes more CPU time than the member does for them.
+//! The hosts of `make bench PARTS=fleet` run the agent's code, which takes more CPU time than the member does for them.
 //! These take little, so the time is mostly that of the member.
 
 use std::io::{Read, Write};

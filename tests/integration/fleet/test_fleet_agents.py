@@ -1,5 +1,5 @@
 """Agent processes with a cluster of three members: at most two change at once, an invalid value stops at the
-canary, and the slot of a killed agent expires. FLEET_HOSTS: how many. `make test-all` leaves it out.
+canary, and the slot of a killed agent expires. FLEET_HOSTS: how many. CI leaves it out.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Booted machines for tests; only with TEST_PACKAGES=1 in the environment, as `make test-packages` sets it.
+"""Booted machines for tests; only with TEST_PACKAGES=1 in the environment, as `scripts/test.sh` sets it.
 
 They need root, systemd-nspawn, and the packages of `make deb`. ETCD_PY_REPOSITORY and ETCD_PY_DEB_REPOSITORY
 name other repositories, ETCD_PY_MACHINES the directory for the machines' disks. With UNOPTIMISED=1 they take

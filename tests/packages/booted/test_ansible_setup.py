@@ -1,4 +1,4 @@
-"""The Ansible role with `etcd_py_setup`, and with hosts that are off. `make test-setup` runs it."""
+"""The Ansible role with `etcd_py_setup`, and with hosts that are off."""
 
 import shutil
 

@@ -1,6 +1,6 @@
 """The pages for later days run as they are printed, one after the other, on the cluster of the first hour.
 
-After each, `doctor` has no finding, and all keys are there. `make test-later-days` runs it. The tests run in
+After each, `doctor` has no finding, and all keys are there. The tests run in
 the order of this file.
 """
 

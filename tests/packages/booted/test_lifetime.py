@@ -1,6 +1,6 @@
 """A cluster of `etcd-py setup` through kills, refusals, years without power, and the loss of all members.
 
-`make test-setup` runs it. The tests run in the order of this file.
+`make test-release PARTS=setup` runs it. The tests run in the order of this file.
 """
 
 import shutil

@@ -1,7 +1,7 @@
 """The judge of the agent's guarantees: each kind of service meets each event, under a real systemd.
 
 It looks only at what a user sees: the answers that a client gets, the starts of each unit, the files, and
-`etcd-py-agent status`. The tests run in the order of this file. `make test-no-harm` runs all events, and CI
+`etcd-py-agent status`. The tests run in the order of this file. `make test-release` runs all events, and CI
 those in tests/levels/ci.toml.
 """
 

@@ -1,6 +1,6 @@
 """One host of `etcd-py setup`: what it refuses before any change, and the role's change of a group.
 
-`make test-setup` runs it. The tests run in the order of this file.
+`make test-release PARTS=setup` runs it. The tests run in the order of this file.
 """
 
 import shutil

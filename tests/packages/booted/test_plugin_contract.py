@@ -1,7 +1,7 @@
 """One contract for all plugins, with the packaged unit and the distribution's configuration of each service.
 
 It follows `init` and the README as printed, and asks the service after each event. The machines have a
-network of their own. `make test-plugins` runs it.
+network of their own. `make test-release PARTS=plugins` runs it.
 """
 
 import json

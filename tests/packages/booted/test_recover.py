@@ -1,6 +1,6 @@
 """`etcd-py recover` on a cluster of `etcd-py setup`: its refusals, kills, and the way back to three members.
 
-`make test-setup` runs it. The tests run in the order of this file.
+`make test-release PARTS=setup` runs it. The tests run in the order of this file.
 """
 
 import re
