@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from etcd_agent.hooks.specs import HOOK_API, Adapted, hookimpl
     from etcd_agent.model import syntax
     from etcd_agent.model.access import Access, ServiceAccess, Use
-    from etcd_agent.model.omissions import warn
+    from etcd_agent.model.omissions import refuse_change, warn
     from etcd_agent.model.probe import Probe, ProbeResult, Target
     from etcd_agent.model.results import Applied, Entry, Event, Problem, Snapshot, Staged, StagedFile
     from etcd_agent.model.service import Activity, ServiceState
@@ -71,6 +71,7 @@ __all__ = [
     "labelling_new_files",
     "last_known",
     "procfs",
+    "refuse_change",
     "syntax",
     "tables",
     "templates_beside",
@@ -98,6 +99,7 @@ _PLACES = {
     "Access": "model.access:Access",
     "ServiceAccess": "model.access:ServiceAccess",
     "Use": "model.access:Use",
+    "refuse_change": "model.omissions:refuse_change",
     "warn": "model.omissions:warn",
     "Probe": "model.probe:Probe",
     "ProbeResult": "model.probe:ProbeResult",

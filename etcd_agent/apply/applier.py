@@ -45,6 +45,7 @@ from etcd_agent.errors import (
     FilesError,
     HealthError,
     ReloadError,
+    RenderError,
     unexpected,
 )
 from etcd_agent.hooks.loader import PluginSet
@@ -53,6 +54,7 @@ from etcd_agent.masking.redact import Result, cleaned, concealed, masked
 from etcd_agent.masking.sensitive import SensitiveKeys
 from etcd_agent.model.access import ServiceAccess
 from etcd_agent.model.gate import ApplyKind, ApplyStep, Gate, HostFiles, PassResult
+from etcd_agent.model.omissions import Refusal
 from etcd_agent.model.results import (
     APPLIED,
     HELD,
@@ -177,10 +179,19 @@ class ResourceApplier:
         self._plugins.require_vetoes()
         return self._planner.renderer.mistakes(resource, functions)
 
-    def render(self, resource: Resource, snapshot: Snapshot) -> tuple[RenderedFile, ...]:
-        """The files rendered from the keys. Raises SchemaError or RenderError, one line."""
+    def render(
+        self, resource: Resource, snapshot: Snapshot, *, is_strict: bool = False
+    ) -> tuple[RenderedFile, ...]:
+        """The files rendered from the keys. Raises SchemaError or RenderError, one line.
+
+        With ``is_strict``, a plugin's ``refuse_change`` is such an error too.
+        """
         with self._concealed(resource, snapshot):
-            return self._planner.render(resource, snapshot)
+            files = self._planner.render(resource, snapshot)
+            refusals = [line for file in files for line in file.warnings if isinstance(line, Refusal)]
+            if is_strict and refusals:
+                raise RenderError(masked(refusals[0]))
+            return files
 
     def plan(
         self, resource: Resource, snapshot: Snapshot, *, force: bool = False, accepts_store: bool = False

@@ -140,7 +140,7 @@ class Installer:
             case steps.Keep(plan):
                 assert snapshot is not None
                 replacing.probe_same_files(work, seen, plan, snapshot)
-                return replacing.keep_files(work, plan, snapshot)
+                return replacing.keep_files(work, seen, plan, snapshot)
             case steps.Replace():
                 assert snapshot is not None
                 return replacing.replace_files(work, seen, step, snapshot, locks)

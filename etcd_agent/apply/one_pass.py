@@ -66,6 +66,7 @@ class Pass:
             outcome = self._still_written(snapshot, before) or self._between_triggers(
                 snapshot, self._finish_pending()
             )
+            outcome = self._with_next_change(snapshot, outcome)
         else:
             self._state.note_leased(snapshot)
             is_written = before.phase is Phase.WRITTEN
@@ -223,6 +224,16 @@ class Pass:
             awaits=f"trigger {self.resource.trigger}" if differs else "",
             drift=self.planner.drifted(self.resource) if self.resource.drift != "ignore" else (),
         )
+
+    def _with_next_change(self, snapshot: Snapshot, outcome: PassOutcome) -> PassOutcome:
+        """Say between two triggers what the next one will do to the files of another release."""
+        inherited, on_disk = self._state.record().inherited, self._state.manifest().on_disk
+        if inherited and inherited.hash == on_disk.hash and not outcome.findings.awaits:
+            with contextlib.suppress(AgentError):  # an edit waits for the trigger, and so does its error
+                plan = self.planner.plan(self.resource, snapshot)
+                self.installer.work.memory.next_change = plan.next_change
+                return outcome.with_findings(warnings=plan.warnings) if plan.next_change else outcome
+        return outcome
 
     def _followed_up(self, outcome: PassOutcome) -> PassOutcome:
         """Give the services what they are still owed, and return the outcome with their state.

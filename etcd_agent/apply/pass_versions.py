@@ -14,7 +14,7 @@ from etcd_agent.apply.planner import Planner
 from etcd_agent.apply.service.urgent_keys import UrgentKeys
 from etcd_agent.errors import RenderError
 from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.model.definitions import automatic_patterns, template_name
+from etcd_agent.model.definitions import automatic_patterns, own_template_name
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.version import HostVersion
@@ -79,8 +79,7 @@ class PassVersions:
 
     def own_definition(self, resource: Resource) -> str:
         """Return the name of the settings and the administrator's templates. No upgrade changes it."""
-        own = tuple((name, text) for name, text in self.with_sources(resource).sources if ":" not in name)
-        return template_name(replace(resource, sources=own))
+        return own_template_name(self.with_sources(resource))
 
     def urgent_keys(
         self, resource: Resource, version: HostVersion | None, newest: Snapshot | None

@@ -18,6 +18,7 @@ from etcd_agent.apply.files.way_back import go_back
 from etcd_agent.apply.holds import Holds
 from etcd_agent.apply.known_values import KnownValues
 from etcd_agent.apply.modes import Override
+from etcd_agent.apply.new_rules import NewRules
 from etcd_agent.apply.service import certificate_guard
 from etcd_agent.containers import service as containers
 from etcd_agent.disk.generations import Generation
@@ -27,6 +28,7 @@ from etcd_agent.errors import RenderError, printable
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
 from etcd_agent.masking.sealed_resources import SealedResources, without_old_secrets
+from etcd_agent.model.omissions import Refusal
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Safety, Template
 from etcd_agent.render import last_known
@@ -128,8 +130,9 @@ class Planner:
             return ()
 
     def remember(self, resource: Resource, plan: Plan) -> None:
-        """Store the plan's last known values. Only a pass may do so: a preview can have made-up keys."""
+        """Keep what the plan has found out. Only a pass may do so: a preview can have made-up keys."""
         self._sealed.save(resource)
+        self._context.memory(resource).next_change = plan.next_change
         if resource.plugins:
             self._known_values(resource).save(plan.last_known)
 
@@ -148,6 +151,25 @@ class Planner:
         accepts_store: bool = False,
     ) -> Plan:
         """Plan an apply of the snapshot. Raises SchemaError, RenderError, GuardError, FilesError."""
+        return NewRules(
+            resource=resource,
+            snapshot=snapshot,
+            override=override,
+            state=self._context.state(resource),
+            versions=self._context.versions(resource),
+            template_dir=self._config.template_dir,
+            render_plan=partial(self._render_plan, resource, override, accepts_store),
+            sources=lambda: self._renderers(resource.sources).sources(resource),
+            urgent_keys=partial(self._named_by_plugins, resource, snapshot),
+            last_known=self._known_values(resource).read,
+            survey=partial(self.survey, resource),
+            modified_at=self._context.files.modified_at,
+        ).plan()
+
+    def _render_plan(
+        self, resource: Resource, override: Override, accepts_store: bool, snapshot: Snapshot
+    ) -> Plan:
+        """Plan the files that this release makes of the keys."""
         state = self._context.state(resource)
         if override is Override.ALL:
             self._cache.forget(resource)
@@ -161,8 +183,9 @@ class Planner:
         disk = self.survey(resource, (file.dest for file in files))
         manifest = state.manifest()
         files, adapted = self._adapted(resource, files, disk, snapshot)
-        rendered = (each for file in files for each in file.warnings)
-        warnings = tuple(dict.fromkeys(printable(masked(each)) for each in (*left_out, *rendered, *adapted)))
+        lines = (*left_out, *(each for file in files for each in file.warnings), *adapted)
+        refusals = _shown(line for line in lines if isinstance(line, Refusal))
+        warnings = _shown(line for line in lines if not isinstance(line, Refusal))
         plan = make_plan(
             resource,
             snapshot,
@@ -186,7 +209,14 @@ class Planner:
         warnings = (*of_backend, *plan.warnings, *warnings)
         is_pending = state.record().is_reload_pending
         actions = without_old_secrets(resource, plan.actions)
-        return replace(plan, actions=actions, warnings=warnings, reload_pending=is_pending, last_known=values)
+        return replace(
+            plan,
+            actions=actions,
+            warnings=warnings,
+            reload_pending=is_pending,
+            last_known=values,
+            refusals=refusals,
+        )
 
     def _adapted(
         self,
@@ -310,6 +340,11 @@ class Planner:
         others = (dest for dest, state in disk.items() if state is None or state.gid != own)
         found = {dest: self._context.files.folder_group(dest) for dest in others}
         return {dest: group for dest, group in found.items() if group is not None}
+
+
+def _shown(lines: Iterable[str]) -> tuple[str, ...]:
+    """Return each line once, without secrets."""
+    return tuple(dict.fromkeys(printable(masked(line)) for line in lines))
 
 
 def _known_owner_ids(template: Template) -> tuple[int | None, int | None]:

@@ -39,8 +39,11 @@ class Protections:
         content = self._context.manifest(resource).on_disk
         files = self._files_of(resource, content)
         certificates = tuple(file.certificate for file in files if file.certificate)
+        next_change = self._context.memory(resource).next_change
         if not self._context.has_services:
-            return Protection(is_untested=bool(resource.ranges), certificates=certificates)
+            return Protection(
+                is_untested=bool(resource.ranges), certificates=certificates, next_change=next_change
+            )
         unchecked = unchecked_files(resource, content)
         checked = [file for file in files if file.certificate and file.certificate.file not in unchecked]
         is_probed, untried = self._probes_of(resource, content)
@@ -61,6 +64,7 @@ class Protections:
             is_untested=has_values and not is_tested,
             untried=(*untried, *(file.untried for file in checked if file.untried)),
             certificates=certificates,
+            next_change=next_change,
         )
 
     def _has_probing_plugin(self, resource: Resource) -> bool:

@@ -388,7 +388,7 @@ def render(load_config: LoadConfig, name: str, mock_data: str | None, show_secre
         with store_of(config) as store:
             snapshot = read(config, store, resource)
     with progress(f"rendering {name}"):
-        files = applier.render(resource, snapshot)
+        files = applier.render(resource, snapshot, is_strict=True)
     for file in files:
         if file.sensitive and resource.secrecy.is_on and not show_secrets:
             write_lines(f"# {file.dest}: may have a sealed value; --show-secrets prints it")

@@ -110,6 +110,20 @@ class Probation:
     """How often the service has crashed with the files, and got another start."""
 
 
+@dataclass(frozen=True, slots=True)
+class Inherited:
+    """The files that another release of the agent has left. ``apply/new_rules.py`` keeps them."""
+
+    hash: str
+    definition: str = ""
+    """Names the administrator's templates and settings behind them; "" until a pass has confirmed those."""
+    renderings: Mapping[str, str] = field(default_factory=dict)
+    """The hash of the files that this release has first made of the same keys, by the name of the templates.
+
+    A host of a group also renders the templates of the last good state, which has the plugins' former ones.
+    """
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceRecord:
     """What the agent remembers about a resource's service, also after a kill or between two ``once``."""
@@ -130,6 +144,7 @@ class ServiceRecord:
     failed_reload: FailedReload | None = None
     proven_targets: frozenset[str] = frozenset()
     """The names of the upstreams, databases and so on whose probe has worked on this host."""
+    inherited: Inherited | None = None
 
     @property
     def is_reload_pending(self) -> bool:

@@ -19,10 +19,12 @@ from etcd_agent.disk.record import (
     FailedReload,
     Hold,
     HoldCause,
+    Inherited,
     Probation,
     ReloadFailureKind,
     ServiceRecord,
 )
+from etcd_agent.disk.release import RELEASE
 from etcd_agent.model.blame import Baseline
 from etcd_agent.model.fields import fields_of
 from etcd_agent.model.service import Owed
@@ -90,6 +92,8 @@ def service_text(manifest: Manifest, record: ServiceRecord) -> bytes:
         "attempts": record.attempts or None,
         "failed_reload": record.failed_reload,
         "proven_targets": sorted(record.proven_targets) or None,
+        "release": RELEASE,
+        "inherited": record.inherited,
     }
     given = {name: value for name, value in document.items() if value is not None}
     return json.dumps(given, default=fields_of).encode() + b"\n"
@@ -116,9 +120,18 @@ def read_service(document: Document, manifest: Manifest, known: ServiceRecord) -
             attempts={name: _attempts(each) for name, each in document.get("attempts", {}).items()},
             failed_reload=_failed_reload(failed_reload) if failed_reload else None,
             proven_targets=frozenset(map(str, document.get("proven_targets", ()))),
+            inherited=_inherited(document, manifest),
         )
     except (KeyError, TypeError, AttributeError, OverflowError) as error:
         raise ValueError(f"not a record of a service: {error!r}") from error
+
+
+def _inherited(document: Document, manifest: Manifest) -> Inherited | None:
+    """Return the record of the files of another release. Up to 0.7.0, each write drops both fields."""
+    if document.get("release") != RELEASE:
+        return Inherited(manifest.on_disk.hash) if manifest.current.hash else None
+    stored = document.get("inherited")
+    return stored and Inherited(str(stored["hash"]), str(stored["definition"]), dict(stored["renderings"]))
 
 
 def _owed(document: Document, manifest: Manifest, in_manifest: Owed) -> Owed:

@@ -85,6 +85,7 @@ def _protection_fields(protection: Protection) -> dict[str, Any]:
     first = min(protection.certificates, key=lambda each: each.overdue, default=None)
     fields = {
         "untested": protection.is_untested,
+        "next_change": protection.next_change and str(protection.next_change),
         "untried": [text[:MAX_ERROR] for text in protection.untried[:_MOST_WARNINGS]],
         "certificate": first and {"file": first.file, "overdue": first.overdue, "expires": first.expires},
     }

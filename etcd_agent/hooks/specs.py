@@ -77,7 +77,8 @@ class AgentSpecs:
         ValueError) for a value that must not be used; the resource is then FAILED and its old files stay.
         It must depend only on its arguments and on the installed service: no clock, no network.
 
-        If it leaves a key out instead, it calls ``etcd_agent.warn(line)``. It may run in another process.
+        If it leaves a key out instead, it calls ``etcd_agent.warn(line)``. A rule that must not stop a
+        failover calls ``etcd_agent.refuse_change(line)``. The function may run in another process.
         """
 
     @hookspec

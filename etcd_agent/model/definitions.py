@@ -64,6 +64,12 @@ def template_name(resource: Resource) -> str:
     return f"{_digest(texts)}.{_digest(settings)}.{_digest(urgent)}"
 
 
+def own_template_name(resource: Resource) -> str:
+    """Return the name of the definition without the templates of plugins, which an upgrade may change."""
+    own = tuple((name, text) for name, text in resource.sources if ":" not in name)
+    return template_name(replace(resource, sources=own))
+
+
 def trigger_key(resource: Resource) -> str:
     """Return the resource's trigger as an absolute key, or ""."""
     return resource.prefix + resource.trigger if resource.trigger else ""

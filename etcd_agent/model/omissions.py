@@ -1,4 +1,4 @@
-"""The warnings of functions that leave a key out of a file instead of failing."""
+"""What the functions of templates report without ending the rendering: warnings and refusals."""
 
 from __future__ import annotations
 
@@ -14,9 +14,24 @@ def warn(line: str) -> None:
     _warnings.get([]).append(line)
 
 
+class Refusal(str):
+    """A line of ``refuse_change``. It travels among the warnings of a file."""
+
+    __slots__ = ()
+
+
+def refuse_change(line: str) -> None:
+    """Refuse the keys from a function in a template or from ``agent_adapt``, and go on rendering.
+
+    An ordinary change then fails with this line. A failover, a rollback, an undo and ``apply --force`` get
+    the rendered files, with the line as a warning. Use it for a rule that existing keys may break.
+    """
+    warn(Refusal(line))
+
+
 @contextmanager
 def collected() -> Iterator[list[str]]:
-    """The lines that ``warn`` gets within the context."""
+    """The lines that ``warn`` and ``refuse_change`` get within the context."""
     warnings: list[str] = []
     token = _warnings.set(warnings)
     try:

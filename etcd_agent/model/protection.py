@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 _LONGEST_NOTICE_S = 21 * 86_400
+
+
+class NextChange(enum.StrEnum):
+    """What a rule of this release will do at the next change of a resource. Reports have the values."""
+
+    REWRITES = "rewrites"
+    """The files are those of another release, and this release renders other files from the same keys."""
+    REFUSED = "refused"
+    """The keys in force break a rule, so the next change must correct them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +44,7 @@ class Protection:
     untried: tuple[str, ...] = ()
     """The targets whose probe cannot be tried, each with the cause."""
     certificates: tuple[ServedCertificate, ...] = ()
+    next_change: NextChange | None = None
 
     @classmethod
     def of(cls, document: Mapping[str, Any]) -> Protection:
@@ -43,6 +54,7 @@ class Protection:
             document["is_untested"],
             tuple(document["untried"]),
             tuple(ServedCertificate(**each) for each in document["certificates"]),
+            NextChange(document["next_change"]) if document.get("next_change") else None,
         )
 
     def __str__(self) -> str:

@@ -375,6 +375,11 @@ def _agents(hosts: list[HostReports]) -> dict[str, Agent]:
             untested=untested,
             crashing=[name for name, report in host.resources.items() if report.get("crashing")],
             served=list(filter(None, map(certificate_of, host.resources.values()))),
+            next_changes=[
+                (name, str(report["next_change"]))
+                for name, report in host.resources.items()
+                if report.get("next_change")
+            ],
             failing=failing,
             warnings=warnings,
             reload_refused=host.has_refused_reload,

@@ -52,6 +52,10 @@ _ARCHIVE_S = 600
 _BASE_COPY_S = 50 * 3600
 """Two runs of the daily job, with their random delays."""
 _DAY_S = 86_400
+_NEXT_CHANGES = {
+    "refused": "will be refused, unless it corrects what this release no longer accepts",
+    "rewrites": "will also bring this release's form of the files",
+}
 _MOST_NAMES = 5
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 
@@ -694,6 +698,14 @@ def notices(cluster: Cluster) -> Iterator[str]:
         f"{name} on {host} is {state}" for host, agent in running for name, state in agent.unproven
     ]:
         yield f"{_listed(unproven)}; see etcd-pyctl fleet"
+    for code, effect in _NEXT_CHANGES.items():
+        if places := [
+            f"{name} on {host}"
+            for host, agent in running
+            for name, found in agent.next_changes
+            if found == code
+        ]:
+            yield f"the next change of {_listed(places)} {effect}; see etcd-py-agent status there"
     if warned := [(f"{name} on {host}", text) for host, agent in running for name, text in agent.warnings]:
         yield f"{_listed([place for place, _ in warned])}: {warned[0][1]}; see etcd-pyctl fleet"
     if untested := sorted({name for _, agent in running for name in agent.untested}):

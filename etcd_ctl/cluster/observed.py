@@ -45,6 +45,8 @@ class Agent(NamedTuple):
     """Its resources whose service has failed, or is in a loop of restarts."""
     served: Sequence[tuple[str, int, int]] = ()
     """Certificates of its services: the file, and the Unix times when it is overdue and when it expires."""
+    next_changes: Sequence[tuple[str, str]] = ()
+    """Its resources whose next change meets a new rule, each with the code "rewrites" or "refused"."""
 
     def without_failure_of(self, resource: str) -> Agent:
         """Return the host as if this resource had neither failed, nor waited for a probe."""

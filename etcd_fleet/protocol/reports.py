@@ -12,6 +12,7 @@ without them; `revision` is then that of the other parts. `failing_checks` names
 These fields are there only if they apply. `crashing`: the service has failed, or keeps restarting.
 `untried`: the probes that cannot be tried. `certificate`: {file, overdue, expires} of the certificate whose
 renewal is due first, with Unix times. `v2`: the keys and the revision are those of the v2 API.
+`next_change`: by a rule of the agent's release, the next change "rewrites" the files, or is "refused".
 
 Reports stay plain JSON objects, because ``--json`` passes on the fields of every release. Any field may be
 missing or of another type. etcd_agent/fleet/report.py writes them.

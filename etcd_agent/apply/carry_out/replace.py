@@ -11,6 +11,7 @@ from etcd_agent.apply.carry_out import urgent
 from etcd_agent.apply.carry_out.work import Work
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
+from etcd_agent.apply.new_rules import refusal_warning
 from etcd_agent.apply.rules import transitions
 from etcd_agent.apply.rules.seen import Seen
 from etcd_agent.apply.rules.steps import Replace
@@ -19,8 +20,9 @@ from etcd_agent.apply.service.evidence import Evidence
 from etcd_agent.apply.service.prober import Comparison
 from etcd_agent.disk.manifest import Content, Manifest, Phase
 from etcd_agent.disk.record import ServiceRecord
-from etcd_agent.errors import FilesError, ProbeError
+from etcd_agent.errors import CheckError, FilesError, ProbeError
 from etcd_agent.model.probe import NO_CONTAINER
+from etcd_agent.model.protection import NextChange
 from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, PassOutcome, Snapshot
 from etcd_agent.model.service import Owed
 from etcd_agent.process import workers
@@ -271,15 +273,11 @@ def complete_swap(work: Work, manifest: Manifest) -> None:
         work.state.save(*transitions.rollback_begun(manifest, record))
 
 
-def keep_files(work: Work, plan: Plan, snapshot: Snapshot) -> PassOutcome:
+def keep_files(work: Work, seen: Seen, plan: Plan, snapshot: Snapshot) -> PassOutcome:
     """Record that the files on disk are those of the plan. Raises CheckError if new checks refuse them."""
     state, target = work.state, plan.target
-    manifest, record = state.manifest(), state.record()
-    checked = record.after_check(work.checker.identity(work.resource))
-    if record.checked_by and checked != record:
-        work.checker.check_plan(work.resource, plan, snapshot, state.stage)
-        record = state.save_record(checked)
-        work.tidy()
+    _repeat_new_checks(work, seen, plan, snapshot)
+    manifest, record = state.manifest(), state.save_record(replace(state.record(), inherited=plan.inherited))
     if manifest.phase is Phase.WRITTEN:
         if manifest.on_disk.data_revision != target.data_revision:
             state.save(*transitions.files_kept(manifest, record, target))
@@ -294,6 +292,24 @@ def keep_files(work: Work, plan: Plan, snapshot: Snapshot) -> PassOutcome:
             state.save(kept, released)
         state.acls.note(target.files)
     return PassOutcome(UNCHANGED, target.revision, hash=target.hash)
+
+
+def _repeat_new_checks(work: Work, seen: Seen, plan: Plan, snapshot: Snapshot) -> None:
+    """Check the files again if the checks have changed. Those of another release only get a warning."""
+    record = work.state.record()
+    checked = record.after_check(work.checker.identity(work.resource))
+    if not record.checked_by or checked == record:
+        return
+    try:
+        work.checker.check_plan(work.resource, plan, snapshot, work.state.stage)
+    except CheckError as error:
+        if plan.inherited is None:
+            raise
+        seen.warnings += (refusal_warning(str(error)),)
+        work.memory.next_change = NextChange.REFUSED
+    else:
+        work.state.save_record(checked)
+    work.tidy()
 
 
 def _has_only_heartbeats(work: Work, before: Content, after: Content) -> bool:

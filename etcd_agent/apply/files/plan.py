@@ -15,7 +15,9 @@ from dataclasses import dataclass, field, replace
 
 from etcd_agent.apply.files.origins import mark_of, owned_templates
 from etcd_agent.disk.manifest import Content, FileRecord, Manifest
+from etcd_agent.disk.record import Inherited
 from etcd_agent.errors import GuardError, ReplacedStoreError
+from etcd_agent.model.protection import NextChange
 from etcd_agent.model.results import Action, ActionKind, FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Safety
 from etcd_agent.store.history import ACCEPT, replaced
@@ -37,6 +39,9 @@ class Plan:
     ``drift`` names the files whose content should be the same as last written, but was changed outside the
     agent. Their actions are omitted unless the resource's ``drift`` is "repair". ``warnings`` are what
     plugins had to leave out of the files. ``last_known`` has the values of ``render/last_known.py``.
+
+    ``refusals`` are the lines of ``refuse_change``. With ``inherited``, the plan keeps the files of another
+    release. ``new_rules.py`` has the rules for both, and sets ``next_change``.
     """
 
     resource: str
@@ -47,6 +52,9 @@ class Plan:
     drift: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     last_known: Mapping[str, str] = field(default_factory=dict)
+    refusals: tuple[str, ...] = ()
+    inherited: Inherited | None = None
+    next_change: NextChange | None = None
 
     @property
     def removed(self) -> tuple[str, ...]:

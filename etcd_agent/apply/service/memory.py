@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.apply.service.survey import Survey
 from etcd_agent.disk.record import FailedAttempts, Hold
+from etcd_agent.model.protection import NextChange
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
 from etcd_agent.model.version import HostVersion
@@ -44,6 +45,8 @@ class Memory:
     """As in ``Sibling``."""
     held_parts: Holds = ()
     """The holds that the latest apply has left out; in a group, those that the latest pass has reported."""
+    next_change: NextChange | None = None
+    """As in the latest plan."""
 
     # Urgent keys
     read_newest: Callable[[], Snapshot | None] | None = None
