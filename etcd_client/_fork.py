@@ -6,14 +6,11 @@ Python's fork handlers.
 
 from __future__ import annotations
 
-import logging
 import os
 import sys
 import threading
 from collections.abc import Callable
 from typing import Any
-
-logger = logging.getLogger(__name__)
 
 _generation = 0
 _inherited: list[object] = []
@@ -49,17 +46,6 @@ def is_before_uwsgi_fork() -> bool:
     if uwsgi is None or not hasattr(uwsgi, "masterpid"):
         return False
     return uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
-
-
-def is_lost_in_child(what: str, lost_in_children: bool | None) -> bool:
-    """Whether a child sees what its parent holds as lost. Warns of it unless the program has chosen."""
-    if lost_in_children is None:
-        logger.warning(
-            "%s stays with the parent process, so `lost` is set in this child; if the child works for the "
-            "parent, make the client with lost_in_children=False, or else with True",
-            what,
-        )
-    return lost_in_children is not False
 
 
 class ProcessLock:

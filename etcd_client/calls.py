@@ -71,8 +71,8 @@ class BaseClient(Scope, Generic[W]):
     may be a function, which is asked each time. token: one that the program has already, such as a JWT,
     instead of them.
 
-    lost_in_children: whether a forked child finds `lost` set on the locks and leases of its parent, and its
-    registrations not `registered`. None is True, with a warning in a child that is affected.
+    lost_in_children: a forked child finds `lost` set on the locks and leases of its parent, and its
+    registrations not `registered`, even while the parent holds them. By default it sees the parent's state.
 
     Raises ValueError for endpoints that are not URLs and for files that cannot be used, with the reason.
     Connects only when something is asked.
@@ -95,10 +95,10 @@ class BaseClient(Scope, Generic[W]):
         token: str | None = None,
         random: Random | None = None,
         transport: Transport | AsyncTransport | None = None,
-        lost_in_children: bool | None = None,
+        lost_in_children: bool = False,
     ) -> None:
         check(timeout_s=timeout_s, connect_timeout_s=connect_timeout_s)
-        check_given(lost_in_children=lost_in_children)
+        check(lost_in_children=lost_in_children)
         if user is not None or password is not None:
             check(password=password)
         check(insecure_skip_tls_verify=insecure_skip_tls_verify)

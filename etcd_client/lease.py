@@ -15,7 +15,7 @@ import threading
 from collections.abc import Callable
 
 from etcd_client._background import Background
-from etcd_client._fork import is_lost_in_child
+from etcd_client._tenure import Tenure
 from etcd_client.arguments import check, check_given
 from etcd_client.connection.runtime import Flag, Scope, With, blocking
 from etcd_client.connection.session import BaseSession, parsed
@@ -33,7 +33,7 @@ class BaseLease(Scope):
     `lost`: an event that is set once the lease is known, or must be assumed, to be gone.
 
     A lease that is kept alive at a fork stays the parent's. In the child `keep_alive`, `revoke` and the end
-    of the block do nothing, and `lost` is set unless the client has `lost_in_children=False`.
+    of the block do nothing, and `lost` is set when the parent loses the lease, ends it, or stops renewing it.
     """
 
     def __init__(
@@ -45,6 +45,7 @@ class BaseLease(Scope):
         self.lease_id = lease_id
         self.ttl_s = ttl_s
         self._renewals = Background(session.runtime, f"etcd-lease-{lease_id:x}")
+        self._tenure = Tenure(session.clock, is_lost_in_children=session.lost_in_children)
         self.lost: Flag = session.runtime.flag(set_in_child=self._is_lost_in_child)
         self.last_error: EtcdError | None = None
         self._session = session
@@ -52,8 +53,11 @@ class BaseLease(Scope):
         self._on_lost: Callable[[], object] | None = None
 
     def _is_lost_in_child(self) -> bool:
-        what = f"lease {self.lease_id:x}"
-        return self._renewals.is_inherited and is_lost_in_child(what, self._session.lost_in_children)
+        return self._renewals.is_inherited and self._tenure.is_over_for_child()
+
+    def _set_lost(self) -> None:
+        self._tenure.end()
+        self.lost.set()
 
     def __index__(self) -> int:
         """Its id: a lease may stand wherever the id of one is expected."""
@@ -72,9 +76,10 @@ class BaseLease(Scope):
         )
         info = parsed(LeaseInfo.from_json, answer, await self._session.preferred_async())
         if info.ttl_s <= 0:
-            self.lost.set()
+            self._set_lost()
             raise NotFound("etcdserver: requested lease not found", code=5)
         self._ends_at_s = sent_at_s + info.ttl_s
+        self._tenure.extend(self._ends_at_s)
         return info.ttl_s
 
     async def _time_to_live(self, *, keys: bool = False) -> LeaseInfo:
@@ -93,8 +98,9 @@ class BaseLease(Scope):
             logger.debug("lease %x is left to the parent process", self.lease_id)
             return
         await self._stop_keeping_alive()
+        self._tenure.end()  # Children must not rely on it while the answer is on its way.
         await self._session.call_async("/v3/lease/revoke", {"ID": str(self.lease_id)}, repeatable=repeatable)
-        self.lost.set()
+        self._set_lost()
 
     def keep_alive(self, on_lost: Callable[[], object] | None = None) -> None:
         """Starts a thread or task that renews the lease every third of its TTL, until it is stopped.
@@ -105,6 +111,7 @@ class BaseLease(Scope):
         check_given(on_lost=on_lost)
         if not self._renewals.is_running and not self._renewals.is_inherited:
             self._on_lost = on_lost
+            self._tenure.begin(self._ends_at_s)
             self._renewals.start(self._keep_alive)
 
     async def _stop_keeping_alive(self) -> None:
@@ -161,7 +168,7 @@ class BaseLease(Scope):
 
     async def _lose(self) -> None:
         on_lost, self._on_lost = self._on_lost, None
-        self.lost.set()
+        self._set_lost()
         if on_lost is not None:
             # The program may leave the block as soon as `lost` is set, which cancels this task.
             await self._renewals.call_back(on_lost, "on_lost", to_end=True)

@@ -95,8 +95,7 @@ class BaseLiveConfig(Scope, VersionedMapping):
     stay, and each later write is another try; at the start it raises SealError.
     Without `key_file`, a sealed key is left out.
     It continues to follow in a forked child, and a `with` block starts it again after `close`.
-    `on_change_in_children`: whether such a child calls `on_change` too. None is True, with a warning at the
-    child's first call.
+    `on_change_in_children`: whether such a child calls `on_change` too.
     """
 
     _kind = "live configuration"  # for the log
@@ -113,12 +112,13 @@ class BaseLiveConfig(Scope, VersionedMapping):
         labels: Mapping[str, str] | None = None,
         host: str | None = None,
         cache_file: str | PathLike[str] | None = None,
-        on_change_in_children: bool | None = None,
+        on_change_in_children: bool = True,
         key_file: str | PathLike[str] | None = None,
     ) -> None:
         self._runtime = runtime_of(client, self)
         check_given(on_change=on_change, labels=labels, host=host, cache_file=cache_file)
-        check_given(on_change_in_children=on_change_in_children, key_file=key_file)
+        check_given(key_file=key_file)
+        check(on_change_in_children=on_change_in_children)
         self._opener = LiveOpener(key_file)
         self._stored: Mapping[str, str] = {}  # with sealed text, which the values never have
         self._seal_error: SealError | None = None
@@ -140,7 +140,6 @@ class BaseLiveConfig(Scope, VersionedMapping):
             self._new_follow = partial(LayeredFollow, client, spelled, idle_timeout_s=idle_timeout_s)
         self._on_change = on_change
         self._on_change_in_children = on_change_in_children
-        self._must_warn_of_callback = False
         self._client = client
         self._follow = self._new_follow()
         self._copy = None if cache_file is None else LocalCopy(cache_file, _text(self._name))
@@ -210,9 +209,8 @@ class BaseLiveConfig(Scope, VersionedMapping):
         # The thread that has forked is the child's main thread.
         if self._runtime is THREADS and self._thread_in_callback == threading.main_thread().ident:
             self._on_change = None  # It starts processes, whose number would double with each change.
-        if self._on_change_in_children is False:
+        if not self._on_change_in_children:
             self._on_change = None
-        self._must_warn_of_callback = self._on_change_in_children is None
         self._replacements = _NOT_LOADED
         self._catch_up_until_s = monotonic() + _CATCH_UP_S
         self._follow = self._new_follow()
@@ -369,22 +367,11 @@ class BaseLiveConfig(Scope, VersionedMapping):
         changed = {key: value for key, value in state.values.items() if before.get(key) != value}
         removed = frozenset(before.keys() - state.values.keys())
         if changed or removed:
-            self._warn_once_of_callback_in_child()
             changes = Changes(state.revision, MappingProxyType(changed), removed)
             name = f"revision {state.revision}: on_change"
             self._thread_in_callback = threading.get_ident()
             await self._background.call_back(partial(self._on_change, changes), name)
             self._thread_in_callback = None
-
-    def _warn_once_of_callback_in_child(self) -> None:
-        if self._must_warn_of_callback:
-            self._must_warn_of_callback = False
-            logger.warning(
-                "%s %r: on_change runs in each forked process; if only the parent should act, "
-                "pass on_change_in_children=False, or else True",
-                self._kind,
-                _text(self._name),
-            )
 
 
 class LiveConfig(BaseLiveConfig, With):

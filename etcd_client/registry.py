@@ -146,8 +146,7 @@ class BaseRegistration(Scope):
 
     @property
     def registered(self) -> bool:
-        counts_parent = self._background.is_inherited and self._client._session.lost_in_children is False
-        is_kept = self._background.is_running or counts_parent
+        is_kept = self._background.is_running or self._background.is_inherited
         return is_kept and self._run is not None and self._run.is_registered
 
     def start(self) -> None:
@@ -252,7 +251,7 @@ class BaseService(Scope):
         cache_file: str | os.PathLike[str] | None = None,
         other_formats: bool = True,
         exact_prefix: bool = False,
-        on_change_in_children: bool | None = None,
+        on_change_in_children: bool = True,
     ) -> None:
         runtime_of(client, self)
         check(prefix=prefix, other_formats=other_formats, exact_prefix=exact_prefix)

@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Any, Literal, Self, TypeVar
 
 from etcd_client._fork import ForkAware
-from etcd_client.connection.runtime import Flag, Runtime, Scope, Task
+from etcd_client.connection.runtime import LOOK_AT_PARENT_S, Flag, Runtime, Scope, Task
 
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
@@ -23,9 +23,12 @@ class _Event(asyncio.Event, ForkAware):
         asyncio.Event.__init__(self)
         ForkAware.__init__(self)
         self._set_in_child = set_in_child
+        self._is_due: Callable[[], bool] | None = None  # `set_in_child`, once this is a child
 
     def is_set(self) -> bool:
         self._notice_fork()
+        if self._is_due is not None and self._is_due():
+            super().set()
         return super().is_set()
 
     def set(self) -> None:
@@ -34,13 +37,16 @@ class _Event(asyncio.Event, ForkAware):
 
     async def wait(self) -> Literal[True]:
         self._notice_fork()
+        while self._is_due is not None and not self.is_set():
+            await asyncio.sleep(LOOK_AT_PARENT_S)
         return await super().wait()
 
     def _reset_in_child(self) -> None:
         was_set = super().is_set()
         asyncio.Event.__init__(self)
         self._loop = None  # An event remembers the loop of its first wait.
-        if was_set or (self._set_in_child and self._set_in_child()):
+        self._is_due = self._set_in_child
+        if was_set:
             super().set()
 
 

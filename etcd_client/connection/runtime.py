@@ -10,6 +10,7 @@ import logging
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
+from math import inf
 from time import monotonic
 from types import TracebackType
 from typing import Any, ParamSpec, Protocol, Self, TypeVar
@@ -20,6 +21,9 @@ from etcd_client._greenlets import Abandoned, run_in_this_process, start_in_this
 T = TypeVar("T")
 P = ParamSpec("P")
 logger = logging.getLogger(__name__)
+
+LOOK_AT_PARENT_S = 0.05
+"""How often a forked child that waits for an inherited event asks whether it is due."""
 
 
 class Flag(Protocol):
@@ -46,7 +50,7 @@ class Runtime(Protocol):
     """Waiting and concurrency. Times are in seconds; None is no limit."""
 
     def flag(self, set_in_child: Callable[[], bool] | None = None) -> Flag:
-        """Makes an event. In a forked child it keeps its state, or is set if `set_in_child()` is true."""
+        """Makes an event. In a forked child it keeps its state, and is set once `set_in_child()` is true."""
 
     async def wait(self, flag: Any, timeout_s: float | None) -> bool:
         """Waits until a flag of this runtime is set; False if the time is over first."""
@@ -79,9 +83,12 @@ class _Event(threading.Event, ForkAware):
         super().__init__()  # Not by name: gevent replaces `threading.Event`.
         ForkAware.__init__(self)
         self._set_in_child = set_in_child
+        self._is_due: Callable[[], bool] | None = None  # `set_in_child`, once this is a child
 
     def is_set(self) -> bool:
         self._notice_fork()
+        if self._is_due is not None and self._is_due():
+            super().set()
         return super().is_set()
 
     def set(self) -> None:
@@ -94,12 +101,18 @@ class _Event(threading.Event, ForkAware):
 
     def wait(self, timeout: float | None = None) -> bool:
         self._notice_fork()
-        return super().wait(timeout)
+        if self._is_due is None:
+            return super().wait(timeout)
+        until_s = inf if timeout is None else monotonic() + timeout
+        while not self.is_set() and (left_s := until_s - monotonic()) > 0:
+            super().wait(min(left_s, LOOK_AT_PARENT_S))
+        return self.is_set()
 
     def _reset_in_child(self) -> None:
         was_set = super().is_set()
         super().__init__()
-        if was_set or (self._set_in_child and self._set_in_child()):
+        self._is_due = self._set_in_child
+        if was_set:
             super().set()
 
 

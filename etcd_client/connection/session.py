@@ -148,7 +148,7 @@ class BaseSession:
         tokens: Tokens | None = None,
         find: Find | None = None,
         diagnoses: bool = False,
-        lost_in_children: bool | None = None,
+        lost_in_children: bool = False,
         clock: Callable[[], float] = time.monotonic,
         wait: Callable[[float], object] | None = None,
     ) -> None:

@@ -2,8 +2,8 @@
 
 Invariant: however an attempt to enter or the block ends, the lease is revoked, which deletes the key.
 A request for the key that is still on its way then fails, because it names that lease.
-A place stays with the process that took it: a forked child revokes nothing, and finds `lost` set unless the
-client has `lost_in_children=False`.
+A place stays with the process that took it: a forked child revokes nothing, and finds `lost` set once the
+parent no longer has the place.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from typing import Any
 
 from etcd_client import compare, ops
 from etcd_client._background import Background
-from etcd_client._fork import ForkAware, is_lost_in_child
+from etcd_client._fork import ForkAware
+from etcd_client._tenure import Tenure
 from etcd_client.arguments import check, check_given
 from etcd_client.calls import BaseClient, runtime_of
 from etcd_client.compare import Compare
@@ -45,8 +46,8 @@ class Place(Scope, ForkAware):
         check_given(timeout_s=timeout_s)
         self.key = b""
         self.revision = 0
-        self.lost: Flag = self._new_lost_event()
         self._client = client
+        self.lost: Flag = self._new_lost_event()
         self._what = what
         self._prefix = prefix
         self._ttl_s = ttl_s
@@ -68,13 +69,11 @@ class Place(Scope, ForkAware):
         raise NotImplementedError
 
     def _new_lost_event(self) -> Flag:
-        return self._runtime.flag(set_in_child=self._is_lost_in_child)
-
-    def _is_lost_in_child(self) -> bool:
-        return self._is_in_use and is_lost_in_child(self._what, self._client._session.lost_in_children)
+        session = self._client._session
+        self._tenure = Tenure(session.clock, is_lost_in_children=session.lost_in_children)
+        return self._runtime.flag(set_in_child=self._tenure.is_over_for_child)
 
     def _reset_in_child(self) -> None:
-        self.lost.is_set()  # The event must notice the fork while the place still counts as in use.
         self._is_in_use, self._lease, self._waits = False, None, []
 
     async def _enter(self) -> None:
@@ -82,7 +81,7 @@ class Place(Scope, ForkAware):
         if self._is_in_use:
             raise RuntimeError(f"{self._what}: this object is in use; make one for each thread or task")
         self._is_in_use = True
-        if self.lost.is_set():
+        if self.lost.is_set() or self._tenure.is_inherited:
             self.lost = self._new_lost_event()
         try:
             await self._take()
@@ -115,6 +114,7 @@ class Place(Scope, ForkAware):
         # Without a time limit, wrong endpoints would make the program hang instead of fail.
         granted = await (grant() if self._timeout_s is None else waiting.repeat(grant))
         self._lease = lease = BaseLease(self._client._session, *granted)
+        lease._tenure = self._tenure  # Its renewals extend the place.
         lease.keep_alive(partial(self._lose, self.lost))
         self.key = f"{self._prefix}/{lease.lease_id:x}".encode(errors="surrogateescape")
         reads = (ops.get(self.key), *reads)
@@ -159,6 +159,7 @@ class Place(Scope, ForkAware):
         """Ends the waits of the block whose event is `lost`. Its threads can outlast it."""
         lost.set()
         if lost is self.lost:
+            self._tenure.end()
             for waiting in tuple(self._waits):
                 waiting.interrupt(self._loss())
 

@@ -2,11 +2,12 @@
 
 import asyncio
 import inspect
-import logging
 import multiprocessing
+import subprocess
 import sys
 from dataclasses import replace
 from itertools import count
+from time import monotonic
 
 import pytest
 
@@ -45,18 +46,10 @@ async def in_child(case):
     assert child.exitcode == 0
 
 
-def record_warnings():
-    """Returns the list of what the library warns of from now on. For a child: the handler stays."""
-    messages, handler = [], logging.Handler(logging.WARNING)
-    handler.emit = lambda record: messages.append(record.getMessage())
-    logging.getLogger("etcd_client").addHandler(handler)
-    return messages
-
-
 class Subject:
     """Drives `made`, an object of the library, and looks at what its user sees."""
 
-    def __init__(self, library, url, lost_in_children=None, **options):
+    def __init__(self, library, url, lost_in_children=False, **options):
         self.library = library
         self.client = library.Client(url, timeout_s=WAIT_S, lost_in_children=lost_in_children)
         self.options = options
@@ -151,7 +144,7 @@ class Lease(Lock):
         return lease
 
     async def start(self):
-        self.made.ttl_s, self.made._ends_at_s = 3, 0  # It is renewed at once and often, but does not expire.
+        self.made.ttl_s, self.made._ends_at_s = 3, monotonic() + 2  # It is renewed at once and often.
         self.made.keep_alive(self.call_back)
 
     async def trigger(self):
@@ -261,7 +254,7 @@ async def test_it_follows_in_a_child_and_a_grandchild(subject):
     await in_child(subject.assert_stopped)
 
 
-@on_each(*HOLDERS, Lease)
+@on_each(*HOLDERS, Lease, lost_in_children=True)
 async def test_a_child_neither_holds_nor_releases_it(subject):
     async def leave():
         assert not subject.is_held()
@@ -273,17 +266,36 @@ async def test_a_child_neither_holds_nor_releases_it(subject):
     assert subject.is_held() and await subject.keys() == before
 
 
-@on_each(Lock, Lease)
-async def test_a_child_that_sees_a_loss_is_told_of_the_option(subject):
-    async def look():
-        warnings = record_warnings()
-        assert not subject.is_held() and not subject.is_held()
-        assert ["lost_in_children=False" in warning for warning in warnings] == [True]
+@on_each(*HOLDERS, Lease)
+async def test_a_child_learns_that_its_parent_has_let_go(subject):
+    async def work():
+        assert subject.is_held()
+        is_working.set()
+        if isinstance(subject, Registration):
+            await until(lambda: not subject.is_held())
+        else:
+            assert await done(subject.made.lost.wait())
 
-    await in_child(look)
+    is_working = multiprocessing.get_context("fork").Event()
+    child = asyncio.create_task(in_child(work))
+    await until(is_working.is_set)
+    await subject.stop()
+    await child
 
 
-@on_each(*HOLDERS, Lease, lost_in_children=False)
+def test_a_child_sees_the_lock_of_a_dead_parent_as_lost(url):
+    program = """if True:
+        import os, sys, etcd_client
+        with etcd_client.Client(sys.argv[1]).lock("/dead", ttl_s=2) as lock:
+            if os.fork() == 0:
+                print(lock.lost.is_set(), lock.lost.wait(float(sys.argv[2])), flush=True)
+            os._exit(0)
+    """
+    output = subprocess.check_output([sys.executable, "-c", program, url, str(WAIT_S)], timeout=WAIT_S)
+    assert output == b"False True\n"
+
+
+@on_each(*HOLDERS, Lease)
 async def test_a_child_can_work_under_what_its_parent_holds(subject):
     async def work():
         assert subject.is_held()
@@ -295,13 +307,13 @@ async def test_a_child_can_work_under_what_its_parent_holds(subject):
 
 
 @on_each(LiveConfig)
-async def test_a_child_that_is_called_back_is_told_of_the_option(subject):
+async def test_a_child_is_called_back(subject):
     async def follow():
-        warnings, calls = record_warnings(), []
+        calls = []
         subject.callback = calls.append
-        while len(calls) < 2:
-            await subject.assert_working()
-        assert ["on_change_in_children=False" in warning for warning in warnings] == [True]
+        await subject.trigger()
+        await subject.assert_working()
+        await until(lambda: calls)
 
     await in_child(follow)
 
