@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import tomllib
 from pathlib import Path
 
 import jinja2
 import pytest
+import yaml
 
 TEMPLATE = Path(__file__).parents[2] / "packaging/ansible/etcd_py/templates/agent.toml.j2"
 
 
-def written(settings, *, setup=True, version="0.6.0.post20270101000000"):
+def written(settings, *, setup=True):
     environment = jinja2.Environment(trim_blocks=True, undefined=jinja2.StrictUndefined)
     environment.filters |= {
         "bool": bool,
@@ -23,7 +25,6 @@ def written(settings, *, setup=True, version="0.6.0.post20270101000000"):
     text = environment.from_string(TEMPLATE.read_text()).render(
         _member_addresses=["10.0.0.1"],
         _metrics_address="127.0.0.1",
-        _agent_version={"stdout": f"etcd-py-agent, version {version}"},
         inventory_hostname="web1",
         etcd_py_setup=setup,
         etcd_py_agent_group="web",
@@ -53,7 +54,11 @@ def test_a_host_with_certificates_gets_only_the_given_settings():
     assert written("[rollout]\ngroup = 'web'\n", setup=False)["rollout"] == {"group": "web"}
 
 
-@pytest.mark.parametrize("settings", ["", "[rollout]\ngroup = 'web'\n"])
-@pytest.mark.parametrize(("version", "is_known"), [("0.4.0.post1", False), ("0.5.0", True), ("0.10.1", True)])
-def test_a_host_gets_only_settings_that_its_agent_knows(settings, version, is_known):
-    assert ("answer_plans" in written(settings, version=version)["rollout"]) == is_known
+@pytest.mark.parametrize("has_own_ca", [False, True])
+def test_a_new_cluster_gets_users_and_one_with_its_own_ca_stays_as_it_is(tmp_path, has_own_ca):
+    if has_own_ca:
+        (tmp_path / "ca.key").touch()
+    environment = jinja2.Environment()
+    environment.tests["file"] = os.path.isfile
+    default = yaml.safe_load((TEMPLATE.parents[1] / "defaults/main.yml").read_text())["etcd_py_setup"]
+    assert environment.from_string(default).render(etcd_py_pki_dir=tmp_path) == str(not has_own_ca)

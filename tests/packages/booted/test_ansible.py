@@ -51,7 +51,7 @@ def admin(site: dict[str, Computer], debian_repository: Path) -> Computer:
     site["m1"].shell("systemctl start firewalld")
     site["m3"].shell("rm /etc/yum.repos.d/etcd-py.repo")
     admin = site["admin"]
-    playbook = PLAYBOOK.replace("    etcd_py_setup: true\n", "")  # test_ansible_setup.py runs it with this.
+    playbook = PLAYBOOK.replace("  vars:\n", "  vars:\n    etcd_py_setup: false\n")
     files = {"inventory.ini": INVENTORY, "site.yml": playbook, "deb/etcd-py.sources": sources, **VARIABLES}
     for name, text in files.items():
         admin.write(f"/srv/{name}", text)

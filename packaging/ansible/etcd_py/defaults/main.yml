@@ -13,16 +13,16 @@ etcd_py_package_manager: "{{ ansible_facts.pkg_mgr }}"
 # `latest` upgrades the packages.
 etcd_py_package_state: present
 
-# Set it to true for a new cluster, which then has users and backups, and renews its own certificates. It cannot
-# be changed later.
-etcd_py_setup: false
+# true: the cluster has users and backups, and renews its own certificates. false: it has only TLS, so each agent may
+# read and write all keys. It cannot be changed later, so the default is false if etcd_py_pki_dir has a CA already.
+etcd_py_setup: "{{ (etcd_py_pki_dir ~ '/ca.key') is not file }}"
 # With etcd_py_setup: the agent's group. A host whose group has changed is revoked and invited again. If
 # etcd_py_agent_settings has a table [rollout], name the group there too.
 etcd_py_agent_group: default
 # With etcd_py_setup: the prefixes that this group may read. A prefix that you remove stays permitted.
 etcd_py_agent_read: []
 
-# Without etcd_py_setup: the folder of the CAs and certificates, as an absolute path. The role refuses to run if
+# If etcd_py_setup is false: the folder of the CAs and certificates, as an absolute path. The role refuses to run if
 # hosts have certificates and this folder is missing.
 etcd_py_pki_dir: "{{ playbook_dir }}/pki"
 # A run renews the certificates in it that expire within this time. Nothing is restarted for that.

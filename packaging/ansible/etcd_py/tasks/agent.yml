@@ -26,13 +26,6 @@
     directory_mode: "0750"
   when: etcd_py_agent_files | length > 0
 
-- name: Ask the installed agent for its version
-  ansible.builtin.command: etcd-py-agent --version
-  register: _agent_version
-  check_mode: false
-  changed_when: false
-  failed_when: _agent_version.rc != 0 and not ansible_check_mode
-
 - name: Write the settings of the agent
   ansible.builtin.template:
     src: agent.toml.j2

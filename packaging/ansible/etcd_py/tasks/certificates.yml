@@ -6,14 +6,6 @@
     get_checksum: true
   register: _installed
 
-- name: Refuse to change how a cluster is secured
-  vars:
-    of_the_other_way: "{{ '/tls/ca.crt$' if etcd_py_setup | bool else '/(ca/peer-|agent.login/)ca.crt$' }}"
-  ansible.builtin.fail:
-    msg: "this host was installed the other way: expected etcd_py_setup to be {{ not etcd_py_setup | bool }}"
-  any_errors_fatal: true
-  when: _installed.files | selectattr('path', 'search', of_the_other_way) | list | length > 0
-
 - name: Refuse to replace the CAs of a cluster
   ansible.builtin.fail:
     msg: >-
@@ -23,6 +15,14 @@
   when:
     - _installed.files | selectattr('path', 'search', '/tls/ca.crt$') | list | length > 0
     - (etcd_py_pki_dir ~ '/ca.key') is not file
+
+- name: Refuse to change how a cluster is secured
+  vars:
+    of_the_other_way: "{{ '/tls/ca.crt$' if etcd_py_setup | bool else '/(ca/peer-|agent.login/)ca.crt$' }}"
+  ansible.builtin.fail:
+    msg: "this host was installed the other way: expected etcd_py_setup to be {{ not etcd_py_setup | bool }}"
+  any_errors_fatal: true
+  when: _installed.files | selectattr('path', 'search', of_the_other_way) | list | length > 0
 
 - name: Create and renew the certificates on the control machine
   ansible.builtin.command:

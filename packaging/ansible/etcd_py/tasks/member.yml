@@ -35,8 +35,7 @@
     owner: root
     group: etcd-py
     mode: "0640"
-    # Members before 0.4.0 do not have this command.
-    validate: sh -c 'etcd-py --help | grep -q check-config || exit 0; set -a; . "$0"; etcd-py check-config' %s
+    validate: sh -c 'set -a; . "$0"; etcd-py check-config' %s
   any_errors_fatal: true
 
 - name: Set up the first member
