@@ -460,7 +460,10 @@ def build_front(
         return [url for member in engine.machine.members.all() for url in member.clientURLs]
 
     access = AccessRules(
-        frozenset(config.cors), frozenset(config.host_whitelist), client_urls if has_console else tuple
+        frozenset(config.cors),
+        frozenset(config.host_whitelist),
+        client_urls if has_console else tuple,
+        config.advertise_client_urls,
     )
     listener = CLIENT_HTTP if config.listen_client_http_urls else CLIENT
     start = partial(start_thread, post=readers.post)

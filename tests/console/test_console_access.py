@@ -233,7 +233,7 @@ def test_pages_of_other_origins_cannot_write(site: Site, server: LiveServer) -> 
     for target in (server.url, rebound):
         page.evaluate(write, [target, json.dumps({"key": base64_text("/forged")})])
     page.goto(f"{rebound}/console/")
-    expect(page.get_by_role("alert").first).to_contain_text("--host-whitelist")
+    expect(page.locator("body")).to_contain_text("--host-whitelist")
     page.goto(f"{server.url}/version")
     page.evaluate(write, [server.url, json.dumps({"key": base64_text("/own")})])
     assert site.stored("/").keys() == {b"/own"}

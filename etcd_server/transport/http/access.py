@@ -19,6 +19,8 @@ _ORIGIN = re.compile(r"https?://([a-z0-9._-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?")
 _USUAL_PORT = re.compile(r"(?<=^http://)(.*):80$|(?<=^https://)(.*):443$")
 _NOT_IN_PUBLIC_DNS = re.compile(r"[^.]*|[0-9.]+")
 """An address, or a name without a domain."""
+_WITHOUT_DATA = re.compile(r"/(health|livez|readyz|version)(\?|$)")
+"""Monitors ask for these pages, and many of them call themselves Mozilla."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,14 +31,17 @@ class AccessRules:
 
     cors: origins whose pages may send requests from a browser. host_whitelist: the allowed host names of
     requests without TLS; empty: all. client_urls: returns those of all members, whose consoles may send
-    requests to each other.
+    requests to each other. own_urls: those that this member advertises.
     """
 
     cors: frozenset[str] = frozenset()
     host_whitelist: frozenset[str] = ANY
     client_urls: Callable[[], Iterable[str]] = tuple
+    own_urls: tuple[str, ...] = ()
 
-    def answer(self, method: str, headers: Sequence[tuple[str, str]], *, over_tls: bool) -> HttpAnswer | None:
+    def answer(
+        self, method: str, headers: Sequence[tuple[str, str]], *, over_tls: bool, target: str = ""
+    ) -> HttpAnswer | None:
         """The answer to a request that is refused or is complete; otherwise None.
 
         headers: names in lower case.
@@ -50,16 +55,32 @@ class AccessRules:
         if origin and not self.cors & {origin, "*"} and not self.is_own_page(headers, over_tls=over_tls):
             if not _is_same(origin, headers):
                 return error_text(403, f"web pages of {origin!r} may not send requests: it is not in --cors")
-            # A page can send a GET request to its own host without an origin anyway.
+            # A page can send a GET request to its own host without an origin, so those are checked below.
             if method != "GET" and not _is_program(headers):
                 return error_text(
                     403,
                     f"web pages of {origin!r} may not send requests, as a protection against DNS rebinding: "
                     "expected an IP address, TLS, or a name of --advertise-client-urls or --host-whitelist",
                 )
+        if method in ("GET", "HEAD") and not over_tls and self._may_be_rebound(target, headers):
+            return error_text(
+                403,
+                f"browsers may not use the name {_hostname(_host(headers))!r}, as a protection against DNS "
+                "rebinding: expected an IP address, TLS, or a name of --advertise-client-urls or "
+                "--host-whitelist",
+            )
         if method == "OPTIONS":
             return HttpAnswer(200, self.headers(headers), b"")
         return None
+
+    def _may_be_rebound(self, target: str, headers: Sequence[tuple[str, str]]) -> bool:
+        """Whether a browser reads data through a name that a stranger may have pointed to this member."""
+        if "*" in self.cors or _WITHOUT_DATA.match(target) or not _may_be_insecure_page(headers):
+            return False
+        host = _hostname(_host(headers)).lower()
+        urls = (*self.own_urls, *self.member_origins(), *self.cors)
+        known = {_hostname(url.lower().partition("://")[2]) for url in urls} | self.host_whitelist
+        return host not in known and not _NOT_IN_PUBLIC_DNS.fullmatch(host)
 
     def headers(self, headers: Sequence[tuple[str, str]]) -> Headers:
         """The headers to add to the answer to a request with these headers."""
@@ -109,6 +130,17 @@ def _is_program(headers: Sequence[tuple[str, str]]) -> bool:
     """
     is_browser = header_of(headers, "user-agent").startswith("Mozilla/")
     return bool(header_of(headers, "sec-websocket-key")) and not is_browser
+
+
+def _may_be_insecure_page(headers: Sequence[tuple[str, str]]) -> bool:
+    """Whether a page that came without TLS may have sent the request.
+
+    A page can change the name of the browser, but not remove Accept-Language. Nor can it add Sec-Fetch-Mode,
+    which Node.js sends, and a browser only to secure addresses, such as that of a reverse proxy.
+    """
+    names = {name for name, _ in headers}
+    is_browser = "accept-language" in names or header_of(headers, "user-agent").startswith("Mozilla/")
+    return is_browser and "sec-fetch-mode" not in names
 
 
 def _is_same(origin: str, headers: Sequence[tuple[str, str]]) -> bool:

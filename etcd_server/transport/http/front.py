@@ -149,7 +149,7 @@ class Front:
 
     def _take(self, exchange: Exchange, event: tuple[Any, ...], batch: Batch, now: float) -> None:
         _, exchange_id, method, target, headers, body, connection = event
-        refusal = self._access.answer(method, headers, over_tls=connection.is_tls)
+        refusal = self._access.answer(method, headers, over_tls=connection.is_tls, target=target)
         if refusal is not None:
             self._transport.respond(exchange_id, *refusal)
             return

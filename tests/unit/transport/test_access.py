@@ -119,3 +119,27 @@ def test_a_listed_name_may_be_used_by_a_page() -> None:
     rules = AccessRules(host_whitelist=frozenset({"*", "store.example"}))
     page = [("host", "store.example"), ("origin", "https://store.example")]
     assert rules.answer("POST", page, over_tls=False) is None
+
+
+FIREFOX = [("user-agent", "Mozilla/5.0"), ("accept-language", "en")]
+
+
+@pytest.mark.parametrize(
+    ("host", "target", "headers", "is_refused"),
+    [
+        ("evil.example:2379", "/v2/keys/?recursive=true", FIREFOX, True),
+        ("evil.example", "/metrics", [("user-agent", "curl"), ("accept-language", "")], True),
+        ("evil.example", "/health/../v2/keys", FIREFOX, True),
+        ("alias.example", "/health?serializable=true", FIREFOX, False),
+        ("alias.example", "/v2/keys/", [("user-agent", "Go-http-client/1.1")], False),
+        ("alias.example", "/v2/keys/", [("accept-language", "*"), ("sec-fetch-mode", "cors")], False),
+        *((host, "/v2/keys/", FIREFOX, False) for host in ("m3.example", "own.example:1", "listed.example")),
+        *((host, "/v2/keys/", FIREFOX, False) for host in ("10.0.0.1:2379", "[::1]:2379", "localhost")),
+    ],
+)
+def test_a_page_may_not_read_through_a_name_that_a_stranger_controls(host, target, headers, is_refused):
+    listed = frozenset({"*", "listed.example"})
+    rules = AccessRules(frozenset(), listed, lambda: MEMBERS, ("http://own.example:2379",))
+    request = [("host", host), *headers]
+    assert (rules.answer("GET", request, over_tls=False, target=target) is not None) == is_refused
+    assert rules.answer("GET", request, over_tls=True, target=target) is None
