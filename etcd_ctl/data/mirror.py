@@ -10,10 +10,15 @@ from typing import Any
 
 import click
 
+from etcd_client.changeset import stored
 from etcd_client.client import Client
 from etcd_client.copies.mirror import Mirror
 from etcd_client.copies.takeover import HistoryLost, Takeover
-from etcd_client.errors import EtcdError, NoSpace, PermissionDenied, Unauthenticated, Unreachable
+from etcd_client.errors import EtcdError, NoSpace, PermissionDenied, Unauthenticated, Unreachable, Unsupported
+from etcd_client.types import to_bytes
+from etcd_client.v2.keys import NotPermitted
+from etcd_common.display import printable
+from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.data.keeper import Keeper
@@ -24,6 +29,7 @@ from etcd_ctl.interruption import interrupted_by
 from etcd_ctl.settings import Settings, with_settings
 
 _REPORT_S = 30.0
+_V2_ADVICE = "copy them to v3 with `etcd-pyctl migrate --once`, or give --leave-v2"
 _SIGNALS = [getattr(signal, name) for name in ("SIGHUP", "SIGTERM") if hasattr(signal, name)]
 """Those that end a process without an exception. Windows has no SIGHUP."""
 _FILE = click.Path(exists=True, dir_okay=False)
@@ -79,6 +85,7 @@ def settings_of_destination(settings: Settings, destination: str | None, **given
     "the leases alive until the source is stopped.",
 )
 @click.option("--wait", "waits", is_flag=True, help="With --move: keep the leases alive in the foreground.")
+@click.option("--leave-v2", is_flag=True, help="With --move: also if keys of the v2 API are left behind.")
 @destination_options
 @with_settings
 def make_mirror(
@@ -93,6 +100,7 @@ def make_mirror(
     max_txn_ops: int,
     move: bool,
     waits: bool,
+    leave_v2: bool = False,
     **access: Any,
 ) -> None:
     """Copy the keys to another cluster, and follow their changes until interrupted.
@@ -110,8 +118,8 @@ def make_mirror(
         raise Failure("--move copies everything: expected no --prefix, --rev or --dest-prefix", ARGUMENTS)
     if no_dest_prefix and dest_prefix:
         raise Failure("--dest-prefix and --no-dest-prefix exclude each other", ARGUMENTS)
-    if waits and not move:
-        raise Failure("--wait is only of use with --move", ARGUMENTS)
+    if (waits or leave_v2) and not move:
+        raise Failure(f"{'--wait' if waits else '--leave-v2'} is only of use with --move", ARGUMENTS)
     settings = settings.with_password()
     other = settings_of_destination(settings, destination, **access).with_password()
     with settings.client(lasting=True) as source, other.client(lasting=True) as copy:
@@ -121,6 +129,8 @@ def make_mirror(
 
         try:
             if move:
+                if not leave_v2:
+                    _refuse_loss_of_v2_keys(source, copy)
                 takeover = Takeover(
                     source, copy, on_trouble=tell, on_notice=_tell, most_operations=max_txn_ops
                 )
@@ -154,6 +164,38 @@ def _mirror(mirror: Mirror) -> None:
         ended.set()
         if mirror.revision:
             _tell(f"copied up to revision {mirror.revision}: continue with --rev {mirror.revision + 1}")
+
+
+def _refuse_loss_of_v2_keys(source: Client, copy: Client) -> None:
+    """Raise Failure if the source has keys of the v2 API that are neither in v3 nor at the destination."""
+    source.range(b"\0", count_only=True)  # A source that does not answer at all gets the usual advice.
+    try:
+        left = _lasting_v2_keys(source)
+    except EtcdError as error:
+        raise Failure(f"the source's keys of the v2 API cannot be read: {error}; {_V2_ADVICE}") from None
+    if left:
+        migrated = {key: kv.value for key, kv in stored(source, left).items()}
+        present = _lasting_v2_keys(copy)
+        left = {
+            key: value for key, value in left.items() if value not in (migrated.get(key), present.get(key))
+        }
+    if left:
+        keys = f"{counted(len(left), 'key')} of the v2 API, such as {printable(min(left))}"
+        raise Failure(f"the move would leave behind {keys}; nothing has moved: {_V2_ADVICE}")
+
+
+def _lasting_v2_keys(client: Client) -> dict[bytes, bytes]:
+    """Return the keys of the v2 API that have no TTL; none if that API is off."""
+    try:
+        tree = client.keys_v2().tree("/", quorum=False).node
+    except Unsupported:
+        return {}
+    except NotPermitted:
+        # With users, etcd-py serves the v2 API only for a password. Its snapshots have those keys.
+        if client.pages().fetch("GET", "/v2/auth/enable").document() == {"enabled": True}:
+            raise
+        return {}
+    return {to_bytes(file.key): to_bytes(file.value) for file in tree.files() if not file.expiration}
 
 
 def _move(takeover: Takeover, source: Settings, destination: Settings, *, waits: bool) -> None:

@@ -155,13 +155,16 @@ def restore(file: str, skip_hash_check: bool, initial_memory_map_size: int, **me
 @commands.command(name="import")
 @click.argument("source", type=click.Path())
 @click.option("--source-wal-dir", default="", help="the --wal-dir of the etcd, if it has one")
+@click.option("--leave-v2", is_flag=True, help="also if keys of the v2 API are left behind")
 @member_options
-def take_over(source: str, source_wal_dir: str, **member: Any) -> None:
+def take_over(source: str, source_wal_dir: str, leave_v2: bool, **member: Any) -> None:
     """Make the data directory of a new member from the data of an etcd that is stopped.
 
     SOURCE is the data directory of the etcd or its folder "member". A crashed etcd may have changes that are
     only in its log; they are taken over, too. A database file alone is accepted as well. For a cluster,
     import a copy of ONE directory on all hosts. The rest is as for `snapshot restore`.
+
+    Keys of the v2 API are not taken over, so the directory is refused if it has some that v3 lacks.
 
     \b
     Example, for the first of three members:
@@ -197,7 +200,20 @@ def take_over(source: str, source_wal_dir: str, **member: Any) -> None:
             f"{log_folder}: the log of the etcd is not here; if it has --wal-dir, give that as "
             f"--source-wal-dir; if the log is lost, import {path}, which after a crash lacks the last changes"
         )
+    if log_folder is not None and not leave_v2:
+        _refuse_loss_of_v2_keys(path, log_folder)
     echo(make_member(path, log_folder, **member))
+
+
+def _refuse_loss_of_v2_keys(database: Path, log_folder: Path) -> None:
+    from etcd_common.display import printable
+    from etcd_server.interchange.etcd_v2 import keys_only_in_v2
+
+    if left := keys_only_in_v2(database, log_folder):
+        raise click.ClickException(
+            f"the import would leave behind keys of the v2 API, such as {printable(min(left))}; start "
+            "etcd, and copy them to v3 with `etcd-pyctl migrate --once`, or give --leave-v2"
+        )
 
 
 @commands.command()

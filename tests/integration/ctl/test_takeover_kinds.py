@@ -347,3 +347,15 @@ def test_certificates_as_users_and_waiting_in_the_foreground(stack: ExitStack, t
     done = run_ctl(urls[0], *words, *files)
     assert done.returncode == 0 and "process" not in done.stdout, done.stderr
     pair.assert_equal()
+
+
+def test_keys_of_the_v2_api_are_not_left_behind_unasked(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        pair = started(
+            stack, tmp_path, "py>py", lambda old: old.keys_v2().request("PUT", "/saved", value="1")
+        )
+        pair.old.keys_v2().request("PUT", "/later", value="1")
+        refused = pair.move()
+        assert refused.returncode == 1 and "1 key of the v2 API, such as /later" in refused.stderr
+        assert run_ctl(pair.source.url, "migrate", "--once").returncode == 0
+        assert pair.move().returncode == 0 and pair.new.get("/later")

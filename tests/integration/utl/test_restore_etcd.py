@@ -15,13 +15,14 @@ import grpc
 import pytest
 from click.testing import CliRunner
 
+from etcd_client import Client
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.utl.main import commands
 from tests.ctl import run_ctl
 from tests.etcd_programs import Programs, newest_utility, releases
 from tests.integration.server.test_snapshot_rpc import add_users, content, fill, log_in, save
 from tests.live import STATUS, Calls, LiveServer
-from tests.servers import Server, start_server
+from tests.servers import RealEtcd, Server, available_servers, start_server
 from tests.unit.server.test_restore import rows
 from tests.waiting import WAIT_S, wait_until
 
@@ -218,3 +219,22 @@ def test_a_member_that_is_added_later_gets_the_restored_state(tmp_path: Path) ->
             # The leader answers before the learner has applied its promotion.
             wait_until(lambda: not others.call(STATUS, rpc_pb2.StatusRequest()).isLearner, "it is a voter")
             assert content(others) == content(calls) == expected
+
+
+@pytest.mark.parametrize("snapshot_count", [2, 10_000], ids=["in a snapshot", "in the log"])
+def test_keys_of_the_v2_api_are_not_left_behind_unasked(snapshot_count: int, tmp_path: Path) -> None:
+    if "3.4" not in available_servers():
+        pytest.skip("etcd 3.4 is not installed")
+    real = RealEtcd("3.4", tmp_path, flags=("--enable-v2", f"--snapshot-count={snapshot_count}"))
+    with real, Client(real.url) as client:
+        keys = client.keys_v2()
+        for key in ("/a/gone", "/b/copied", "/c/left"):
+            keys.request("PUT", key, value="1")
+        keys.request("PUT", "/a/expiring", value="1", ttl=600)
+        keys.request("DELETE", "/a/gone")
+        for _ in range(5):
+            client.put("/b/copied", "1")
+    words = ("import", real.data_dir, "--data-dir", tmp_path / "new")
+    assert "keys of the v2 API, such as /c/left;" in run(*words, status=1)
+    assert not (tmp_path / "new").exists()
+    run(*words, "--leave-v2")

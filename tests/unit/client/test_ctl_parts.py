@@ -219,7 +219,7 @@ class SignalledWhenFreed(io.IOBase):
 @pytest.mark.parametrize(
     ("module", "waiter", "arguments", "status"),
     [
-        ("mirror", "Takeover", ["make-mirror", "--move", "http://127.0.0.1:1"], 130),
+        ("mirror", "Takeover", ["make-mirror", "--move", "--leave-v2", "http://127.0.0.1:1"], 130),
         ("locks", "Lock", ["lock", "job"], 1),
         ("locks", "Lock", ["elect", "boss", "one"], 1),
         ("locks", "_leaders", ["elect", "--listen", "boss"], 0),
@@ -297,7 +297,7 @@ def test_a_signal_interrupts_a_move(monkeypatch: pytest.MonkeyPatch) -> None:
     usual = signal.signal(signal.SIGTERM, end)
     try:
         with pytest.raises(SystemExit) as ended:
-            main(["make-mirror", "--move", "http://127.0.0.1:1"])
+            main(["make-mirror", "--move", "--leave-v2", "http://127.0.0.1:1"])
         assert signal.getsignal(signal.SIGTERM) is end
     finally:
         signal.signal(signal.SIGTERM, usual)
