@@ -89,7 +89,8 @@ def _node(text: str) -> str:
 def exec(context: click.Context, /, nodes: tuple[str, ...], **options: Any) -> None:
     """Run a command with keys as its environment.
 
-    The command is restarted when they change.
+    The command is restarted when they change. If it then fails within 10 s, it is started with its former
+    variables, until the keys change again.
 
     /app/db/host below --prefix /app is DB_HOST. Signals are forwarded to the command, and its exit status is
     the agent's. agent.toml names the store; it may be missing.

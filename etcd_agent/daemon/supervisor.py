@@ -1,7 +1,8 @@
 """``etcd-py-agent exec``: runs one child with keys as its environment, and tells it of changes.
 
 One loop takes everything from its inbox: the events of the followers, signals, and the end of the child. The
-child runs on with its last environment while the store is unreachable, or while its keys are refused. No
+child runs on with its last environment while the store is unreachable, or while its keys are refused. If
+it fails soon after a restart for a change, it is started again with the variables that it had before. No
 state is kept on disk, so any number of these can run beside the agent.
 """
 
@@ -37,6 +38,8 @@ _FORWARDED = (*_STOPPING, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.
 # A terminal sends these to its whole foreground process group.
 _OF_TERMINAL = (signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH)
 _LONGEST_WAIT_S = 1.0
+_TRIAL_S = 10.0
+"""A child that fails within this time of a restart for a change is taken to have failed of that change."""
 _SHELLS = frozenset({"sh", "ash", "bash", "busybox", "dash", "ksh", "zsh"})
 
 
@@ -141,6 +144,10 @@ class Supervisor:
         self._child: Child | None = None
         self._accepted: Snapshot | None = None
         self._values: dict[bytes, bytes] = {}
+        self._running: dict[bytes, bytes] = {}  # the values of the present child
+        self._good: dict[bytes, bytes] = {}  # those of the first child, or of the last that passed its trial
+        self._trial_ends_at = 0.0
+        self._goes_back = False
         self._kill_at: float | None = None  # set while the child's group is being ended
         self._forwarded: set[signal.Signals] = set()  # to the present child
         self._repeat_at: dict[signal.Signals, float] = {}  # stop signals that a shell may be holding back
@@ -192,6 +199,8 @@ class Supervisor:
             self._ended = self._child.status()
         if self._child is not None and self._kill_at is None and not self._child.has_terminal:
             self._stop_rest_of_group(self._child, now)
+        if self._child is not None and self._kill_at is None:
+            self._judge_trial(self._child, now)
         if self._kill_at is not None:
             return self._replace_child(now)
         if self._ended is None and self._pacer.due_at() <= now:
@@ -202,6 +211,8 @@ class Supervisor:
         # A child may survive SIGINT, so a signal only cancels a restart that is under way, and SIGTERM all.
         self._stopping |= number is signal.SIGTERM or (number in _STOPPING and self._kill_at is not None)
         has_it = child.has_terminal and number in _OF_TERMINAL
+        if number not in (signal.SIGCHLD, signal.SIGWINCH):
+            self._trial_ends_at = 0.0  # If the child ends now, the signal is the cause and not the change.
         if number is not signal.SIGCHLD and not has_it and self._ended is None:
             child.send(number)
             self._forwarded.add(number)
@@ -224,6 +235,19 @@ class Supervisor:
             child.send(self._options.kill_signal, to_group=True)
             self._stopping, self._kill_at = True, now + self._options.kill_timeout_s
 
+    def _judge_trial(self, child: Child, now: float) -> None:
+        """Go back to the last good variables if the child has failed by itself soon after a change."""
+        if now >= self._trial_ends_at:
+            self._good = self._running
+        elif self._ended and self._running != self._good:
+            logger.error(
+                "the command has ended with status %d after a change of its keys; it is started with its "
+                "former variables, until the keys change again",
+                self._ended,
+            )
+            child.send(self._options.kill_signal, to_group=True)
+            self._goes_back, self._kill_at = True, now + self._options.kill_timeout_s
+
     def _pass(self, now: float) -> None:
         """Read the keys, and act if the variables differ."""
         self._pacer.started(now)
@@ -245,7 +269,10 @@ class Supervisor:
         self._accepted, self._values, self._refusal = snapshot, values, ""
         action = self._options.on_change
         if self._child is None:
-            self._start()
+            self._good = values
+            self._start(values)
+        elif action == "restart" and values == self._running:
+            return  # The change that had failed was taken back.
         elif is_changed and action != "none" and not self._stopping:
             logger.info("keys changed at revision %d: %s", snapshot.revision, getattr(action, "name", action))
             if isinstance(action, signal.Signals):
@@ -292,12 +319,13 @@ class Supervisor:
                 return None
         if self._stopping or self._options.on_change == "stop":
             return self._ended
-        self._start()
+        self._start(self._good if self._goes_back else self._values)
         return None
 
-    def _start(self) -> None:
+    def _start(self, values: dict[bytes, bytes]) -> None:
         inherited = {} if self._options.pristine else dict(os.environb)
-        self._child = Child(self._options.command, inherited | self._values)
+        self._child = Child(self._options.command, inherited | values)
+        self._running, self._trial_ends_at, self._goes_back = values, time.monotonic() + _TRIAL_S, False
         self._kill_at = self._ended = None
         self._forwarded, self._repeat_at = set(), {}
-        logger.debug("started the child %d with %d variables from keys", self._child.pid, len(self._values))
+        logger.debug("started the child %d with %d variables from keys", self._child.pid, len(values))

@@ -82,6 +82,21 @@ def test_a_change_restarts_the_child_and_refused_keys_do_not(tmp_path: Path, cli
     assert (tmp_path / "log").read_text().count("'/app/ld_audit' is left out") == 1
 
 
+def test_a_child_that_fails_after_a_change_gets_its_former_variables(tmp_path: Path, client: Client) -> None:
+    client.put("/back/port", "80")
+    script = f"""trap "exit 7" INT; echo "$PORT"; [ "$PORT" != bad ] || exit 1; {LOOP}"""
+    with running(tmp_path, client, "--prefix /back", script) as process:
+        shows(tmp_path / "out", "80\n")
+        client.put("/back/port", "bad")
+        shows(tmp_path / "out", "bad\n80\n")
+        client.put("/back/port", "81")
+        shows(tmp_path / "out", "81\n")
+        process.send_signal(signal.SIGINT)  # An end that was asked for is no failure of the change.
+        assert process.wait(WAIT_S) == 7
+    assert (tmp_path / "out").read_text() == "80\nbad\n80\n81\n"
+    assert "status 1 after a change" in (tmp_path / "log").read_text()
+
+
 def test_a_change_sends_a_signal_unless_most_keys_vanish(tmp_path: Path, client: Client) -> None:
     for name in "abcde":
         client.put(f"/signal/{name}", "1")
