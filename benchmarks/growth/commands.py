@@ -161,7 +161,7 @@ def _ctl_rows() -> Iterator[Row]:
     yield row("history table", "history {top} -w table", _versions)
     yield row("diff", "diff --rev {revision} {top}/", _changed)
     yield row("log", "log -p {top}/", _changed)
-    yield row("revert", "revert {top}/ --to {revision} --yes", _changed)
+    yield row("revert", "revert {top}/ --to {revision} --in-parts --yes", _changed)
     # A copy has at most the keys of one transaction, and a proposal also at most 500,000 bytes.
     yield row("copy", "copy {top}/s/ {top}/copy/ --yes", _stored, dimensions=_VALUES)
     yield row("proposal", "proposal show {number}", _proposed, dimensions=["lines"])
@@ -171,7 +171,9 @@ def _ctl_rows() -> Iterator[Row]:
     for form in WRITERS:
         yield row(f"export {form}", f"export --as {form} {{top}}/", partial(_exported, form))
         yield row(
-            f"apply {form}", f"apply keys.{form} --prefix {{top}}/ --prune --yes", partial(_exported, form)
+            f"apply {form}",
+            f"apply keys.{form} --prefix {{top}}/ --prune --in-parts --yes",
+            partial(_exported, form),
         )
     mirror = "make-mirror --prefix {top}/ --dest-prefix /copy{top}/ {url}"
     yield row("make-mirror", mirror, _changed, until=_has_copied_end)

@@ -54,6 +54,7 @@ class FilesApply:
                     present = {kv.key: kv for kv in kvs if not self.exclusion.covers(key_text(kv.key))}
                 else:
                     present = stored(client, wanted)
+                present = {key: kv for key, kv in present.items() if key in wanted or not kv.lease}
                 changes = plan(present, wanted)
                 last_apply = LastApply(client, prefix, is_kept=self.path.is_dir())
             self._check_private_keys(client, changes)

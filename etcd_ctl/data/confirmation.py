@@ -23,6 +23,11 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 COLOURS = {"+": "green", "~": "yellow", "-": "red"}
 PATCH = click.option("-p", "--patch", is_flag=True, help="Show the values as a diff.")
+IN_PARTS = click.option(
+    "--in-parts",
+    is_flag=True,
+    help="Use several transactions if needed; hosts can then get only some changes.",
+)
 _DRY_RUN = click.option(
     "--dry-run", is_flag=True, help="Only show the changes, and check the server's limits."
 )
@@ -74,12 +79,14 @@ def carry_out(
     delivery: Delivery,
     on_made: Callable[[int], object] = lambda revision: None,
     is_atomic: bool = False,
+    in_parts: bool = False,
 ) -> None:
     """Check the changes, ask, and make or propose them. on_made: gets the revision of the write.
 
     Raises Failure. Reviewers often may only read, so in a dry run that is no failure.
 
-    A proposal changes no key, so nobody is asked. is_atomic: refuse changes that need several transactions.
+    A proposal changes no key, so nobody is asked. Changes that need several transactions are refused
+    without in_parts. is_atomic: the command has no such option.
     """
     if propose:
         submit(delivery, client, changes, note, dry_run=dry_run)
@@ -94,6 +101,11 @@ def carry_out(
             f"these {len(changes)} changes do not fit into one transaction, and no host may get only some of "
             f"them; nothing was changed. Apply at most {MAX_CHANGES} files at a time, and no more bytes than "
             "the store's --max-request-bytes"
+        )
+    elif len(parts) > 1 and not in_parts:
+        raise Failure(
+            f"these {len(changes)} changes need {len(parts)} transactions, so hosts could get only some of "
+            "them; nothing was changed. Make fewer changes at a time, or give --in-parts"
         )
     elif len(parts) > 1:
         echo(

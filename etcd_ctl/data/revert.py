@@ -20,7 +20,7 @@ from etcd_common.display.streams import echo
 from etcd_common.times import local_time
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.confirmation import PATCH, carry_out, plan_options, show_plan, show_values
+from etcd_ctl.data.confirmation import IN_PARTS, PATCH, carry_out, plan_options, show_plan, show_values
 from etcd_ctl.data.log import byline
 from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import SHOW_SECRETS
@@ -42,6 +42,7 @@ _NAMED = 20
 @PATCH
 @SHOW_SECRETS
 @plan_options
+@IN_PARTS
 @PROPOSE
 @FORCE
 @EXACT
@@ -62,12 +63,13 @@ def revert(
     yes: bool,
     note: str,
     propose: bool = False,
+    in_parts: bool = False,
 ) -> None:
     """Undo changes below PREFIX, by a new change that can be reverted too.
 
     Shows the plan first. Nothing is changed if a key was changed after --change, or after the plan. Keys with
     a lease stay as they are, and so do internal keys unless PREFIX names them. Up to 1,500 changes are made
-    in one transaction.
+    in one transaction. Changes that do not fit into one are refused, unless you give --in-parts.
 
     \b
     Examples:
@@ -116,7 +118,16 @@ def revert(
             show_values(client, changes, f"revision {first - 1}", show_secrets=show_secrets)
         if not note and changelog.records_authors(client):
             note = REVERT_NOTE + (f"of revision {change}" if change else f"to revision {first - 1}")
-        carry_out(client, changes, dry_run=dry_run, yes=yes, note=note, propose=propose, delivery=delivery)
+        carry_out(
+            client,
+            changes,
+            dry_run=dry_run,
+            yes=yes,
+            note=note,
+            propose=propose,
+            delivery=delivery,
+            in_parts=in_parts,
+        )
 
 
 def _name_other_authors(

@@ -165,7 +165,14 @@ def reseal(
                 show_plan(changes)
                 with _ending_with(sealer):
                     carry_out(
-                        client, changes, dry_run=dry_run, yes=yes, note=note, propose=False, delivery=delivery
+                        client,
+                        changes,
+                        dry_run=dry_run,
+                        yes=yes,
+                        note=note,
+                        propose=False,
+                        delivery=delivery,
+                        in_parts=True,  # Each value stays the same secret.
                     )
     sealer.fail_if_skipped()
     if not sealer.has_met_any:  # The prefix or the folder is probably mistyped.

@@ -28,7 +28,15 @@ from etcd_common.textfiles import TextError
 from etcd_ctl.commandline import ARGUMENTS, DIFFERENT, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.apply_files import FilesApply
-from etcd_ctl.data.confirmation import PATCH, carry_out, plan_options, show_plan, show_values, value_diffs
+from etcd_ctl.data.confirmation import (
+    IN_PARTS,
+    PATCH,
+    carry_out,
+    plan_options,
+    show_plan,
+    show_values,
+    value_diffs,
+)
 from etcd_ctl.data.key_folders import Listing, list_files
 from etcd_ctl.data.last_apply import LastApply, write_plan
 from etcd_ctl.data.proposing import PROPOSE
@@ -87,10 +95,10 @@ def export(
 ) -> None:
     """Print the keys below PREFIX as a file for `apply`.
 
-    `--as env` prints lines NAME=value, without the prefix. The records of agents are left out unless PREFIX
-    names them.
+    `--as env` prints lines NAME=value, without the prefix. Keys with a lease are left out, because `apply`
+    would make them permanent. So are the records of agents, unless PREFIX names them.
 
-    `apply` restores exactly the same bytes, but no lease. YAML and JSON can hold any key and value; `--as
+    `apply` restores exactly the same bytes. YAML and JSON can hold any key and value; `--as
     env` refuses a key that is no valid name of a variable, and a value that is not text.
 
     \b
@@ -115,9 +123,9 @@ def export(
         with waiting("reading the keys"):
             found = selection.values(client, chosen(client, revision, moment, selection.spans))
         selection.tell_left_out(client, "exports them too")
-    _warn_of_leases(found.kvs, "a file has no leases, so `apply` would create them as permanent keys")
+    _warn_of_leases(found.kvs, "they are left out")
     cut = len(selection.prefix) if nested or as_files or form == "env" else 0
-    keys = {kv.key[cut:]: kv.value for kv in found.kvs}
+    keys = {kv.key[cut:]: kv.value for kv in found.kvs if not kv.lease}
     if folder is not None:
         _export_files(selection.prefix, keys, folder)
         return
@@ -171,6 +179,7 @@ def _export_files(prefix: bytes, keys: Mapping[bytes, bytes], folder: Path) -> N
 @PATCH
 @SHOW_SECRETS
 @plan_options
+@IN_PARTS
 @PROPOSE
 @FORCE
 @with_selection
@@ -197,15 +206,17 @@ def apply(
     recursive: bool = False,
     excluded: Sequence[str] = (),
     exit_code: bool = False,
+    in_parts: bool = False,
     as_files: bool = False,
 ) -> None:
     """Make keys equal to those in a file, or in the *.yaml, *.json and *.env files of a folder.
 
     Shows the changes first. A key that changes meanwhile is not overwritten: the command then ends, and can
     be repeated. Up to 1,500 changes are made in one transaction, so that nobody sees a part of them.
+    Changes that do not fit into one are refused, unless you give --in-parts.
 
-    Each skipped file of a folder is named, and --prune keeps the keys of skipped files and subfolders; with
-    --recursive, also keys with a lease. Once a folder was applied to a --prefix, plans mark the keys that
+    Each skipped file of a folder is named, and --prune keeps the keys of skipped files and subfolders, and
+    keys with a lease. Once a folder was applied to a --prefix, plans mark the keys that
     others have changed since. With `-w json`, a dry run prints its plan as JSON.
 
     Values are text, and stay as they are written; bytes are `!!binary` in YAML, and
@@ -214,8 +225,7 @@ def apply(
     lose text, such as `#ff0000` without quotes, is an error.
 
     With --prefix, the keys of a file are taken as they are if all begin with it, and get it if none does. If
-    that is not clear, the command asks for --keys. Keys that are in no file stay, except with --prune, which
-    also deletes keys with a lease.
+    that is not clear, the command asks for --keys. Keys that are in no file stay, except with --prune.
 
     With --files, nothing in a file is interpreted, and subfolders are read. The plan is a diff, and changes
     that do not fit into one transaction are refused. Hidden files, READMEs and backups are skipped.
@@ -241,8 +251,8 @@ def apply(
     if not all(excluded):
         raise Failure("--exclude is empty: expected a key or a pattern", ARGUMENTS)
     if as_files:
-        if not selection.prefix or nested or kind:
-            raise Failure("--files expects a --prefix, and neither --nested nor --keys", ARGUMENTS)
+        if not selection.prefix or nested or kind or in_parts:
+            raise Failure("--files expects a --prefix, and no --nested, --keys or --in-parts", ARGUMENTS)
         selection = replace(selection, prefix=_as_folder_of(selection.prefix, as_files=True))
         exclusion = Exclusion(key_text(selection.prefix), tuple(excluded))
         differs = FilesApply(
@@ -305,8 +315,7 @@ def apply(
             kept = _unread_keys(
                 listing, selection.prefix, present.keys() - wanted.keys(), recursive=recursive
             )
-            # Without --recursive, scripts of earlier releases expect their deletion.
-            leased = {key: kv for key, kv in present.items() if recursive and kv.lease and key not in wanted}
+            leased = {key: kv for key, kv in present.items() if kv.lease and key not in wanted}
             changes = [
                 each for each in plan(present, wanted) if each.key not in kept and each.key not in leased
             ]
@@ -347,8 +356,6 @@ def apply(
         if is_directory or not selection.neighbours(wanted):
             deleted = (each.key for each in changes if each.value is None)
             selection.warn_of_neighbours(deleted, "to keep them, end --prefix with a slash")
-        pruned = (present[each.key] for each in changes if each.value is None)
-        _warn_of_leases(pruned, "--prune deletes them, and `revert` will not bring them back")
         if patch and not as_json:
             show_values(client, changes, "file", show_secrets=show_secrets)
         carry_out(
@@ -360,6 +367,7 @@ def apply(
             propose=propose,
             delivery=delivery,
             on_made=partial(last_apply.save, wanted),
+            in_parts=in_parts,
         )
     if exit_code:
         raise click.exceptions.Exit(DIFFERENT)
@@ -462,7 +470,7 @@ def _warn_of_remaining(client: Client, selection: Selection, is_known: Callable[
     still be in the list.
     """
     with suppress(PermissionDenied):  # the user needs no more than the keys of the file
-        if keys := [kv.key for kv in selection.values(client).kvs if not is_known(kv.key)]:
+        if keys := [kv.key for kv in selection.values(client).kvs if not is_known(kv.key) and not kv.lease]:
             warn(f"these keys are not in the file, and stay: {some(keys)}; --prune deletes them")
 
 

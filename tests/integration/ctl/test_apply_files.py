@@ -117,8 +117,10 @@ def test_two_slashes_in_a_row_get_a_warning(store: Store, options: str, key: str
 def test_transactions_adapt_to_lower_limits(store: Store) -> None:
     store.holds({})
     keys = {f"/z/{number}": "x" * 6000 for number in range(50)}
-    assert store.apply(json.dumps(keys), "--dry-run").returncode == 0 and not store.keys()
-    assert store.apply(json.dumps(keys)).stdout.endswith("50 changes made\n")
+    refused = store.apply(json.dumps(keys))
+    assert refused.returncode == 1 and "give --in-parts" in refused.stderr
+    assert store.apply(json.dumps(keys), "--dry-run", "--in-parts").returncode == 0 and not store.keys()
+    assert store.apply(json.dumps(keys), "--in-parts").stdout.endswith("50 changes made\n")
     assert len(store.keys()) == 50
 
 
@@ -175,9 +177,12 @@ def test_a_prefix_without_its_slash_is_pointed_out(store: Store) -> None:
     assert "includes /d2/x" in store.apply('{"a": "1"}', "--prefix", "/d", "--prune", "--dry-run").stderr
 
 
-def test_keys_with_a_lease_are_pointed_out(store: Store) -> None:
+def test_keys_with_a_lease_are_neither_exported_nor_pruned(store: Store) -> None:
     store.holds({b"/l/config": b"1", b"/l/old": b"1"})
     store.client.put("/l/service", "up", lease=store.client.lease(600).lease_id)
-    assert "running programs: /l/service; a file" in run_ctl(store.url, "export", "/l/").stderr
-    told = store.apply('{"config": "2"}', "--prefix", "/l/", "--prune", "--dry-run").stderr
-    assert "running programs: /l/service; --prune" in told
+    exported = run_ctl(store.url, "export", "/l/")
+    assert "running programs: /l/service; they are left out" in exported.stderr
+    assert "/l/old" in exported.stdout and "service" not in exported.stdout
+    told = store.apply('{"config": "2"}', "--prefix", "/l/", "--prune").stderr
+    assert "running programs: /l/service; --prune keeps" in told
+    assert list(store.keys()) == [b"/l/config", b"/l/service"]

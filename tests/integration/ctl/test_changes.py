@@ -172,9 +172,10 @@ def test_a_large_apply_and_its_revert_are_seen_whole(store: Store, tmp_path: Pat
     assert all(len(each) == 2 for each in seen)
 
 
-def test_more_changes_are_announced_as_several(store: Store, tmp_path: Path) -> None:
+def test_more_changes_are_made_in_parts_only_on_request(store: Store, tmp_path: Path) -> None:
     path = store.file(tmp_path, changeset.MAX_CHANGES + 1, "1")
-    assert "agents can see a part" in store.ctl("apply", path, "--yes").stderr
+    assert "give --in-parts" in store.ctl("apply", path, "--yes", status=1).stderr and not store.values()
+    assert "agents can see a part" in store.ctl("apply", path, "--yes", "--in-parts").stderr
     assert len(store.values()) == changeset.MAX_CHANGES + 1
 
 
