@@ -429,7 +429,7 @@ class World:
         self.random.choice(self.living).clock_offset_s = self.random.choice((-86400, 86400))
 
     def old_agent(self):
-        """An agent of 0.1.0 takes any free slot."""
+        """An agent that is no member holds a slot, as an old agent may when its group is upgraded."""
         if self.old_slot is None or self.old_slot.lease_id not in self.store.leases:
             key, lease = PATHS.slot(self.random.randrange(self.policy.max_concurrent)), self.client.lease(3)
             if self.client.txn([compare.missing(key)], [ops.put(key, "{}", lease=lease.lease_id)]).succeeded:

@@ -16,6 +16,8 @@ import apsw
 import pytest
 
 from etcd_agent.disk import record_file
+from etcd_client import Client
+from etcd_fleet.protocol.records import PROTOCOL
 from etcd_fleet.setup.invitation import Kind, decode
 from etcd_server.storage import raftlog
 from etcd_server.storage.directory.datadir import FORMAT
@@ -170,11 +172,19 @@ def with_the_fields_of(recorded: Any, found: Any) -> Any:
     return found
 
 
+def mark_members_as_upgraded(url: str) -> None:
+    """The fixture's agent counts as running, and the commands show no versions of an old agent."""
+    with Client(url) as client:
+        for kv in client.get_prefix("/_agents/rollout/web/member/").kvs:
+            client.put(kv.key, json.dumps(json.loads(kv.value) | {"protocol": PROTOCOL}), lease=kv.lease)
+
+
 @pytest.mark.parametrize("name", RELEASES)
 def test_the_state_of_an_agent_and_the_keys_of_its_fleet(tmp_path: Path, name: str) -> None:
     expected = unpack(name, tmp_path)["agent"]
     with LiveServer(tmp_path, name="fleet") as server:
         agent = Agent(PROGRAMS, tmp_path / "agent", server.url)
+        mark_members_as_upgraded(server.url)
         assert with_the_fields_of(expected, agent.views()) == expected
         reloads = (agent.folder / "reloads").read_text()
         agent.run("once", "steady")

@@ -119,14 +119,13 @@ class Coordinator:
             raise Deposed("its key was deleted")
         if (self._active or self.group.changed) and self._correct_copy_of_policy():
             return False
-        if self.group.protocol < PROTOCOL and not self.group.old_members:
-            self._commit([ops.put(self._paths.protocol, str(PROTOCOL))])
-            return False
         self._refresh_canaries(now)
         decisions = self._decide(now, wall)
         self._plan_next_step(decisions.values())
         assignments = assignments_of(self.group, decisions, self._published)
         operations = [*self._record_writes(decisions.values()), *self._assignment_writes(assignments)]
+        if self.group.protocol < PROTOCOL and not self.group.old_members:
+            operations.append(ops.put(self._paths.protocol, str(PROTOCOL)))
         self._commit(operations)
         self._published = assignments
         return not operations

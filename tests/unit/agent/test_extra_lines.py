@@ -8,7 +8,7 @@ import pytest
 
 from etcd_agent import RenderError, syntax, tables
 from etcd_agent.model import omissions
-from plugins import extra_lines
+from plugins.common import extra_lines
 from tests.markdown import ROOT
 from tests.plugin_support import resource_of, view_of
 

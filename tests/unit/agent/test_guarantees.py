@@ -103,7 +103,8 @@ def test_no_keys_replace_only_the_agents_own_file(tmp_path):
     assert host.text == "by hand"
     assert host.applier.plan(replace(host.resource, allow_no_keys=True), snapshot({})).changed
     host.apply("one")
-    assert host.applier.run(host.resource, snapshot({}, 50)).kind == APPLIED and host.text == "# nothing"
+    unprobed = replace(host.resource, probe=None)  # A probe keeps the last key.
+    assert host.applier.run(unprobed, snapshot({}, 50)).kind == APPLIED and host.text == "# nothing"
 
 
 def test_a_template_unit_stands_for_its_running_instances(tmp_path):

@@ -35,6 +35,7 @@ dest = "{folder}/app.conf"
 sensitive = true
 {probe}
 """
+OFF = "[probe]\nenabled = false"
 
 
 class Database:
@@ -165,7 +166,9 @@ def lack_a_right(host, address):
     host.database._probe = lambda asked, login: confined if asked == address else works(asked, login)
 
 
-def test_a_minor_doubt_warns_and_leaves_a_way_back(host):
+def test_without_compare_a_minor_doubt_warns_and_leaves_a_way_back(tmp_path):
+    host = Host(tmp_path, "[probe]\ncompare = false")
+    host.put(host="db1", password="first-secret")
     lack_a_right(host, "db2")
     (warning,) = host.put(host="db2").findings.warnings
     assert "may delete nothing" in warning and "db2" in host.file
@@ -304,7 +307,7 @@ def test_what_has_never_worked_is_applied_with_a_warning(tmp_path):
 
 
 def test_a_resource_is_probed_once_when_it_gets_its_probe(tmp_path):
-    host = Host(tmp_path, probe="")
+    host = Host(tmp_path, probe=OFF)
     host.put(host="db1", password="first-secret")
     assert not host.database.logins
     for _ in range(2):
@@ -378,13 +381,13 @@ def test_damaged_targets_are_found_again(host):
     host.waits(host="db3")
 
 
-@pytest.mark.parametrize("probe", ["", "[probe]"])
+@pytest.mark.parametrize("probe", ["", OFF])
 def test_only_a_resource_with_a_probe_keeps_its_last_key(tmp_path, probe):
     host = Host(tmp_path, probe)
     host.put(only="x")
-    if probe:
+    if probe != OFF:
         assert "there is none below /app" in str(host.waits(only=None))
-    host.put(only=None, force=bool(probe))
+    host.put(only=None, force=probe != OFF)
     assert host.file == "."
 
 

@@ -27,6 +27,7 @@ from etcd_fleet.protocol.entries import Entry
 from etcd_fleet.protocol.paths import host_key, resource_key
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import (
+    PROTOCOL,
     Assignment,
     Grant,
     Halt,
@@ -982,7 +983,7 @@ def test_a_version_is_named_by_keys_and_revisions():
 def test_documents_are_read_back():
     policy = Rollout("web", canary=("a",), waves=(Wave(10, True, 0.0, True), Wave(20)))
     for document in (
-        HostStatus("ready", 5, "change", "c", {"/a": Version("n", 3, applied="m")}, policy=policy),
+        HostStatus("ready", 5, "change", "c", {"/a": Version("n", 3)}, policy=policy),
         Assignment(2, 3, {"app": Grant("go", 5, bake_s=1.5)}),
         Progress("app", 4, targets={"/a": Version("n", 3, 2)}),
         Halt(HaltedBy.AGENT, "web1", "nginx", 7, "abc", ("/n",), "unhealthy", 5.0),
@@ -1156,7 +1157,7 @@ def test_the_code_of_a_grant_counts_and_not_its_words(fields, is_rollout_stopped
     world = World(1, Rollout("web"), 1, ("app",))
     member = world.hosts[0].member
     grant = {"ticket": member.tracked["app"].records.status.ticket, **fields}
-    world.client.put(PATHS.assignment(member.id), json.dumps({"protocol": 6, "turns": {"app": grant}}))
+    world.client.put(PATHS.assignment(member.id), json.dumps({"protocol": PROTOCOL, "turns": {"app": grant}}))
     member.take_assignment(world.client.get(PATHS.assignment(member.id)))
     notice = member.claim("app", 0)
     assert (notice.text, notice.reason.is_rollout_stopped) == (fields["reason"], is_rollout_stopped)

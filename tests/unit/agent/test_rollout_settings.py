@@ -13,7 +13,7 @@ from etcd_agent.config.rollout_table import group_settings, resource_settings
 from etcd_agent.config.toml_table import read_toml
 from etcd_agent.model.settings import Rollout, Wave
 from etcd_agent.rollout.coordinator.driver import Coordinator
-from etcd_client import PermissionDenied
+from etcd_client import PermissionDenied, ops
 from etcd_fleet.operator.actions import forget_exposures
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.status import lacks_canary, policy_warnings
@@ -180,17 +180,37 @@ def test_hosts_with_different_waves_keep_each_pause():
     assert (len(having(world, "new")), world.operator.rollout().state) == (3, "paused")
 
 
-def test_an_older_coordinator_is_replaced_and_an_older_member_is_named():
+def test_a_group_without_a_policy_has_that_of_a_new_group():
+    world = group(hosts=4, bake_s=0.0)
+    world.client.txn([], [ops.delete(PATHS.policy)])
+    world.put("/app/a", "new")
+    world.run(20)
+    assert len(having(world, "new")) == 1
+    in_force = records(world).resources["app"].settings.settings
+    assert setting_texts(in_force) == setting_texts(DEFAULT_POLICY.applied_to(Rollout()))
+
+
+@pytest.mark.parametrize("has_finished", [False, True])
+def test_an_old_agent_holds_changes_up_only_until_the_upgrade_has_finished(has_finished):
     world = group(hosts=2)
-    world.store_policy(GroupPolicy(canaries=1))
-    older, lease = dump(Member("old", protocol=3)), world.client.lease(60).lease_id
-    for key in (PATHS.coordinator, PATHS.member("old~1")):
-        world.client.put(key, older, lease)
-    assert list(policy_warnings(records(world))) == [
-        "older agents ignore the policy of web whenever they coordinate it: old"
-    ]
+    lease = world.client.lease(3600)
+    world.client.put(PATHS.member("old~1"), dump(Member("old", protocol=6)), lease.lease_id)
+    if not has_finished:
+        world.client.txn([], [ops.delete(PATHS.protocol)])
+    world.put("/app/a", "new")
+    world.run(30)
+    assert len(having(world, "new")) == (2 if has_finished else 0)
+    assert world.client.get(PATHS.assignment("old~1")) is None
+    lease.revoke()
+    world.run(30)
+    assert len(having(world, "new")) == 2 and not records(world).awaits_upgrade
+
+
+def test_an_older_coordinator_is_replaced():
+    world = group(hosts=2)
+    world.client.put(PATHS.coordinator, dump(Member("old", protocol=6)), world.client.lease(60).lease_id)
     host = world.hosts[0]
-    world.client.put(PATHS.assignment(host.member.id), json.dumps({"protocol": 3}))
+    world.client.put(PATHS.assignment(host.member.id), json.dumps({"protocol": 6}))
     host.member.take_assignment(world.client.get(PATHS.assignment(host.member.id)))
     assert host.member.assignment is None
     assert Coordinator.campaign(host.client, host.config) is not None
