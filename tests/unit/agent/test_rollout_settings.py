@@ -181,7 +181,7 @@ def test_hosts_with_different_waves_keep_each_pause():
 
 
 def test_a_group_without_a_policy_has_that_of_a_new_group():
-    world = group(hosts=4, bake_s=0.0)
+    world = group(hosts=4, bake_s=0.0, max_concurrent=1)
     world.client.txn([], [ops.delete(PATHS.policy)])
     world.put("/app/a", "new")
     world.run(20)
