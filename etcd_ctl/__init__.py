@@ -124,10 +124,11 @@ def commands(**options: Any) -> None:
       5    the server ended the watch, or there is no whole snapshot
       6    fleet, rollout: hosts need attention; --wait: the rollout is paused; reseal: a key is skipped
       7    the hosts or an approver have rejected the change, or a host could not open a sealed value
-      8    --wait: it has failed, or was undone
+      8    --wait: it has failed or was undone, or a host whose agent is stopped lacks it
       9    --wait: another write has replaced it
       10   --wait: the time is up
       11   apply --exit-code: the keys differ from the files
+      12   put --wait: the key is new, and no template reads it
       128  the arguments are wrong
       130  interrupted
     """

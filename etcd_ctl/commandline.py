@@ -21,6 +21,8 @@ NEEDS_OPERATOR, REJECTED, NOT_APPLIED, REPLACED, TIMED_OUT = 6, 7, 8, 9, 10
 """Those for hosts and rollouts."""
 DIFFERENT = 11
 """That of `apply --dry-run --exit-code`."""
+UNREAD = 12
+"""That of `put --wait` for a new key that no template reads."""
 UTILITY = "etcd-pyutl"
 ON_FILES = frozenset({"backup", "hashkv", "import", "sql", "snapshot restore", "snapshot status"})
 """Commands that are passed on to UTILITY, which is a part of the server."""

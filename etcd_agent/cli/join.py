@@ -122,6 +122,10 @@ def _agent_file(
         options["metrics_listen"] = host.metrics_address(metrics_sources, _METRICS_PORT)
     text = settings_files.agent_file(place, options, {"srv_domain": None, "srv_record": None})
     settings: dict[str, Any] = {"follow_members": True}
+    if invitation.is_shared:  # Such hosts come and go, so `--wait` must not miss one that has ended.
+        settings["report.ephemeral"] = True
+    elif present and present.credentials.username not in (None, invitation.user):
+        settings["report.ephemeral"] = None
     if not invitation.is_shared:
         settings["host.id"] = invitation.name
     elif present and present.credentials.username == f"{Kind.AGENT}-{present.host_id}":

@@ -165,12 +165,12 @@ def run(
     took_s = time.monotonic() - started_s
     key_mark = (snapshot.data_revision, len(snapshot.entries)) if snapshot else None
     others = applier.take_other_parts(resource)
-    protection = None
+    protection, key_use = None, None
     try:
+        key_use = KeyUse(is_of_v2(snapshot)) if snapshot else None
         protection = applier.protections.of(resource)
     except Exception:  # any error: the result of the pass must be reported
-        logger.debug("%s: its guards are not known", resource.name, exc_info=True)
-    key_use = KeyUse(is_of_v2(snapshot)) if snapshot else None
+        logger.debug("%s: its guards or the use of its keys are not known", resource.name, exc_info=True)
     is_complete = snapshot is not None
     report(
         Finished(

@@ -94,7 +94,9 @@ def _protection_fields(protection: Protection) -> dict[str, Any]:
 
 def _key_use_fields(use: KeyUse) -> dict[str, Any]:
     """Return what ``put --wait`` must know about the keys of a resource."""
-    return {"v2": True} if use.is_v2 else {}
+    fields = {"v2": use.is_v2, "unread": list(use.unread)}
+    counted = {} if use.key_count is None else {"key_count": use.key_count}
+    return counted | {name: value for name, value in fields.items() if value}
 
 
 def _has_missed_renewal(lease: Lease) -> bool:
@@ -224,6 +226,8 @@ class StoreReporter:
         resource = self._resources.get(status.name)
         document = document_of(status, sensitive=resource is None or resource.sensitive)
         document["keys"] = self._keys.get(status.name, [])
+        if status.name in self._in_group:  # The host's own key names it too, but ends with the agent.
+            document["group"] = self._config.rollout.group
         if use := self._key_uses.get(status.name):
             document |= _key_use_fields(use)
         with self._news:
@@ -336,10 +340,12 @@ class StoreReporter:
     def _due(self) -> dict[str, Document]:
         """Return the reports to write now, by resource. With the lock."""
         now = self._clock()
+        # A stopped host is judged by its last report, so that has the newest revision.
+        is_refresh = self._closing or now >= self._revisions_at
         return {
             name: document
             for name, pacer in self._pacers.items()
-            if (document := pacer.due(self._written.get(name), now, is_refresh=now >= self._revisions_at))
+            if (document := pacer.due(self._written.get(name), now, is_refresh=is_refresh))
         }
 
     def _write(self) -> None:

@@ -116,7 +116,7 @@ class ReportPacer:
             return document
         lagging: tuple[str, ...] = ()
         if is_churning and not is_refresh:  # The first warning is news; which instances it names is not.
-            lagging = ("hash", "warnings") if "warnings" in written else ("hash",)
+            lagging = ("hash", "key_count", "unread", *["warnings"] * ("warnings" in written))
         return document if is_news(written, document, ignored=lagging) else None
 
     def _shown(self, now: float, *, is_churning: bool) -> Document:

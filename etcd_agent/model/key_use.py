@@ -11,3 +11,7 @@ class KeyUse:
 
     is_v2: bool = False
     """The keys are those of the v2 API, and the revision is its index."""
+    key_count: int | None = None
+    """The number of keys without a lease in the latest rendering; None if that is not known."""
+    unread: tuple[str, ...] = ()
+    """Those of the newest keys that no template has read."""

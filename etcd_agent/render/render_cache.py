@@ -13,7 +13,7 @@ from etcd_agent.errors import RenderError
 from etcd_agent.model.results import Entry, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource
 from etcd_agent.store.keyspace import View
-from etcd_agent.templates.reads import LoadedTemplate, subtrees_with
+from etcd_agent.templates.reads import LoadedTemplate, Search, subtrees_with
 
 ItemName = str | None
 """Names a file of a template: the name of its item, or None without ``for_each``."""
@@ -34,6 +34,7 @@ class Output(NamedTuple):
 
     file: RenderedFile
     subtrees: tuple[str, ...] | None
+    searches: tuple[Search, ...] = ()
 
 
 class Offer(NamedTuple):
@@ -83,6 +84,11 @@ class RenderCache:
         self._kept[resource.name] = _Kept(resource, dict(snapshot.entries), snapshot.opened, templates)
         return files_of(resource, templates)
 
+    def latest(self, resource: Resource) -> tuple[Mapping[str, Entry], Sequence[Rendered]] | None:
+        """The keys and the result of the resource's latest rendering; None if it has had none."""
+        kept = self._kept.get(resource.name)
+        return (kept.entries, kept.templates) if kept and kept.resource == resource else None
+
     def forget(self, resource: Resource) -> None:
         self._kept.pop(resource.name, None)
 
@@ -113,7 +119,7 @@ def _changed_subtrees(resource: Resource, kept: _Kept, snapshot: Snapshot) -> se
 
 def _offer(kept: Rendered, changed: set[str]) -> Offer:
     names = (
-        name for name, (_, read) in kept.outputs.items() if read is not None and changed.isdisjoint(read)
+        name for name, (_, read, _) in kept.outputs.items() if read is not None and changed.isdisjoint(read)
     )
     return Offer(kept.basis, frozenset(names))
 

@@ -228,7 +228,8 @@ class Renderer:
                 may_keep_secret = may_keep_secret or (read.has_secret and read.is_volatile)
                 if read.has_secret or (may_keep_secret and read.is_volatile):
                     file = with_secret(file, template)
-                outputs[name] = Output(file, None if read.is_volatile else tuple(read.subtrees))
+                subtrees = None if read.is_volatile else tuple(read.subtrees)
+                outputs[name] = Output(file, subtrees, tuple(read.searches))
                 loaded |= read.templates
             rendered.append(Rendered(basis._replace(templates=frozenset(loaded)), names, outputs))
         return rendered

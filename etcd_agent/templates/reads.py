@@ -11,8 +11,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from functools import wraps
-from typing import Any
+from typing import Any, NamedTuple
 
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource
@@ -25,6 +26,21 @@ LoadedTemplate = tuple[str, bytes | None]
 """The name of a template file, and the digest of its code; None if there is no such file."""
 
 
+class SearchKind(Enum):
+    """How a template finds keys that it does not name."""
+
+    LISTING = auto()
+    PATTERN = auto()
+    BEGINNING = auto()
+
+
+class Search(NamedTuple):
+    """A directory that was listed, a pattern that was matched, or a beginning whose keys were taken."""
+
+    kind: SearchKind
+    text: str
+
+
 @dataclass(slots=True)
 class Reads:
     """What the rendering of a file has read.
@@ -34,6 +50,7 @@ class Reads:
     """
 
     subtrees: set[str] = field(default_factory=set)
+    searches: set[Search] = field(default_factory=set)
     templates: set[LoadedTemplate] = field(default_factory=set)
     is_volatile: bool = False
     needs_keys: bool = False
@@ -94,6 +111,11 @@ def _note_subtree(top: str) -> str:
     return top
 
 
+def _note_search(kind: SearchKind, text: str) -> None:
+    if reads := _reads.get():
+        reads.searches.add(Search(kind, text))
+
+
 def _note_need_of_keys() -> None:
     if reads := _reads.get():
         reads.needs_keys = True
@@ -114,7 +136,9 @@ class RecordingView(View):
 
     def _watched_above(self, key: str) -> str:
         _note_need_of_keys()
-        return _note_subtree(super()._watched_above(key))
+        top = _note_subtree(super()._watched_above(key))
+        _note_search(SearchKind.LISTING, top.rstrip("/"))
+        return top
 
     def getv(self, key: str, *default: str) -> str:
         if not default:
@@ -123,16 +147,19 @@ class RecordingView(View):
 
     def layers(self) -> list[View]:
         _note_need_of_keys()  # these views record nothing
+        _note_search(SearchKind.BEGINNING, "")
         return super().layers()
 
     def keys(self, start: str = "") -> list[str]:
         _note_need_of_keys()
         _note_subtree(start.rpartition("/")[0])
+        _note_search(SearchKind.BEGINNING, start)
         return super().keys(start)
 
     def matching(self, pattern: str) -> Sequence[str]:
         _note_need_of_keys()
         _note_subtree(_NOT_LITERAL.split(pattern, maxsplit=1)[0].rpartition("/")[0])
+        _note_search(SearchKind.PATTERN, pattern)
         return super().matching(pattern)
 
     def holds(self, text: str) -> bool:

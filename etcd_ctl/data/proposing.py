@@ -50,7 +50,7 @@ def propose_put(delivery: Delivery, key: bytes, value: bytes, note: str) -> None
         if delivery.wait and change.old_value == value:  # A pipeline that is run again after the approval.
             delivery.after(client, [change])
         else:
-            submit(delivery, client, [change], note)
+            submit(delivery.of_put(client, key), client, [change], note)
 
 
 def propose_deletion(delivery: Delivery, key: bytes, range_end: bytes | None, note: str) -> None:

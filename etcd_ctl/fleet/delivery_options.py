@@ -23,7 +23,9 @@ class DeliveryOptions:
     timeout_s: float = math.inf
     agents_prefix: str = AGENTS
     scope: tuple[str, ...] = ()
-    require_all: bool = False
+    allows_stopped: bool = False
+    new_key: str = ""
+    """The key that `put` has created. A template must read it."""
     files_before: dict[tuple[str, str], object] = field(default_factory=dict)
     """The hashes of the hosts' files before the write. `Delivery.before` fills it in."""
     exclusion: Exclusion | None = None

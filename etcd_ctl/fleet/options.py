@@ -49,6 +49,11 @@ class Delivery(DeliveryOptions):
         """Let --wait cover these keys and folders too: what an earlier run has written may not run yet."""
         return replace(self, scope=tuple(key.decode("utf-8", "surrogateescape").rstrip("/") for key in keys))
 
+    def of_put(self, client: Client, key: bytes) -> Delivery:
+        """Let --wait fail if the key is new, and no template reads it. Call it before the write."""
+        is_new = self.wait and not client.range(key, count_only=True).count
+        return replace(self, new_key=key.decode("utf-8", "surrogateescape")) if is_new else self
+
     def before(self, client: Client, changes: Iterable[KeyChange], proposal: Proposal | None = None) -> None:
         """Warn of undone values, and refuse the changes if the hosts do, or if they could not be followed."""
         values = _values(changes := list(changes))
@@ -131,7 +136,11 @@ def with_delivery(function: Callable[..., None]) -> Callable[..., None]:
     @click.option("--check", is_flag=True, help="Write nothing if a host would refuse it, or none answers.")
     @click.option("--wait", is_flag=True, help="Follow it through approval and rollout; 0: it runs.")
     @click.option("--timeout", "timeout_s", type=Duration(), help="With --wait: wait no longer than this.")
-    @click.option("--require-all", is_flag=True, help="With --wait: fail if an agent is not running.")
+    @click.option(
+        "--allow-stopped/--require-all",
+        default=None,
+        help="With --wait: whether a host whose agent is stopped may lack it.  [default: require-all]",
+    )
     @AGENTS_PREFIX
     @functools.wraps(function)
     def command(
@@ -141,14 +150,16 @@ def with_delivery(function: Callable[..., None]) -> Callable[..., None]:
         check: bool,
         wait: bool,
         timeout_s: float | None,
-        require_all: bool,
+        allow_stopped: bool | None,
         agents_prefix: str,
         **options: Any,
     ) -> None:
         if timeout_s and not wait:
             raise Failure("--timeout needs --wait; the limit of a request is --command-timeout")
-        if require_all and not wait:
-            raise Failure("--require-all needs --wait", ARGUMENTS)
+        if allow_stopped is not None and not wait:
+            raise Failure(
+                f"{'--allow-stopped' if allow_stopped else '--require-all'} needs --wait", ARGUMENTS
+            )
         if wait and options.get("dry_run"):
             raise Failure("--wait and --dry-run exclude each other", ARGUMENTS)
         function(
@@ -159,7 +170,7 @@ def with_delivery(function: Callable[..., None]) -> Callable[..., None]:
                 wait,
                 timeout_s or math.inf,
                 agents_prefix,
-                require_all=require_all,
+                allows_stopped=bool(allow_stopped),
                 is_forced=options.pop("force", False),
             ),
             **options,

@@ -41,6 +41,7 @@ _STATUSES = {
     Result.UNDONE: commandline.NOT_APPLIED,
     Result.REPLACED: commandline.REPLACED,
     Result.TIMED_OUT: commandline.TIMED_OUT,
+    Result.UNREAD: commandline.UNREAD,
 }
 
 
@@ -91,9 +92,6 @@ class Waiter:
         """Print the result, and exit with its status."""
         advice = advice_for("etcd-pyctl", outcome.advice)
         reach = outcome.reach
-        if self._delivery.require_all and outcome.result is Result.APPLIED and reach.absent:
-            reason = f"these hosts read the keys, and have no running agent: {_some(reach.absent)}"
-            outcome = outcome._replace(result=Result.FAILED, reason=reason)
         for warning, hosts in outcome.warnings[:MOST_NAMES]:
             echo(f"warning: {_some(hosts)}: {warning}", err=True)
         if self._settings.write_out == "json":
@@ -133,6 +131,8 @@ class Waiter:
             revision,
             self._delivery.scope,
             self._delivery.files_before,
+            allows_stopped=self._delivery.allows_stopped,
+            new_key=self._delivery.new_key,
         )
         return follower.wait(self._ends_at, self._show_progress)
 

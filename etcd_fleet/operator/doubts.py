@@ -21,7 +21,7 @@ from etcd_fleet.protocol.reports import ResourceReport, has_applied, held_of
 from etcd_fleet.protocol.subtrees import any_overlap, root_of, within
 from etcd_fleet.state.group import Group, ResourceState
 
-_MOMENT_S = 20.0
+MOMENT_S = 20.0
 """An election, a restart or a report takes no longer."""
 _DEADLINE_S = Rollout().deadline_s
 _NOT_FAILED = (State.APPLIED, State.DRIFTED, State.PENDING, State.APPLYING, State.WAITING_SLOT)
@@ -40,7 +40,7 @@ class Doubt:
 NO_READER = Doubt(
     "no running host reports that it reads these keys: check their spelling, "
     "and that the agents run and may write their reports",
-    _MOMENT_S,
+    MOMENT_S,
 )
 
 
@@ -69,7 +69,7 @@ def find_doubts(
     stopped = {each.resource for each in unfinished if each.state != RolloutPhase.IN_PROGRESS}
     is_stopped = group.halt is not None or bool(stopped)
     if not any(map(group.living, group.resources)):
-        yield Doubt("no host of the group is alive", _MOMENT_S)
+        yield Doubt("no host of the group is alive", MOMENT_S)
     yield from _doubts_about_writes(group, unfinished, own)
     for resource in sorted(group.resources.keys() - arrived):
         yield from _doubts_about_health(group, resource, own)
@@ -156,10 +156,10 @@ def doubt_about_report(
     place, held = f"{host}: {resource} is {state}", (part.as_part() for part in held_of(report))
     for problem in reported_problems(resource, place, (part for part in held if any_overlap(part.keys, own))):
         return Doubt(
-            str(problem), 0.0 if is_repeated and problem.part.is_stopped else _MOMENT_S, problem.advice
+            str(problem), 0.0 if is_repeated and problem.part.is_stopped else MOMENT_S, problem.advice
         )
     # The failure may still be that of an earlier write.
-    return Doubt(place + (f": {error}" if error else ""), _MOMENT_S)
+    return Doubt(place + (f": {error}" if error else ""), MOMENT_S)
 
 
 def _doubts_about_writes(
@@ -169,7 +169,7 @@ def _doubts_about_writes(
     for rollout in unfinished:
         yield Doubt(f"the rollout of {rollout.resource} is {rollout.state}", _patience_s(rollout))
         if own and rollout.blamed and not any(any_overlap(part.keys, own) for part in rollout.blamed):
-            yield Doubt(f"the change is about to overtake the rollout of {rollout.resource}", _MOMENT_S)
+            yield Doubt(f"the change is about to overtake the rollout of {rollout.resource}", MOMENT_S)
     for resource, part in held_parts_of(group, own):
         yield Doubt(f"{resource}: {part.name} is held")
 
@@ -197,7 +197,7 @@ def _patience_s(rollout: Progress) -> float:
     if rollout.reason_code == Reason.UNREPORTED:
         return _DEADLINE_S
     if rollout.reason_code == Reason.NO_COORDINATOR:
-        return _MOMENT_S
+        return MOMENT_S
     if rollout.state == RolloutPhase.IN_PROGRESS:
         return math.inf  # If it stalls, the coordinator blocks it.
     return 0.0
@@ -224,7 +224,7 @@ def _doubts_from_records(
     """Yield the doubts about a resource's open requests, and about each living member that has it."""
     if _has_open_request(group, resource):
         # A host names a correction throughout its attempt, so the moment begins when the rollout ends.
-        patience_s = _DEADLINE_S if group.resources[resource].progress.is_running else _MOMENT_S
+        patience_s = _DEADLINE_S if group.resources[resource].progress.is_running else MOMENT_S
         yield Doubt(f"a request for {resource} has not been carried out yet", patience_s)
     for member, status in group.living(resource).items():
         if doubt := _doubt_about_member(status, stored, is_stopped=is_stopped):
@@ -238,14 +238,14 @@ def _doubt_about_member(status: HostStatus, stored: StoredKeys, *, is_stopped: b
     is_behind = status.is_stale or stored.is_behind(status)
     if is_behind and status.state != HostState.STARTING:
         # A host that has just died holds up a correction until its lease expires.
-        patience_s = _MOMENT_S + status.policy.lease_ttl_s if is_stopped else _DEADLINE_S
+        patience_s = MOMENT_S + status.policy.lease_ttl_s if is_stopped else _DEADLINE_S
         return Doubt("it has not looked at the newest keys yet", patience_s)
     if status.error:
         return Doubt(status.error)
     if status.state == HostState.READY:
         return Doubt("it waits for its turn", 0.0 if is_stopped else _DEADLINE_S)
     if status.state != HostState.DONE:
-        return Doubt("it has not applied the keys yet", _MOMENT_S)
+        return Doubt("it has not applied the keys yet", MOMENT_S)
     if status.subtrees and stored.unreadable >= status.subtrees.keys():
         return Doubt("this user may read none of its keys, and so cannot know whether it has the newest")
     return None
@@ -272,4 +272,4 @@ def _doubts_from_reports(
         else:
             is_fine = has_applied(report, last_change)
         if not is_fine:
-            yield Doubt(f"{host}: {resource} is {report.get('state')}", 0.0 if is_stopped else _MOMENT_S)
+            yield Doubt(f"{host}: {resource} is {report.get('state')}", 0.0 if is_stopped else MOMENT_S)

@@ -11,12 +11,20 @@ from shlex import quote
 from typing import NamedTuple
 
 from etcd_client import Client, OutOfRange
-from etcd_fleet.operator.doubts import NO_READER, Doubt, doubt_about_report, find_doubts, held_parts_of
+from etcd_fleet.operator.doubts import (
+    MOMENT_S,
+    NO_READER,
+    Doubt,
+    doubt_about_report,
+    find_doubts,
+    held_parts_of,
+)
 from etcd_fleet.operator.problems import Problem, held_problem, rollout_problems
 from etcd_fleet.operator.queries import read_group, read_hosts
 from etcd_fleet.operator.reach import FileHashes, Reach, file_hashes, hosts_by_warning, reach_of
 from etcd_fleet.operator.review import changes_of
 from etcd_fleet.operator.status import GroupView, view_of
+from etcd_fleet.operator.stopped_hosts import StoppedHosts, doubt_about_stopped, stopped_reports
 from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys, read_entries, read_values
 from etcd_fleet.operator.waiting import Patience
 from etcd_fleet.protocol.advice import advice_for
@@ -25,7 +33,15 @@ from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES, Change
-from etcd_fleet.protocol.reports import HostReports, is_of_v2, keys_read, roots_read
+from etcd_fleet.protocol.reports import (
+    HostReports,
+    ResourceReport,
+    has_applied,
+    is_of_v2,
+    keys_read,
+    roots_read,
+    unread_keys,
+)
 from etcd_fleet.protocol.subtrees import overlap, root_of
 from etcd_fleet.state.group import Group
 
@@ -40,6 +56,7 @@ class Result(StrEnum):
     UNDONE = "undone"
     REPLACED = "replaced"
     TIMED_OUT = "timed out"
+    UNREAD = "unread"
 
 
 class Outcome(NamedTuple):
@@ -55,11 +72,17 @@ class Outcome(NamedTuple):
     """Those of the resources that read the keys, each with its hosts."""
 
 
+_UNREPORTED = Doubt("the hosts have not reported yet whether they read the new key", MOMENT_S)
+"""The members of a group have the key before their reports say so. This doubt delays, but fails nothing."""
+
+
 class ChangeFollower:
     """Follows ``values``, which the store has had since ``revision``; 0 if it had them already.
 
     ``scope`` has further keys and subtrees whose readers must be up to date too. ``files_before`` are
-    those from before the write; without them, those of the first look are taken.
+    those from before the write; without them, those of the first look are taken. ``allows_stopped``: hosts
+    whose agents do not run may lack the change. ``new_key`` is a key that the write has created, and that a
+    template must read.
     """
 
     def __init__(
@@ -71,6 +94,9 @@ class ChangeFollower:
         revision: int,
         scope: Iterable[str] = (),
         files_before: FileHashes | None = None,
+        *,
+        allows_stopped: bool = False,
+        new_key: str = "",
     ) -> None:
         self._client = client
         self._report_prefix = report_prefix
@@ -81,6 +107,9 @@ class ChangeFollower:
         entries = read_entries(client, values)
         self._written_at = {key: entry.mod_revision for key, entry in entries.items()}
         self._own = dict.fromkeys(self._scope, 0) | dict.fromkeys(values, revision) | self._written_at
+        self._new_key = new_key if new_key in entries and not entries[new_key].leased else ""
+        reached = revision or client.get_prefix(f"{report_prefix}/", count_only=True).revision
+        self._stopped = None if allows_stopped else StoppedHosts(client, reached, self._scope)
         self._is_repeated = False
         with suppress(OutOfRange):
             self._is_repeated = revision > 1 and read_values(client, values, revision - 1) == values
@@ -96,7 +125,7 @@ class ChangeFollower:
             hosts = list(map(_without_v2, read_hosts(self._client, self._report_prefix)))
             self._files_before = self._files_before or file_hashes(hosts)
             views = list(self._views(hosts))
-            doubts = list(self._doubts(views, hosts))
+            doubts = self._doubts(views, hosts)
             # Only after the hosts: if the values still stand, the hosts cannot have had newer ones.
             if lost := overwritten_keys(self._client, self._values):
                 return self._lost(views, lost)
@@ -104,13 +133,46 @@ class ChangeFollower:
             if held := self._held(views, is_settled=is_settled):
                 return self._with_reach_of_held(held, views, hosts)
             if is_settled:
-                return self._completed(_outcome(views, doubts), views, hosts)
+                outcome = _outcome(views, [doubt for doubt in doubts if doubt != _UNREPORTED])
+                return self._unless_unread(self._completed(outcome, views, hosts), doubts, views, hosts)
             if doubts:
                 text = "; ".join(_describe(*pair) for pair in _unfinished(views)) or doubts[0].reason
                 if time.monotonic() >= ends_at:
                     return self._completed(Outcome(Result.TIMED_OUT, text), views, hosts)
                 on_progress(text)
             patience.sleep()
+
+    def _unless_unread(
+        self,
+        outcome: Outcome,
+        doubts: Sequence[Doubt],
+        views: Sequence[GroupView],
+        hosts: Sequence[HostReports],
+    ) -> Outcome:
+        """Replace the outcome if the reports show that no template reads the new key."""
+        if not self._new_key or outcome.reach.changed:
+            return outcome
+        reports = self._reports_of_readers(hosts)
+        is_unfollowed = list(doubts) == [NO_READER] and any(host.is_alive for host in hosts)
+        is_ignored = (
+            not doubts
+            and all(self._new_key in unread_keys(report) for report in reports.values())
+            and _members_of(views) <= reports.keys()
+        )
+        if outcome.reach.absent or not (is_unfollowed or is_ignored):
+            return outcome
+        reason = f"the key is written, but no template reads {self._new_key}: check its spelling"
+        advice = f"etcd-pyctl del {quote(self._new_key)}  # if it is mistyped"
+        return outcome._replace(result=Result.UNREAD, reason=reason, advice=advice, warnings=())
+
+    def _reports_of_readers(self, hosts: Sequence[HostReports]) -> dict[tuple[str, str], ResourceReport]:
+        """Return the reports of the living resources that follow the keys, by host and resource."""
+        return {
+            (host.name, resource): report
+            for host in hosts
+            for resource, report in host.resources.items()
+            if host.is_alive and self._is_in_scope(roots_read(report))
+        }
 
     def _with_reach_of_held(
         self, held: Outcome, views: Sequence[GroupView], hosts: Sequence[HostReports]
@@ -183,25 +245,48 @@ class ChangeFollower:
                 stored.ask_quiet_hosts(group)
                 yield view_of(group, hosts, time.time(), stored)
 
-    def _doubts(self, views: Sequence[GroupView], hosts: Sequence[HostReports]) -> Iterator[Doubt]:
-        """Yield the doubts about the groups, and by their reports those about all other living readers."""
+    def _doubts(self, views: Sequence[GroupView], hosts: Sequence[HostReports]) -> list[Doubt]:
+        """Return the doubts about the living readers; if there is none, those about the stopped ones."""
+        doubts: list[Doubt] = []
         for view in views:
-            yield from find_doubts(view.group, self._stored[view.group.paths], view.reports, self._own)
+            doubts += find_doubts(view.group, self._stored[view.group.paths], view.reports, self._own)
         lone_readers = list(self._lone_readers(views, hosts))
-        yield from (doubt for _, doubt in lone_readers if doubt)
-        if not views and not lone_readers:
-            yield NO_READER
+        doubts += (doubt for _, doubt in lone_readers if doubt)
+        if doubts:
+            return doubts
+        stopped = self._stopped_readers(views, hosts)
+        if behind := [host for host, lacks in stopped if lacks]:
+            return [doubt_about_stopped(set(behind))]
+        if not (views or lone_readers or stopped):
+            return [NO_READER]
+        return [_UNREPORTED] if self._new_key and self._awaits_reports(hosts) else []
+
+    def _stopped_readers(
+        self, views: Sequence[GroupView], hosts: Sequence[HostReports]
+    ) -> list[tuple[str, bool]]:
+        """Return the host of each stopped resource that reads the keys, and whether it lacks their values."""
+        in_groups = _members_of(views)
+        return [
+            (host, self._stopped.lacks(report))
+            for host, resource, report in stopped_reports(hosts)
+            if self._stopped and self._is_in_scope(roots_read(report)) and (host, resource) not in in_groups
+        ]
+
+    def _awaits_reports(self, hosts: Sequence[HostReports]) -> bool:
+        """Whether further reports could still show that no template reads the new key."""
+        reports, before = self._reports_of_readers(hosts), self._files_before or {}
+        if any(
+            "key_count" not in each or each.get("hash") != before.get(name) for name, each in reports.items()
+        ):
+            return False
+        current = [each for each in reports.values() if has_applied(each, self._revision)]
+        return len(current) < len(reports) and all(self._new_key in unread_keys(each) for each in current)
 
     def _lone_readers(
         self, views: Sequence[GroupView], hosts: Sequence[HostReports]
     ) -> Iterator[tuple[str, Doubt | None]]:
         """Yield the host of each living resource that reads the keys outside of a group, and any doubt."""
-        in_groups = {
-            (view.group.members[member].host, resource)
-            for view in views
-            for resource in view.group.resources
-            for member in view.group.living(resource)
-        }
+        in_groups = _members_of(views)
         in_groups |= {
             (host, resource)
             for view in views
@@ -231,6 +316,16 @@ class ChangeFollower:
                 if max([group.revision_of(group.paths.undo(resource)), *undos]) > written_at:
                     return Outcome(Result.UNDONE, f"group {group.paths.group} has gone back, with {names}")
         return Outcome(Result.REPLACED, f"another write has changed {names}")
+
+
+def _members_of(views: Sequence[GroupView]) -> set[tuple[str, str]]:
+    """Return the host and the resource of each living member's status."""
+    return {
+        (view.group.members[member].host, resource)
+        for view in views
+        for resource in view.group.resources
+        for member in view.group.living(resource)
+    }
 
 
 def _without_v2(host: HostReports) -> HostReports:

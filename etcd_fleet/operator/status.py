@@ -135,6 +135,14 @@ def hosts_rolled_back(group: Group, resource: str) -> Iterator[str]:
             yield host
 
 
+def rollout_behind_halt(group: Group) -> Progress | None:
+    """Return the failed rollout that has halted the group, if it would go on without that halt."""
+    if group.halt is None or group.halt.is_by_operator or group.halt.resource not in group.resources:
+        return None
+    rollout = group.resources[group.halt.resource].progress
+    return rollout if rollout.is_open and not rollout.is_undone else None
+
+
 def all_held(group: Group) -> Iterator[tuple[str, HeldPart]]:
     """Yield each held part with its resource, unless the living members have dropped that resource."""
     for resource, state in sorted(group.resources.items()):
@@ -224,7 +232,7 @@ def _describe_version(state: ResourceState, member: str) -> str:
 
 def warnings_of(group: Group, reports: Reports, stopped: Collection[str] = ()) -> Iterator[str]:
     """Yield lines about hosts that the guarantees do not hold for. ``stopped`` is as in ``GroupView``."""
-    if names := _listed(_former_hosts(group).intersection(stopped)):
+    if names := _listed(former_hosts(group).intersection(stopped)):
         yield f"these hosts have no running agent, and may have an older version: {names}"
     for host in sorted(_hosts_with_two_agents(group)):
         yield f"two agents have the same id {host}; give each its own [host] id"
@@ -267,7 +275,7 @@ def lacks_canary(group: Group) -> bool:
     return len(group.members) > 1 and not all(settings.has_several_stages for settings in in_force)
 
 
-def _former_hosts(group: Group) -> set[str]:
+def former_hosts(group: Group) -> set[str]:
     """Return the hosts that have templates in the last good state, and are no members now."""
     hosts: set[str] = set()
     for state in group.resources.values():

@@ -148,6 +148,11 @@ class StoredKeys:
                 self._may_ask = False
         return self._may_ask
 
+    @property
+    def revision(self) -> int:
+        """The revision of the store that the hosts must reach."""
+        return self._revision
+
     def is_before(self, revision: int) -> bool:
         """Whether a write of this revision is too new to matter."""
         return self._revision < revision

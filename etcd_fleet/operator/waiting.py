@@ -11,10 +11,12 @@ from etcd_fleet.operator.compacted import substitutes
 from etcd_fleet.operator.doubts import Doubt, find_doubts
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.queries import read_group, read_hosts
-from etcd_fleet.operator.status import GroupView, view_of
+from etcd_fleet.operator.status import GroupView, former_hosts, view_of
+from etcd_fleet.operator.stopped_hosts import StoppedHosts, doubt_about_stopped, stopped_reports
 from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys
 from etcd_fleet.protocol.codes import RolloutResult
 from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.reports import HostReports
 from etcd_fleet.protocol.subtrees import root_of
 from etcd_fleet.state.group import Group
 
@@ -56,6 +58,8 @@ class GroupObserver:
         self._report_prefix = report_prefix
         self._resource = resource
         self._stored = StoredKeys(client, paths)
+        self._stopped = StoppedHosts(client, self._stored.revision)
+        self._hosts: Sequence[HostReports] = ()
 
     @property
     def unreadable_roots(self) -> list[str]:
@@ -71,7 +75,8 @@ class GroupObserver:
         """Read the group's records and the hosts' reports. Raises NotApplicable for an unknown resource."""
         group = read_group(self._client, self._paths, self._resource)
         self._stored.read(group)
-        view = view_of(group, read_hosts(self._client, self._report_prefix), time.time(), self._stored)
+        self._hosts = read_hosts(self._client, self._report_prefix)
+        view = view_of(group, self._hosts, time.time(), self._stored)
         return replace(view, substitutes=substitutes(self._client, group))
 
     def is_rollout_coming(self, group: Group) -> bool:
@@ -91,11 +96,11 @@ class GroupObserver:
                 return True
         return False
 
-    def wait(self, limit_s: float) -> tuple[GroupView, list[Doubt]]:
+    def wait(self, limit_s: float, *, allows_stopped: bool = False) -> tuple[GroupView, list[Doubt]]:
         """Poll until no doubt is left that can pass by itself, or until the time is up.
 
-        Returns the last view and its doubts; without doubts, all living hosts have the keys. Raises
-        NotApplicable if the group has no records to wait for.
+        Returns the last view and its doubts; without doubts, all known hosts have the keys, or with
+        ``allows_stopped`` the living ones. Raises NotApplicable if the group has no records to wait for.
         """
         ends_at, patience = time.monotonic() + limit_s, Patience()
         awaited: Values | None = None
@@ -110,11 +115,25 @@ class GroupObserver:
                 reported = _reported_steady_keys(view.group)
             self._stored.counts_leases = self._stored.ask_quiet_hosts(view.group)
             doubts = list(find_doubts(view.group, self._stored, view.reports))
+            if not doubts and not allows_stopped and (stopped := self._stopped_behind(view.group)):
+                doubts.append(doubt_about_stopped(stopped))
             if patience.is_settled(doubts) or (doubts and time.monotonic() >= ends_at):
                 steady |= reported & _steady_keys(view.group)  # A new writer had no rollouts to show yet.
                 lost = self._lost_keys(view.group, awaited, steady)
                 return view, [*(Doubt(f"{key} was undone or replaced meanwhile") for key in lost), *doubts]
             patience.sleep()
+
+    def _stopped_behind(self, group: Group) -> set[str]:
+        """Return the group's hosts whose agents are stopped, and which lack the stored keys."""
+        absent, living = former_hosts(group), group.living_hosts()
+        return {
+            host
+            for host, resource, report in stopped_reports(self._hosts)
+            if resource in group.resources
+            and host not in living
+            and (report["group"] == self._paths.group if "group" in report else host in absent)
+            and self._stopped.lacks(report)
+        }
 
     def _lost_keys(self, group: Group, awaited: Values, steady: set[str]) -> list[str]:
         """Return the keys that lack their awaited values. A program's later value is no loss, an undo is."""

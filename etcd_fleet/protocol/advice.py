@@ -26,4 +26,6 @@ def is_revert(advice: str) -> bool:
 
 def advice_for(program: str, advice: str) -> str:
     """Return an advised command as one of this program. Records name the agent's, which all releases have."""
-    return " && ".join(command.replace("etcd-py-agent", program, 1) for command in advice.split(" && "))
+    return " && ".join(
+        command.replace("etcd-py-agent ", f"{program} ", 1) for command in advice.split(" && ")
+    )

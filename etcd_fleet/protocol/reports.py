@@ -11,7 +11,9 @@ without them; `revision` is then that of the other parts. `failing_checks` names
 
 These fields are there only if they apply. `crashing`: the service has failed, or keeps restarting.
 `untried`: the probes that cannot be tried. `certificate`: {file, overdue, expires} of the certificate whose
-renewal is due first, with Unix times. `v2`: the keys and the revision are those of the v2 API.
+renewal is due first, with Unix times. `v2`: the keys and the revision are those of the v2 API. `group`: the
+rollout group of the resource. `key_count`: the number of its keys without a lease, so a new key is reported
+at once. `unread`: those of its ten newest keys that no template reads.
 `next_change`: by a rule of the agent's release, the next change "rewrites" the files, or is "refused".
 
 Reports stay plain JSON objects, because ``--json`` passes on the fields of every release. Any field may be
@@ -132,6 +134,12 @@ def roots_read(report: ResourceReport) -> list[str]:
 def is_of_v2(report: ResourceReport) -> bool:
     """Whether the resource reads the keys of the v2 API, which no write of v3 changes."""
     return report.get("v2") is True
+
+
+def unread_keys(report: ResourceReport) -> list[str]:
+    """Return those of the resource's newest keys that none of its templates reads."""
+    keys = report.get("unread")
+    return list(map(str, keys)) if isinstance(keys, list) else []
 
 
 def warnings_of(report: ResourceReport) -> list[str]:

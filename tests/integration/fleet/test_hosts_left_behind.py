@@ -6,6 +6,7 @@ import signal
 
 import pytest
 
+from etcd_fleet.operator import stopped_hosts
 from tests import markdown
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
@@ -73,7 +74,8 @@ def test_a_bad_value_in_the_store_excuses_no_other_bad_value(tmp_path, store, fl
     assert done.returncode and f"refused by {WELL};" in done.stderr, done.stderr
 
 
-def test_the_recipe_for_a_password_succeeds_only_when_all_hosts_have_it(tmp_path, store, fleet):
+def test_the_recipe_for_a_password_succeeds_only_when_all_hosts_have_it(tmp_path, store, fleet, monkeypatch):
+    monkeypatch.setattr(stopped_hosts, "MOMENT_S", 0.0)
     section = markdown.section(markdown.read("docs/how-to/application.md"), "Rotating the password")
     (line,) = markdown.blocks(section)[0].text.splitlines()
     words = shlex.split(line.replace("/app/databases/main", "/app/value"))[2:]

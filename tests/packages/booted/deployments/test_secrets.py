@@ -108,7 +108,7 @@ def services(deployment):
 def test_a_password_is_rotated_from_git(deployment):
     with deployment.event(SERVICES, most_failed_s=0), deployment.bake_time("3s"):
         commit_login(deployment, "app_green")
-        say(deployment, f"cd /srv/git; {KEYS}; {MERGE} --require-all")
+        say(deployment, f"cd /srv/git; {KEYS}; {MERGE}")
         deployment.site["db1"].shell("runuser -u postgres -- psql -c 'ALTER USER app_blue NOLOGIN'")
         for host in MEMBERS:
             deployment.arrival_s(host, "login", "app_green")

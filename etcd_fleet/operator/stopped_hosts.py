@@ -1,0 +1,98 @@
+"""Finds the known hosts whose agents are stopped, and whose services still run with other values.
+
+A host is known by the reports of its resources, which outlast its agent. Functions raise EtcdError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from etcd_client import Client, PermissionDenied
+from etcd_fleet.operator.doubts import MOMENT_S, Doubt
+from etcd_fleet.operator.reach import without_other_holds
+from etcd_fleet.protocol.entries import Entries, in_subtree, keys_with_other_values
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.records import MOST_NAMES
+from etcd_fleet.protocol.reports import HostReports, ResourceReport, has_applied, is_of_v2, roots_read
+from etcd_fleet.state.last_good import LastGoodStore
+
+
+def stopped_reports(hosts: Iterable[HostReports]) -> Iterator[tuple[str, str, ResourceReport]]:
+    """Yield the host, the resource and the last report for each resource of a stopped agent."""
+    for host in hosts:
+        for resource, report in host.resources.items() if not host.is_alive else ():
+            yield host.name, resource, report
+
+
+def doubt_about_stopped(hosts: Collection[str]) -> Doubt:
+    """Return the doubt about stopped hosts that lack a change. It leaves them the time for a restart."""
+    names = sorted(hosts)
+    listed = ", ".join(names[:MOST_NAMES]) + f" and {len(names) - MOST_NAMES} more" * (
+        len(names) > MOST_NAMES
+    )
+    return Doubt(
+        f"these hosts lack the change, and have no running agent: {listed}. Start it there; or, for a host "
+        f"that is gone for good, run `etcd-pyctl fleet --forget {names[0]}`; or add --allow-stopped",
+        MOMENT_S,
+        advice=f"on {listed}: systemctl start etcd-py-agent",
+    )
+
+
+class StoppedHosts:
+    """Compares the keys that stopped hosts have applied with those of ``revision``.
+
+    ``scope`` has the keys and subtrees that matter; None for all that a resource reads.
+    """
+
+    def __init__(self, client: Client, revision: int, scope: Collection[str] | None = None) -> None:
+        self._store = LastGoodStore(client, Paths("", ""), "", "")
+        self._revision = revision
+        self._scope = scope
+        self._known: dict[tuple[frozenset[str], int], Entries | None] = {}
+
+    def lacks(self, report: ResourceReport) -> bool:
+        """Whether the reported resource reads any of the keys, and is not known to run their values."""
+        roots = frozenset(roots_read(report))
+        wanted = roots if self._scope is None else _common(roots, self._scope)
+        if not wanted:
+            return False
+        if self._scope is not None:
+            report = without_other_holds(report, self._scope)
+        if is_of_v2(report) or not has_applied(report, 1):
+            return True
+        applied = report["revision"]
+        if applied >= self._revision:
+            return False
+        present, former = self._entries(wanted, self._revision), self._entries(wanted, applied)
+        if present is None:
+            return True
+        if former is not None:
+            return bool(keys_with_other_values(former, present))
+        if any(entry.mod_revision > applied for entry in present.values()):
+            return True
+        return self._may_have_deleted_key(report, roots) if wanted - present.keys() else False
+
+    def _may_have_deleted_key(self, report: ResourceReport, roots: frozenset[str]) -> bool:
+        """Whether a key of the resource may have been deleted since the report, which is compacted."""
+        entries = self._entries(roots, self._revision) or {}
+        kept = sum(
+            not entry.leased and entry.mod_revision <= report["revision"] for entry in entries.values()
+        )
+        return kept != report.get("key_count")
+
+    def _entries(self, roots: frozenset[str], revision: int) -> Entries | None:
+        """Read subtrees at a revision, once; None if it is compacted, or this user may not read them."""
+        if (roots, revision) not in self._known:
+            try:
+                self._known[roots, revision] = self._store.history(roots, revision)
+            except PermissionDenied:
+                self._known[roots, revision] = None
+        return self._known[roots, revision]
+
+
+def _common(roots: Collection[str], scope: Collection[str]) -> frozenset[str]:
+    """Return the subtrees that lie both in one of the roots and in the scope."""
+    return frozenset(
+        [key for key in scope if any(in_subtree(key, root) for root in roots)]
+        + [root for root in roots if any(in_subtree(root, key) for key in scope)]
+    )
