@@ -312,8 +312,6 @@ export const CHINESE = {
   "Resume group {name}?": "继续分组 {name} 的发布？",
   "Hosts finish what they are applying. No other host starts until you resume.":
     "正在应用的主机会完成变更；在您继续之前，其他主机不会开始。",
-  "The waiting hosts apply the present keys. Recorded rollbacks are forgotten.":
-    "等待中的主机将应用当前的键，回滚记录将被清除。",
   Services: "服务",
   "All services": "所有服务",
   "Prefix of the services": "服务的键前缀",

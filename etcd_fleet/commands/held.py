@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from etcd_client import Client
 from etcd_common.display.streams import echo
 from etcd_fleet.commands.caller import Caller
 from etcd_fleet.commands.reviewing import review
 from etcd_fleet.operator.errors import NotApplicable
-from etcd_fleet.operator.held import command_for, held_by, latest_stops, release
+from etcd_fleet.operator.held import command_for, held_by, release
 from etcd_fleet.operator.status import all_held
 from etcd_fleet.protocol.records import Change
 from etcd_fleet.state.group import Group
@@ -21,18 +19,6 @@ def retry_held(client: Client, caller: Caller, group: Group, resource: str, numb
     for part in group.resources[resource].held.parts:
         if number in (0, part.rollout):
             echo(f"{part.name} of {resource} goes out again; it was held because of: {part.cause}")
-
-
-def resume_held(client: Client, caller: Caller, group: Group, *, retry: bool, ends_undo: bool) -> bool:
-    """Release all held writes for a retry, and else those of a person's latest undo. Returns whether any."""
-    chosen = dict.fromkeys(dict(all_held(group)) if retry else (), 0)
-    for resource, rollout in latest_stops(group).items() if ends_undo and not retry else ():
-        if rollout.is_undone and not rollout.has_failed:
-            chosen[resource] = rollout.number
-    for resource, number in chosen.items():
-        retry_held(client, caller, group, resource, number)
-    name_held(caller, group, "resume", "--retry", besides=chosen)
-    return bool(chosen)
 
 
 def force_held(
@@ -55,12 +41,11 @@ def force_held(
     return {resource: part.cause for (resource, _), part in waiting.items()}
 
 
-def name_held(caller: Caller, group: Group, verb: str, option: str, besides: Mapping[str, int]) -> None:
-    """Say which writes a command leaves held, and how it is applied to them. It covers ``besides``."""
+def name_held(caller: Caller, group: Group, verb: str, option: str) -> None:
+    """Say which writes a command leaves held, and how it is applied to them."""
     for resource, part in all_held(group):
-        if besides.get(resource) not in (0, part.rollout):
-            command = f"{caller.program} {command_for(verb, group.paths.group, resource, part.rollout)}"
-            echo(f"{part.name} stays held ({part.writes_text}); for that part: {command} {option}", err=True)
+        command = f"{caller.program} {command_for(verb, group.paths.group, resource, part.rollout)}"
+        echo(f"{part.name} stays held ({part.writes_text}); for that part: {command} {option}", err=True)
 
 
 def held_changes(group: Group, resource: str, number: int) -> list[Change]:

@@ -18,7 +18,7 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 from etcd_fleet.commands.caller import NOT_WELL, Caller, json_option, paths_of, redraws, watch_option
-from etcd_fleet.commands.held import force_held, resume_held, retry_held
+from etcd_fleet.commands.held import force_held, name_held, retry_held
 from etcd_fleet.commands.reviewing import changes_to_review, check_number, review, yes_option
 from etcd_fleet.commands.undoing import Undo
 from etcd_fleet.operator import actions, old_agents
@@ -33,12 +33,13 @@ from etcd_fleet.operator.queries import (
     with_authors,
 )
 from etcd_fleet.operator.reach import hosts_by_warning
-from etcd_fleet.operator.status import GroupView
-from etcd_fleet.operator.undone import failed_hosts, resume_warning, undos_in_force
+from etcd_fleet.operator.status import GroupView, all_held
+from etcd_fleet.operator.undone import resume_warning, undos_in_force
 from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.advice import advice_for
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.state.group import Group
 from etcd_fleet.views.hosts import rows, table
 from etcd_fleet.views.rollouts import (
@@ -90,6 +91,7 @@ def _check_group(client: Client, caller: Caller, paths: Paths, *, is_refused: bo
 @watch_option
 @click.option("--wait", is_flag=True, help="show the state when no rollout is in progress any longer")
 @click.option("--timeout", metavar="DURATION", help="with --wait: wait no longer than this")
+@click.option("--allow-stopped", is_flag=True, help="with --wait: leave out hosts whose agents do not run")
 def rollout_status(
     caller: Caller,
     group: str | None,
@@ -98,23 +100,26 @@ def rollout_status(
     watch: bool,
     wait: bool,
     timeout: str | None,
+    allow_stopped: bool,
 ) -> None:
     """Show the state of each rollout, and what to do next.
 
     --watch adds a table of the group's hosts; with --json each change is one line. Exit status 0: done, in
     progress or paused; 6: blocked or halted, or a host is rolled back. With --wait, 0 only if a host lives,
-    and each living host has applied what the store held when the command began, and nobody has undone it.
+    each known host has applied what the store held when the command began, and nobody has undone it.
 
     \b
     Examples:
       PROGRAM rollout status web --watch
       PROGRAM rollout status web --wait --timeout 30m
     """
-    if not any((group, caller.own_group, caller.lacks_group, resource, watch, wait, timeout)):
+    if not any((group, caller.own_group, caller.lacks_group, resource, watch, wait, timeout, allow_stopped)):
         sys.exit(_show_all_groups(caller, as_json=as_json))
     paths = paths_of(caller, group)
     if (wait and watch) or (timeout and not wait):
         raise click.UsageError("expected --watch, or --wait with or without --timeout")
+    if allow_stopped and not wait:
+        raise click.UsageError("--allow-stopped needs --wait")
     limit_s = _parse_timeout(timeout)
     with caller.connect() as client:
         _check_group(client, caller, paths, is_refused=wait)
@@ -123,7 +128,11 @@ def rollout_status(
             for _ in redraws(client, [paths.top, f"{caller.report_prefix}/"], as_json):
                 _print_view(_look(client, caller, new_observer()), as_json=as_json, is_watched=True)
         elif wait:
-            sys.exit(_wait_and_show(client, caller, new_observer(), limit_s, as_json=as_json))
+            sys.exit(
+                _wait_and_show(
+                    client, caller, new_observer(), limit_s, as_json=as_json, allows_stopped=allow_stopped
+                )
+            )
         else:
             view = _look(client, caller, new_observer())
             _print_view(view, as_json=as_json, is_watched=False)
@@ -171,11 +180,17 @@ def _for_caller(client: Client, caller: Caller, view: GroupView) -> GroupView:
 
 
 def _wait_and_show(
-    client: Client, caller: Caller, observer: GroupObserver, limit_s: float, *, as_json: bool
+    client: Client,
+    caller: Caller,
+    observer: GroupObserver,
+    limit_s: float,
+    *,
+    as_json: bool,
+    allows_stopped: bool,
 ) -> int:
     """Wait for the hosts, print the group and what is still in doubt, and return the exit status."""
     with waiting("waiting for the rollout"):
-        view, doubts = observer.wait(limit_s)
+        view, doubts = observer.wait(limit_s, allows_stopped=allows_stopped)
     if not doubts and (roots := observer.unreadable_roots):
         subtrees = counted(len(roots), "subtree")
         echo(f"this user may not read {subtrees} such as {roots[0]}; their hosts report no change", err=True)
@@ -187,6 +202,8 @@ def _wait_and_show(
         echo(f"warning of {counted(len(hosts), 'host')}: {warning}", err=True)
     for doubt in doubts[:_SHOWN_DOUBTS]:
         echo(f"not applied everywhere: {doubt.reason}", err=True)
+    if advice := next((doubt.advice for doubt in doubts if doubt.advice), ""):
+        echo(f"next: {advice}", err=True)
     return 0 if view.is_well and not doubts else NOT_WELL
 
 
@@ -245,17 +262,17 @@ def rollout_halt(caller: Caller, group: str | None, reason: str) -> None:
 
 @rollout.command("resume")
 @_group
-@click.option("--retry", is_flag=True, help="hosts that have rolled the change back try it again")
+@click.option("--retry", is_flag=True, help="send out again what was undone or rolled back")
 @_resource
 @_number
 def rollout_resume(
     caller: Caller, group: str | None, retry: bool, resource: str | None = None, number: int | None = None
 ) -> None:
-    """End a halt or an undo.
+    """End a halt. With --retry, also send stopped values out again.
 
-    If a person has halted the group, it ends only that halt. Hosts that rolled back still wait for a new
-    value. Add --retry if the cause lay outside of the change. That also sends out all held writes, unless
-    --resource and --rollout name one change.
+    Without --retry, what was undone or rolled back stays stopped, and a halt after failures ends only once
+    their change is undone or corrected. Add --retry if the cause lay outside of the change. That sends out
+    all stopped writes, unless --resource and --rollout name one change.
 
     \b
     Example:
@@ -268,44 +285,58 @@ def rollout_resume(
         _check_group(client, caller, paths)
         if resource and number:
             _retry_one(client, caller, paths, resource, number)
-        elif not retry and actions.end_halt_of_person(client, paths):
-            _review_resume(client, caller, paths, retry=False, ends_undo=False)
-            echo(f"group {paths.group} goes on")
+        elif retry:
+            _retry_all(client, caller, paths)
         else:
-            _resume_all(client, caller, paths, retry=retry)
+            _end_halt(client, caller, paths)
 
 
-def _resume_all(client: Client, caller: Caller, paths: Paths, *, retry: bool) -> None:
-    """End each undo, and a halt after failures."""
+def _end_halt(client: Client, caller: Caller, paths: Paths) -> None:
+    """End the halt, and say what goes on and what stays stopped."""
+    was_halted = actions.end_halt(client, paths)
+    with suppress(PermissionDenied):
+        records = read_group(client, paths)
+        stopped = [each for each in _open_rollouts(records) if each.is_undone or each.failed]
+        if was_halted:
+            _list_released(client, caller, [each for each in _open_rollouts(records) if each not in stopped])
+        for each in stopped:
+            retry = (
+                f"{caller.program} {command_for('resume', paths.group, each.resource, each.number)} --retry"
+            )
+            echo(
+                f"rollout {each.resource} #{each.number} stays stopped; to send it out again: {retry}",
+                err=True,
+            )
+        name_held(caller, records, "resume", "--retry")
+    echo(f"group {paths.group} {'goes on' if was_halted else 'was not halted'}")
+
+
+def _retry_all(client: Client, caller: Caller, paths: Paths) -> None:
+    """End the halt and each undo, and send out all stopped writes."""
     undone = undos_in_force(client, paths)
     for each in undone:
         echo(resume_warning(paths, each), err=True)
-    has_released = _review_resume(client, caller, paths, retry=retry, ends_undo=True)
-    if retry:
-        actions.resume_and_retry(client, paths, by=caller.signature())
-        result = "goes on, and its hosts try again what they have refused"
-    else:
-        if hosts := failed_hosts(client, paths):
-            echo(f"these hosts keep their old files unless you add --retry: {', '.join(hosts)}", err=True)
-        result = (
-            "goes on" if actions.resume_group(client, paths) or has_released or undone else "was not halted"
-        )
+    with suppress(PermissionDenied):
+        records = read_group(client, paths)
+        _list_released(client, caller, _open_rollouts(records))
+        for resource in dict(all_held(records)):
+            retry_held(client, caller, records, resource, 0)
+    actions.resume_and_retry(client, paths, by=caller.signature())
     # Another write may have overtaken an undo meanwhile, so that its writes are held by now.
     for each in (each for each in undone if each.blamed):
         with suppress(PermissionDenied):
             release(client, Group(paths, ()), each.resource, each.number, by=caller.signature())
-    echo(f"group {paths.group} {result}")
+    echo(f"group {paths.group} goes on, and its hosts try again what they have refused")
 
 
-def _review_resume(client: Client, caller: Caller, paths: Paths, *, retry: bool, ends_undo: bool) -> bool:
-    """List what goes on, and release the held writes that go with it. Returns whether there were any."""
-    with suppress(PermissionDenied):  # It asks no question, because scripts end a halt with it.
-        records = read_group(client, paths)
-        rollouts = [state.progress for state in records.resources.values() if state.progress.is_open]
-        going_on = [each for each in rollouts if ends_undo or not each.is_undone]
-        review(caller, changes_to_review(client, going_on), "Release", is_sure=True)
-        return resume_held(client, caller, records, retry=retry, ends_undo=ends_undo)
-    return False
+def _open_rollouts(group: Group) -> list[Progress]:
+    """Return the open rollout of each resource that has one."""
+    return [state.progress for state in group.resources.values() if state.progress.is_open]
+
+
+def _list_released(client: Client, caller: Caller, rollouts: list[Progress]) -> None:
+    """List the changes that go on. It asks no question, because scripts end a halt."""
+    review(caller, changes_to_review(client, rollouts), "Release", is_sure=True)
 
 
 def _retry_one(client: Client, caller: Caller, paths: Paths, resource: str, number: int) -> None:
@@ -448,7 +479,7 @@ def rollout_force(
 )
 @click.option("--keys/--no-keys", default=None, help="put the last good keys back; by default it asks")
 @click.option("--force", is_flag=True, help="go back although the old values fail their probes")
-@yes_option
+@click.option("--yes", is_flag=True, help="do not ask which change is meant, or whose it is")
 def rollout_undo(
     caller: Caller,
     group: str | None,
@@ -461,13 +492,16 @@ def rollout_undo(
 ) -> None:
     """Return all hosts to the last good state at once.
 
-    Undoes the open rollouts, or else the latest completed one, in each resource that the change touched. An
-    undone key stays stopped until it gets another value, or until `rollout resume`; other writes go on.
+    Undoes the open rollouts, or else the latest completed one, in each resource that the change touched.
+    Without --rollout or --to it asks first, unless the newest change is stopped, waits, or is a single write
+    of yours; a script then needs --yes. An undone key stays stopped until it gets another value, or until
+    `rollout resume --retry`; other writes go on.
     --resource without --rollout or --to leaves the other resources as they are.
 
     \b
     Examples:
-      PROGRAM rollout undo web --resource nginx --keys && PROGRAM rollout status web --wait
+      PROGRAM rollout undo web --keys && PROGRAM rollout status web --wait
+      PROGRAM rollout undo web --resource nginx --rollout 12 --keys
       PROGRAM rollout undo web --resource nginx --to 11
     """
     paths = paths_of(caller, group)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
-from dataclasses import KW_ONLY, dataclass
+from collections.abc import Collection, Sequence
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 
 from etcd_client import Client, PermissionDenied
@@ -28,6 +28,8 @@ from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.restore_keys import plan_restore, restore_keys
 from etcd_fleet.operator.review import (
     changes_of,
+    is_own_write,
+    is_plainly_meant,
     may_revert,
     objection_to_undo,
     undone_rollouts,
@@ -36,6 +38,8 @@ from etcd_fleet.operator.undo import await_first_host, plan_undo, request_undo, 
 from etcd_fleet.protocol.entries import key_text
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import Change
+from etcd_fleet.state.authors import find_writes
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.undo_scope import UndoTargets, rollouts_of_scripts, undoable_rollouts
 from etcd_fleet.views.rollouts import (
@@ -43,6 +47,7 @@ from etcd_fleet.views.rollouts import (
 )
 
 _SHOWN_KEYS = 20
+_EARLIER_ROLLOUTS = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +98,8 @@ class Undo:
         latest = max((*rollouts, *stops.values()), key=lambda each: each.revision, default=Progress())
         is_open = any(each.is_open for each in rollouts)
         changes = plan_override_restore(self.client, group, latest.revision)
+        if changes and self._wants_keys:
+            self._confirm_leased_write(group, changes)
         for rollout in (each for each in rollouts_of_scripts(group) if each.is_open and not is_open):
             changes = changes or plan_deferred_restore(self.client, group, rollout)
         if changes:
@@ -106,6 +113,48 @@ class Undo:
         if is_held:
             self._undo_held(group, latest.resource, latest.number)
         return is_held
+
+    def _confirm_leased_write(self, group: Group, restored: Sequence[KeyChange]) -> None:
+        """Ask before a leased write goes back, unless hosts have stopped it or it is the caller's."""
+        keys = tuple(key_text(change.key) for change in restored)
+        statuses = (status for resource in group.resources for status in group.living(resource).values())
+        if self.yes or any(set(keys).intersection(status.left_out) for status in statuses):
+            return
+        written_at = restored[0].mod_revision
+        found = find_writes(self.client, [(keys[0], written_at)]).get((keys[0], written_at), Change())
+        write = replace(found, revision=written_at, keys=keys)
+        if not is_own_write([write], self.caller.user):
+            self._ask_what_is_meant(group, [write], undone=())
+
+    def _ask_what_is_meant(self, group: Group, changes: Sequence[Change], undone: Sequence[Progress]) -> None:
+        """List what would go back, and what else could be meant. Raises NotApplicable without a yes."""
+        echo("this undo would take back:", *map(change_line, changes), err=True)
+        others = [each for each in _changes_of_people(group) if each not in undone]
+        others = sorted(others, key=_recency)[-_EARLIER_ROLLOUTS:]
+        if other_changes := changes_of(self.client, others):
+            revert = "`etcd-pyctl revert PREFIX --change REVISION`"
+            echo(f"these stay; {revert} takes one back:", *map(change_line, other_changes), err=True)
+        if not is_interactive():
+            named = self._commands_for(
+                group, {each.resource for each in undone}, *["--keys"] * bool(self.keys)
+            )
+            raise NotApplicable(
+                "nothing was done: what would go back is not just a stopped change or a single write of "
+                f"yours. If you mean it, add --yes{f', or run: {named}' * bool(named)}"
+            )
+        if not is_confirmed("Undo it?"):
+            raise NotApplicable("nothing was done")
+
+    def _commands_for(self, group: Group, resources: Collection[str], *options: str) -> str:
+        """Return the commands that undo the latest rollouts of these resources, each by its number."""
+        latest = (
+            group.resources[name].progress for name in sorted(resources) if self.resource in (None, name)
+        )
+        commands = {
+            each.revision: self._command(each.resource, self.number or each.number, *options)
+            for each in latest
+        }
+        return " && ".join(commands.values())
 
     def _undo_held(self, group: Group, resource: str, number: int) -> None:
         """Put back the keys of a rollout's held writes. No host has them, so no host changes."""
@@ -139,24 +188,28 @@ class Undo:
             )
         if not (self._wants_keys and self._put_keys_back(group, targets)):
             # Without a number, the command would take back whatever is the latest change by then.
-            latest = (group.resources[name].progress for name in targets if self.resource in (None, name))
-            commands = {
-                each.revision: self._command(each.resource, self.number or each.number, "--keys")
-                for each in latest
-            }
-            echo(f"the keys are still the new ones: {' && '.join(commands.values())} puts them back")
+            commands = self._commands_for(group, targets, "--keys")
+            echo(f"the keys are still the new ones: {commands} puts them back")
 
     def _reviewed_targets(self, group: Group) -> UndoTargets:
         """Work out how far each resource goes back, and show whose changes that takes back."""
         if not self.number:
-            name_held(self.caller, group, "undo", "--keys", besides={})
+            name_held(self.caller, group, "undo", "--keys")
         targets = plan_undo(group, self.to, self.resource)
-        changes = changes_to_review(self.client, undone_rollouts(group, targets))
+        undone = undone_rollouts(group, targets)
+        changes = changes_to_review(self.client, undone)
         if not (self.resource or self.to):
             self._name_newer_change(group, targets)
         if not (self.number or self.to):
             _refuse_bad_return(self.client, self.caller, group, targets, keys=self.keys)
-        if review(self.caller, changes, "Undo", is_sure=self.yes):
+        newest = max(_changes_of_people(group), key=_recency, default=None)
+        is_named = self.number or self.to or self.yes
+        if is_named or is_plainly_meant(group, undone, newest, changes, self.caller.user):
+            has_asked = review(self.caller, changes, "Undo", is_sure=self.yes)
+        else:
+            self._ask_what_is_meant(group, changes, undone)
+            has_asked = True
+        if has_asked:
             for name in targets:  # The request would also take back what has come during the question.
                 check_is_latest(
                     read_group(self.client, self.paths), name, group.resources[name].progress.number
@@ -170,7 +223,7 @@ class Undo:
 
     def _name_newer_change(self, group: Group, targets: UndoTargets) -> None:
         """Say so if the group's last change stays, because an older rollout is still open."""
-        newest = max(_changes_of_people(group), key=lambda each: each.revision, default=None)
+        newest = max(_changes_of_people(group), key=_recency, default=None)
         if newest is not None and newest.resource not in targets:
             command = self._command(newest.resource, newest.number, "--keys")
             echo(
@@ -187,6 +240,11 @@ class Undo:
             raise NotApplicable(
                 f"the hosts go back, but no key was put back: {error}. Repeat it with another --user"
             ) from None
+
+
+def _recency(rollout: Progress) -> tuple[int, float]:
+    """Order rollouts by their writes. New templates have none of their own."""
+    return rollout.revision, rollout.started
 
 
 def _changes_of_people(group: Group) -> list[Progress]:

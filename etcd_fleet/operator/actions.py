@@ -5,9 +5,13 @@ The console writes the same keys. Every function raises EtcdError. ``by`` names 
 
 from __future__ import annotations
 
-from etcd_client import Client, DeleteResult, compare, ops
+import shlex
+
+from etcd_client import Client, compare, ops
 from etcd_fleet.operator.errors import NotApplicable, needing
-from etcd_fleet.operator.queries import await_group
+from etcd_fleet.operator.held import command_for
+from etcd_fleet.operator.queries import await_group, read_group
+from etcd_fleet.operator.status import rollout_behind_halt
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.paths import Paths, host_key
@@ -20,29 +24,38 @@ _HEALTH_S = 60.0
 
 
 def halt_group(client: Client, paths: Paths, *, by: str, reason: str, now: float) -> None:
-    """Prevent all hosts of the group from starting a change, until ``resume_group``."""
+    """Prevent all hosts of the group from starting a change, until ``end_halt``."""
     with needing(f"write {paths.halt}", "--group", paths.group):
         client.put(paths.halt, dump(Halt(host=by, error=reason, at=round(now, 3))))
 
 
-def end_halt_of_person(client: Client, paths: Paths) -> bool:
-    """End the halt if a person has set it, and nothing else. Returns whether there was such a halt."""
+def end_halt(client: Client, paths: Paths) -> bool:
+    """End the group's halt, and send no stopped value out. Returns whether there was a halt.
+
+    Raises NotApplicable if the halt is all that keeps a failed change from further hosts.
+    """
     with needing(f"read and write {paths.halt}", "--group", paths.group):
-        halt = client.get(paths.halt)
-        is_by_person = halt is not None and load_halt(halt.value).is_by_operator
-        return is_by_person and client.txn(success=[ops.delete(paths.halt)]).succeeded
-
-
-def resume_group(client: Client, paths: Paths) -> bool:
-    """End a halt and each undo, and delete the recorded failures. Returns whether there was any of these."""
-    deletions = [ops.delete(paths.halt), *map(ops.delete_prefix, (paths.failures, paths.folder("undo")))]
-    with needing(f"read and write {paths.top}", "--group", paths.group):
-        responses = client.txn(success=[ops.get(paths.halt), *deletions]).responses
-    return any(response.deleted for response in responses if isinstance(response, DeleteResult))
+        stored = client.get(paths.halt)
+        if stored is None:
+            return False
+        halt, deletions = load_halt(stored.value), [ops.delete(paths.halt)]
+        if not halt.is_by_operator:
+            if failed := rollout_behind_halt(read_group(client, paths)):
+                undo = command_for("undo", paths.group, failed.resource, failed.number)
+                raise NotApplicable(
+                    f"group {paths.group} stays {halt.reason}, and further hosts would get that change. "
+                    f"Correct it, or take it back with `{undo} --keys`. "
+                    f"If it is right after all, run `rollout resume {shlex.quote(paths.group)} --retry`"
+                )
+            # Otherwise the coordinator would halt the group again.
+            deletions.append(ops.delete_prefix(paths.failure(halt.resource, "")))
+        if not client.txn([compare.mod_revision(paths.halt) == stored.mod_revision], deletions).succeeded:
+            return end_halt(client, paths)
+    return True
 
 
 def resume_and_retry(client: Client, paths: Paths, *, by: str) -> None:
-    """Do all of ``resume_group`` in one transaction, and make the hosts try again what they refuse."""
+    """End a halt and each undo, forget the failures, and make the hosts try again what they refuse."""
     deletions = [ops.delete(paths.halt), *map(ops.delete_prefix, (paths.failures, paths.folder("undo")))]
     with needing(f"resume the group, and write {paths.retry}", "--group", paths.group):
         client.txn(success=[*deletions, ops.put(paths.retry, dump(RolloutRequest(by=by)))])

@@ -14,6 +14,7 @@ from etcd_client.changeset import KeyChange
 from etcd_fleet.operator.errors import needing
 from etcd_fleet.operator.queries import read_revision
 from etcd_fleet.operator.restore_keys import read_good_entries, write_back
+from etcd_fleet.operator.status import rollout_behind_halt
 from etcd_fleet.protocol.advice import revert, write_anew
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.entries import is_leased, keys_with_other_values
@@ -50,6 +51,17 @@ def latest_stops(group: Group) -> dict[str, Progress]:
 def command_for(verb: str, group: str, resource: str, number: int) -> str:
     """Return a subcommand of ``rollout`` that acts on the parts of one rollout."""
     return shlex.join(["rollout", verb, group, "--resource", resource, "--rollout", str(number)])
+
+
+def advice_about_halt(group: Group) -> str:
+    """Return the command that ends the group's halt; "" if it has none."""
+    name = group.paths.group
+    resume, failed = f"etcd-py-agent rollout resume {shlex.quote(name)}", rollout_behind_halt(group)
+    if failed is None:
+        return resume if group.halt else ""
+    if not group.resources[failed.resource].last_good:  # No undo could go back.
+        return f"{resume} --retry  # after removing the cause"
+    return f"etcd-py-agent {command_for('undo', name, failed.resource, failed.number)} --keys && {resume}"
 
 
 def advice_about(group: Group, resource: str, part: HeldPart) -> str:

@@ -52,6 +52,38 @@ def undone_rollouts(group: Group, targets: UndoTargets) -> list[Progress]:
     ]
 
 
+def is_own_write(changes: Sequence[Change], user: str | None) -> bool:
+    """Whether the changes are one write of this user. An unknown author is somebody else."""
+    return len(changes) == 1 and bool(user) and changes[0].author == user
+
+
+def is_plainly_meant(
+    group: Group,
+    undone: Sequence[Progress],
+    newest: Progress | None,
+    changes: Sequence[Change],
+    user: str | None,
+) -> bool:
+    """Whether an undo takes back just the newest change, and that is stopped, waits, or is the user's write.
+
+    ``undone`` are the rollouts that it takes back, with their ``changes``. One write can be in several.
+    """
+    if newest not in undone:
+        return False
+    standing = [each for each in undone if each.is_open and _stands_still(group, each)]
+    revisions = {change.revision for each in standing for change in each.changes}
+    if any(each.templates for each in undone if each not in standing):
+        return False
+    is_all_standing = bool(standing) and all(change.revision in revisions for change in changes)
+    return is_all_standing or is_own_write(changes, user)
+
+
+def _stands_still(group: Group, rollout: Progress) -> bool:
+    """Whether an open rollout is stopped, or waits for a person or a probe."""
+    waits_for_probe = any(status.waits_for for status in group.living(rollout.resource).values())
+    return not rollout.is_running or rollout.is_undone or waits_for_probe or group.halt is not None
+
+
 def objection_to_undo(client: Client, group: Group, targets: UndoTargets, *, may_be_revert: bool) -> str:
     """Return why the state after an undo is a bad one: it has failed, or was reverted. "" if neither.
 

@@ -10,7 +10,6 @@ from contextlib import suppress
 from itertools import chain
 from shlex import quote
 from typing import TYPE_CHECKING
-from urllib.parse import unquote
 
 from etcd_client.admin.permissions import Span
 from etcd_client.admin.users import Users
@@ -26,29 +25,20 @@ if TYPE_CHECKING:
     from etcd_fleet.protocol.progress import Progress
     from etcd_fleet.protocol.records import HeldPart, PartPattern
 
-_SHOWN_HOSTS = 10
 _MOST_REPORTS = 1000
 """Each put reads the reports, so a large fleet gives only a sample."""
 
 
 def undos_in_force(client: Client, paths: Paths) -> list[Progress]:
-    """Return the undone rollouts that resuming the group begins again, as far as the user may read them."""
+    """Return the undone rollouts that a retry begins again, as far as the user may read them."""
     with suppress(EtcdError):
         return [each for each in _stopped_rollouts(client, paths, 0) if each.is_undo_in_force]
     return []
 
 
 def resume_warning(paths: Paths, undone: Progress) -> str:
-    """Return the line that says what resuming the group sends out."""
+    """Return the line that says what a retry sends out."""
     return _warning(paths, undone, undone.keys, "sends its values")
-
-
-def failed_hosts(client: Client, paths: Paths) -> list[str]:
-    """Return some of the hosts that have rolled a change back."""
-    with suppress(EtcdError):
-        found = client.get_prefix(paths.failures, keys_only=True, limit=_SHOWN_HOSTS).kvs
-        return sorted({unquote(kv.key.rpartition(b"/")[2]) for kv in found})
-    return []
 
 
 def value_warnings(

@@ -10,7 +10,7 @@ from itertools import chain
 from typing import Any
 
 from etcd_common.display.streams import Styled, joined, styled
-from etcd_fleet.operator.held import advice_about
+from etcd_fleet.operator.held import advice_about, advice_about_halt
 from etcd_fleet.operator.old_agents import command_to_go_on
 from etcd_fleet.operator.problems import Problem, problems_of, problems_on, rollout_problems
 from etcd_fleet.operator.status import GroupView, all_held, hosts_by_version
@@ -43,6 +43,8 @@ def group_lines(view: GroupView) -> Iterator[str | Styled]:
     yield _state_line(view)
     if view.group.awaits_upgrade:
         yield f"next     upgrade them, or run: {command_to_go_on(view.group, view.program)}"
+    if view.group.halt is not None:
+        yield f"halt     to end it: {advice_for(view.program, advice_about_halt(view.group))}"
     for index, slot in sorted(view.group.slots.items()):
         since = age(view.now - slot.since)
         yield f"slot {index:<3} {slot.host}: {slot.resource} to revision {slot.revision}, since {since}"
@@ -243,11 +245,12 @@ def group_document(view: GroupView) -> dict[str, Any]:
         for resource, part in all_held(group)
     ]
     held += [_held_document(each.resource, part, each.next) for each in view.rollouts for part in each.blamed]
+    ends_halt = advice_for(view.program, advice_about_halt(group))
     return {
         "group": group.paths.group,
         "state": view.state,
         "halted": group.halt is not None,
-        "halt": asdict(group.halt) if group.halt else None,
+        "halt": asdict(group.halt) | {"next": ends_halt} if group.halt else None,
         "slots": {
             str(index): {
                 "host": slot.host,

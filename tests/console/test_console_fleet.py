@@ -144,7 +144,7 @@ def test_a_rollout_is_halted_and_resumed(site: Site, shown: tuple[Site, AgentFle
     reason = "undone by root@console, because h00 rolled it back.*; all hosts are in the last good state"
     expect(page.get_by_text(re.compile(reason))).to_be_visible()
     button(page, "Resume").click()
-    expect(page.get_by_role("dialog")).to_contain_text("undone values go out again too: /app/value")
+    expect(page.get_by_role("dialog")).to_contain_text("What was undone or rolled back stays stopped")
     button(page, "Cancel").click()
 
     site.put("/_proposals/app/1", encode([KeyChange(b"/app/other", b"x")], "").decode())

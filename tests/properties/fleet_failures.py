@@ -56,10 +56,6 @@ class Failing(World):
 
     # --- what people do -----------------------------------------------------------------------------------
 
-    def resume(self):
-        self.failed_at.clear()
-        super().resume()
-
     def retry(self):
         self.failed_at.clear()
         self.refusers.clear()

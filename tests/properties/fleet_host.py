@@ -29,7 +29,7 @@ from etcd_agent.rollout.coordinator.driver import Coordinator
 from etcd_agent.rollout.host.membership import Membership
 from etcd_client import EtcdError, WatchBatch, ops
 from etcd_fleet.operator import actions, held
-from etcd_fleet.operator.actions import halt_group, resume_group
+from etcd_fleet.operator.actions import halt_group
 from etcd_fleet.operator.doubts import find_doubts
 from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
 from etcd_fleet.operator.queries import read_group
@@ -483,10 +483,8 @@ class Operator:
         halt_group(self._client, PATHS, by="ann", reason="", now=0)
 
     def resume(self):
-        if actions.end_halt_of_person(self._client, PATHS):
-            return
-        self._tell("resumed")
-        resume_group(self._client, PATHS)
+        with suppress(NotApplicable):
+            actions.end_halt(self._client, PATHS)
 
     def _tell(self, event):
         self._world.tell_writes()

@@ -2,6 +2,7 @@
 
 import { type Bytes, fromText } from "./bytes";
 import type { Pair } from "./files";
+import { partOf } from "./fleet";
 import type { Group, Progress } from "./rollouts";
 import { below, rangeOf } from "./spans";
 
@@ -31,13 +32,16 @@ export const undoRequest = (group: Group, { part, number, stage }: Progress, by:
 export const undoSinceRequest = (group: Group, { part, number }: Progress, first: number, by: string) =>
   record(group, `undo/${part}`, { rollout: number, to: first - 1, is_whole: true, by });
 
-/** The ranges whose deletion ends a person's halt; or else a halt and each undo, and forgets the failures. */
-export function resumeDeletions({ top, halt, hasUndoRequest }: Group): { key: Bytes; range_end?: Bytes }[] {
-  if (halt?.isByPerson) return [{ key: `${top}halt` as Bytes }];
-  // The roles of 0.1.0 do not include undo/, so it is left alone while it is empty.
-  const folders = hasUndoRequest ? ["failed", "undo"] : ["failed"];
-  return [
-    { key: `${top}halt` as Bytes },
-    ...folders.map((folder) => rangeOf(below(`${top}${folder}/` as Bytes))),
-  ];
+/** Whether the group is halted, and the end of that would send no failed change to further hosts. */
+export const canResume = ({ halt, rollouts }: Group) =>
+  !!halt &&
+  (halt.isByPerson ||
+    !rollouts.some(({ resource, result, isUndone }) => resource === halt.resource && !result && !isUndone));
+
+/** The ranges whose deletion ends a halt. The failures that have caused it would halt the group again. */
+export function resumeDeletions(group: Group): { key: Bytes; range_end?: Bytes }[] {
+  const { top, halt } = group;
+  if (!halt || !canResume(group)) return [];
+  const failures = rangeOf(below(`${top}failed/${partOf(halt.resource)}/` as Bytes));
+  return [{ key: `${top}halt` as Bytes }, ...(halt.isByPerson ? [] : [failures])];
 }

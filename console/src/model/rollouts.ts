@@ -112,7 +112,6 @@ export interface Group {
   /** All its keys, without `top`. `recordOf` and `recordsOf` parse them. */
   records: Map<string, Pair>;
   hasCoordinator: boolean;
-  hasUndoRequest: boolean;
   halt?: Incident & { isByPerson: boolean };
   policy?: Document;
 }
@@ -219,7 +218,6 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
       held: [],
       records: new Map(),
       hasCoordinator: false,
-      hasUndoRequest: false,
     };
     groups.set(part, found);
     return found;
@@ -240,7 +238,6 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
     if (former && !group(part).hosts.includes(former)) group(part).hosts.push(former);
     if (kind === "slot") group(part).slots.push(incidentOf(value));
     if (kind === "failed") group(part).failures.push(incidentOf(value));
-    if (kind === "undo") group(part).hasUndoRequest = true;
     if (kind === "coordinator") group(part).hasCoordinator = true;
   }
   for (const found of groups.values()) {

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from etcd_client import Client, ops
+from etcd_fleet.commands import undoing
 from etcd_fleet.operator import actions
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
@@ -48,12 +49,12 @@ def test_a_host_that_once_could_not_go_back_follows_the_next_undo(shop, tmp_path
     shop.ctl("put /shop/value second --wait")
     shop.await_status("#2: DONE")
     (tmp_path / "refused").write_text("first")
-    assert "The hosts keep what they run" in shop.ctl("rollout undo web --no-keys")
+    assert "The hosts keep what they run" in shop.ctl("rollout undo web --yes --no-keys")
     (tmp_path / "refused").write_text("bad")
     shop.ctl("put /shop/value third --wait")
     shop.await_status("#3: DONE")
     assert (tmp_path / "app.conf").read_text() == "third"
-    shop.ctl("rollout undo web --no-keys")
+    shop.ctl("rollout undo web --yes --no-keys")
     shop.await_status("all hosts are in the last good state")
     assert (tmp_path / "app.conf").read_text() == "second"
 
@@ -67,7 +68,9 @@ def test_an_undo_names_templates_and_a_refused_one_leaves_the_exit_status_of_fle
     shop.fleet.signal(shop.fleet.canary, signal.SIGHUP)
     wait_until(lambda: re.search("APPLIED .* has refused its new", shop.ctl("fleet")), "the report")
     assert run_ctl(shop.url, "fleet").returncode == 0
-    assert "change   the templates or the resource file of app" in shop.ctl("rollout undo web --no-keys")
+    assert "change   the templates or the resource file of app" in shop.ctl(
+        "rollout undo web --yes --no-keys"
+    )
 
 
 def test_a_second_author_is_told_of_the_failed_value(shop, tmp_path):
@@ -83,7 +86,7 @@ def test_a_second_author_is_told_of_the_failed_value(shop, tmp_path):
 @pytest.mark.parametrize("scope", ["", "--resource app"])
 def test_the_command_that_an_undo_prints_leaves_a_later_change_alone(shop, tmp_path, scope):
     shop.ctl("put /shop/value second --wait")
-    said = shop.ctl(f"rollout undo web --no-keys {scope}")
+    said = shop.ctl(f"rollout undo web --no-keys --yes {scope}")
     shop.await_status("all hosts are in the last good state")
     assert "applied: " in shop.ctl("put /shop/more 1 --wait")
     shop.ctl(re.search("(rollout undo .*) puts them back", said)[1])
@@ -99,19 +102,61 @@ def test_the_status_says_why_hosts_have_rolled_a_leased_write_back(shop):
     assert shop.ctl("rollout status web").count("exit status 1; the last good value stays in use") == 1
 
 
-def test_a_resume_ends_an_undo_that_another_write_overtakes_meanwhile(shop, tmp_path, monkeypatch):
-    file, resume_group = tmp_path / "app.conf", actions.resume_group
+def test_no_resume_sends_out_an_undone_value(shop, tmp_path):
+    shop.ctl("put /shop/value second --wait")
+    shop.ctl("rollout undo web --no-keys --yes")
+    shop.await_status("all hosts are in the last good state")
+    shop.ctl("rollout halt web")
+    assert "halt     to end it: etcd-pyctl rollout resume web\n" in shop.ctl("rollout status web")
+    for result in ("goes on", "was not halted"):
+        said = shop.ctl("rollout resume web")
+        assert f"group web {result}" in said and "resume web --resource app --rollout 2 --retry" in said
+    shop.ctl("put /shop/more 1 --wait")
+    assert "stays held" in shop.ctl("rollout resume web")
+    shop.ctl("put /shop/more 2 --wait")
+    assert (tmp_path / "app.conf").read_text() == "first2"
 
-    def resume_late(client, paths):
+
+def test_a_halt_after_a_failure_ends_by_the_printed_command(shop, tmp_path):
+    shop.ctl("group set web --on-failure halt --max-failures 0")
+    shop.ctl("put /shop/value bad")
+    shop.await_status("to end it: etcd-pyctl rollout undo")
+    refused = run_ctl(shop.url, "rollout", "resume", "web")
+    assert refused.returncode == 1 and "further hosts would get that change" in refused.stderr
+    for command in re.search("to end it: (.*)", shop.ctl("rollout status web"))[1].split(" && "):
+        assert run_ctl(shop.url, *command.split()[1:]).returncode == 0
+    shop.await_status("state    running")
+    assert (tmp_path / "app.conf").read_text() == "first"
+
+
+def test_a_plain_undo_of_a_write_by_an_unknown_author_needs_an_answer(shop, tmp_path, monkeypatch):
+    shop.ctl("put /shop/value second --wait")
+    shop.ctl("put /shop/more 1 --wait")
+    refused = run_ctl(shop.url, "rollout", "undo", "web", "--keys")
+    assert refused.returncode == 1 and "undo web --resource app --rollout 3 --keys" in refused.stderr
+    assert re.search("take back:\n.*/shop/more\nthese stay.*\n.*/shop/value", refused.stderr), refused.stderr
+    monkeypatch.setattr(undoing, "is_interactive", lambda: True)
+    monkeypatch.setattr(undoing, "is_confirmed", lambda _: False)
+    assert "nothing was done" in shop.ctl("rollout undo web --keys")
+    assert "#3: DONE" in shop.ctl("rollout status web")
+    monkeypatch.setattr(undoing, "is_confirmed", lambda _: True)
+    assert "1 key put back" in shop.ctl("rollout undo web --keys")
+    wait_until(lambda: (tmp_path / "app.conf").read_text() == "second", "the undo")
+
+
+def test_a_retry_ends_an_undo_that_another_write_overtakes_meanwhile(shop, tmp_path, monkeypatch):
+    file, retry = tmp_path / "app.conf", actions.resume_and_retry
+
+    def retry_late(client, paths, *, by):
         client.put("/shop/more", "1")
         wait_until(lambda: file.read_text() == "first1", "the other write")
-        return resume_group(client, paths)
+        retry(client, paths, by=by)
 
     shop.ctl("put /shop/value second --wait")
-    shop.ctl("rollout undo web --no-keys")
+    shop.ctl("rollout undo web --yes --no-keys")
     shop.await_status("a write is held")
-    monkeypatch.setattr(actions, "resume_group", resume_late)
-    said = shop.ctl("rollout resume web")
+    monkeypatch.setattr(actions, "resume_and_retry", retry_late)
+    said = shop.ctl("rollout resume web --retry")
     assert "out again" in said and "group web goes on" in said
     wait_until(lambda: file.read_text() == "second1", "the undone write")
 

@@ -315,10 +315,9 @@ def test_an_invited_group_checks_counts_and_undoes_changes(admin, tmp_path, monk
         person("join", admin("invite operator gus --write /app/ --group checked --plans").stdout)
         assert "no answer from h01: it has not read" in person("put /app/value old --check").stderr
         fleet.signal("h01", signal.SIGTERM)
-        done = person("put /app/value new --check --wait")
+        done = person("put /app/value new --check --wait --allow-stopped")
         assert (done.returncode, fleet.content("h00")) == (0, "new on h00\n") and "+new on h00" in done.stderr
         assert "hosts: 1 changed, 0 not affected, 1 without a running agent (h01)\n" in done.stderr
-        assert person("put /app/value new --wait --require-all").returncode == 8
         assert person("del /app/value --check").returncode == 7
         person("put /app/unread 1")
         done = person("del --prefix /app/unr --check --wait")
@@ -331,9 +330,9 @@ def test_an_invited_group_checks_counts_and_undoes_changes(admin, tmp_path, monk
             "same value was undone in group checked, as /app/value"
             in admin("copy /app/ /production/ --yes").stderr
         )
-        assert "revision" in person("rollout undo checked --keys").stderr
+        assert "revision" in person("rollout undo checked --yes --keys").stderr
         assert admin("put /app/value old --wait").returncode == 0
-        refusal = person("rollout undo checked --keys").stderr
+        refusal = person("rollout undo checked --yes --keys").stderr
         assert "were reverted" in refusal and "by root" in refusal
         monkeypatch.setattr("etcd_fleet.commands.reviewing.is_interactive", lambda: True)
         named = refusal.rpartition("etcd-pyctl")[2] + " --no-keys"

@@ -163,8 +163,8 @@ def test_each_command_of_the_page(tmp_path, monkeypatch):
         assert "no host has checked" in ctl("--user root put /unread 1 --check", 7)
 
         assert "may write /_agents/rollout/shop-staging/halt" in ctl("rollout halt shop-staging", 1)
-        ctl("rollout undo shop-production --no-keys")
+        ctl("rollout undo shop-production --yes --no-keys")
         ctl("rollout status shop-production --wait", 6)
         assert "held (/shop/production/pool, /shop/production/ttl" in ctl("put /shop/production/unread 1")
-        assert "out again" in ctl("rollout resume shop-production")
+        assert "out again" in ctl("rollout resume shop-production --retry")
         wait_until(lambda: "pool=50 ttl=5" in fleet.content("h01") + fleet.content("h02"), "the retry")

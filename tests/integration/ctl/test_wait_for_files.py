@@ -51,16 +51,16 @@ def test_what_an_earlier_run_has_written_must_run_too(ctl, command, tmp_path):
         return ctl(f"{start} /shop/ --wait {options}", status)
 
     deploy(0, app="first", web="first")
-    ctl("rollout undo web --no-keys")
+    ctl("rollout undo web --yes --no-keys")
     ctl("rollout status web --wait", 6)
     assert "rollout resume web" in deploy(8, app="corrected", web="first")
-    ctl("rollout resume web")
+    ctl("rollout resume web --retry")
     deploy(0, app="corrected", web="first")
 
     deploy(0, "--prune", app="corrected")
-    ctl("rollout undo web --no-keys")
+    ctl("rollout undo web --yes --no-keys")
     deploy(8, "--prune", app="corrected")
-    ctl("rollout resume web")
+    ctl("rollout resume web --retry")
     deploy(0, "--prune", app="corrected")
 
 
@@ -105,7 +105,7 @@ def test_the_advice_of_an_undo_leaves_a_later_change_of_another_resource(ctl, op
     ctl(f"put /shop/app/value {good} --wait")
     number = re.search(r"app #(\d+)", ctl("rollout status web --resource app", None))[1]
     ctl("put /shop/app/value bad --wait")
-    output = ctl(f"rollout undo web {options.format(number)}")
+    output = ctl(f"rollout undo web --yes {options.format(number)}")
     ctl("rollout status web --wait", 6)
     ctl("rollout halt web")
     ctl(f"put /shop/web/value {good} -m later-{good}")

@@ -146,9 +146,9 @@ def test_rollout(client: Client, config: Path) -> None:
     document = json.loads(run(config, "rollout", "status", "--json").stdout)
     assert (document["group"], document["halted"], document["halt"]["error"]) == ("web", True, "freeze")
     client.put("/_agents/rollout/web/failed/nginx/web1", "{}")
-    for records_left in (1, 0):  # The first resume ends only the person's halt.
-        assert run(config, "rollout", "resume", "web").stdout == "group web goes on\n"
-        assert client.get_prefix("/_agents/rollout/").count == records_left
+    for result in ("goes on", "was not halted"):
+        assert run(config, "rollout", "resume", "web").stdout == f"group web {result}\n"
+        assert client.get_prefix("/_agents/rollout/").count == 1
 
 
 def test_without_a_store(tmp_path: Path) -> None:

@@ -294,7 +294,7 @@ def test_a_rollback_by_hand_brings_no_undone_write_back(deploy, change):
     world = deploy(size=1)
     for words in (("put", "/app/more", " right"), change):
         assert world.ctl(*words, "--wait").returncode == 0
-    assert world.ctl("rollout", "undo", "web", "--no-keys").returncode == 0
+    assert world.ctl("rollout", "undo", "web", "--yes", "--no-keys").returncode == 0
     world.until(lambda: "held" in world.fleet.run("h00", "status").stdout)
     refused = world.fleet.run("h00", "rollback", "app")
     assert refused.returncode and "--to" in refused.stderr and world.lines()[-1] == "pg1 one right"
@@ -386,7 +386,7 @@ def test_an_undo_during_a_halt_outlasts_a_failover(deploy):
     assert world.ctl("put", "/app/password", "two", "--wait").returncode == 0
     world.ctl("rollout", "halt", "web")
     world.fail("refused", "pg1")
-    assert world.ctl("rollout", "undo", "web", "--keys").returncode == 0
+    assert world.ctl("rollout", "undo", "web", "--yes", "--keys").returncode == 0
     world.show("DONE")
     world.lead("pg2")
     world.reach("pg2 one")
@@ -446,7 +446,7 @@ def test_changes_have_their_results_while_a_program_keeps_changing_the_file(depl
         assert all(" two" in world.fleet.content(name) for name in world.fleet.names)
         world.client.put("/app/password", "typo")
         world.show("all hosts are in the last good state" if has_lease else "rolled it back")
-        assert world.ctl("rollout", "undo", "web", "--keys").returncode == 0
+        assert world.ctl("rollout", "undo", "web", "--yes", "--keys").returncode == 0
         assert world.client.get("/app/password").value == b"two"
         assert world.ctl("put", "/app/password", "three", "--wait").returncode == 0
     assert "typo" not in "".join(world.lines(host="h01"))
@@ -478,7 +478,7 @@ def test_a_setting_outlasts_the_lease_of_a_stopped_write(deploy, is_undone):
     world.client.put("/app/password", "typo", lease=lease.lease_id)
     world.show("ROLLED_BACK")
     if is_undone:
-        assert world.ctl("rollout", "undo", "web", "--keys").returncode == 0
+        assert world.ctl("rollout", "undo", "web", "--yes", "--keys").returncode == 0
     lease.revoke()
     world.client.put("/app/more", " and more")
     world.reach("pg1 one and more")

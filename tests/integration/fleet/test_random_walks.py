@@ -168,7 +168,7 @@ class Walk:
         assert self.ctl("rollout", "resume", "web").returncode == 0
 
     def undo(self):
-        done = self.ctl("rollout", "undo", "web", "--no-keys")
+        done = self.ctl("rollout", "undo", "web", "--yes", "--no-keys")
         self.story.append(f"  {done.returncode} {done.stdout.strip()} {done.stderr.strip()}")
         self.look()
         listed = re.findall(r"(?m)^change +revision (\d+)[^:]*: (.*)", done.stderr * (done.returncode == 0))

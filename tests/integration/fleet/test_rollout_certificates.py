@@ -39,7 +39,7 @@ def test_an_undo_does_not_return_to_an_expired_certificate(tmp_path):
         assert ctl("rollout", "status", "web", "--wait").returncode == 0
 
         assert put(valid).returncode == 0
-        refused = ctl("rollout", "undo", "web", "--keys")
+        refused = ctl("rollout", "undo", "web", "--yes", "--keys")
         assert refused.returncode == 1 and "it expired on" in refused.stderr
         assert ctl("rollout", "status", "web", "--wait").returncode == 0
         assert fleet.content("h00").strip() == valid.strip()

@@ -184,7 +184,7 @@ def test_a_bad_day(kind, tmp_path):
         assert site.result() == (6, "paused")
         assert "--keys puts them back" in site.run("rollout", "undo", "web").stdout
         site.serve(*["one: a"] * 4)
-        assert site.run("rollout", "resume", "web").stdout == "group web goes on\n"
+        assert site.run("rollout", "resume", "web", "--retry").stdout.startswith("group web goes on")
         site.serve("two: a", *["one: a"] * 3)
         site.promote()
         assert site.result() == (0, "done")
@@ -217,7 +217,7 @@ def from_blue_to_green(site, client):
     assert site.answers("site") == [blue, blue, blue, green]
     assert site.run("rollout", "promote", "web", "--all").returncode == 0
     assert site.result() == (0, "done") and site.answers("site") == [green] * 4
-    assert site.run("rollout", "undo", "web", "--keys").returncode == 0
+    assert site.run("rollout", "undo", "web", "--yes", "--keys").returncode == 0
     assert site.result() == (0, "done")
     site.serve(*[blue] * 4, path="site")
 

@@ -86,7 +86,7 @@ def test_the_advice_still_holds_after_other_changes(group):
 
 def test_a_person_releases_held_parts_one_by_one(group):
     assert group.put(BLOG, "new").returncode == 0
-    group.succeed("rollout undo web --no-keys")
+    group.succeed("rollout undo web --yes --no-keys")
     wait_until(lambda: group.runs("blog", "old"), "the undo")
     assert group.put(WIKI, "closed").returncode
     assert group.put(SHOP, "new").returncode == 0

@@ -129,7 +129,7 @@ def test_a_key_pair_is_replaced_without_a_reload_and_releases_no_stopped_value(s
     site.keygen("newest.key", "--replace")
     said = site.ctl(f"secret reseal /app/ --private-key {new} --yes", status=6)
     assert f"Skipped: {KEY}: its write waits or is stopped in group web" in said and site.value() == stopped
-    site.ctl("rollout undo web --keys")
+    site.ctl("rollout undo web --yes --keys")
     assert site.value() == good.value.decode()
     runs(fleet, OLD)
 
@@ -142,12 +142,12 @@ def test_an_undo_holds_although_the_undone_secret_was_sealed_again(site, fleet, 
     for _ in range(2):
         site.ctl(f"put {KEY} --seal --wait", NEW)
         assert "#3: DONE" in site.ctl("rollout status web --wait")
-    site.ctl(f"rollout undo web {option}")
+    site.ctl(f"rollout undo web --yes {option}")
     runs(fleet, OLD)
     site.ctl("put /app/other 1 --wait")
     assert all(fleet.content(name).startswith(OLD) for name in fleet.names)
     if option == "--no-keys":
-        site.ctl("rollout undo web --resource app --rollout 3 --keys")
+        site.ctl("rollout undo web --yes --resource app --rollout 3 --keys")
     assert site.value() == good
 
 

@@ -1,10 +1,12 @@
 """A group's state, the operator's actions and the reports, by the cases that the console runs too."""
 
 import json
+from contextlib import suppress
 
 import pytest
 
-from etcd_fleet.operator.actions import end_halt_of_person, halt_group, promote, resume_group
+from etcd_fleet.operator.actions import end_halt, halt_group, promote
+from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.queries import read_group, read_hosts
 from etcd_fleet.operator.status import view_of
 from etcd_fleet.operator.undo import plan_undo, request_undo
@@ -15,9 +17,16 @@ from tests.properties.memory_client import MemoryClient, MemoryStore
 SHARED = json.loads(read("tests/data/fleet.json"))
 OPERATOR = SHARED["operator"]
 PATHS = Paths("/fleet", "web")
+
+
+def resume(client, group):
+    with suppress(NotApplicable):
+        end_halt(client, PATHS)
+
+
 ACTIONS = {
     "halt": lambda client, group: halt_group(client, PATHS, **OPERATOR),
-    "resume": lambda client, group: end_halt_of_person(client, PATHS) or resume_group(client, PATHS),
+    "resume": resume,
     "promote": lambda client, group: promote(client, group, by=OPERATOR["by"], to_all=False),
     "undo": lambda client, group: request_undo(client, group, plan_undo(group), by=OPERATOR["by"]),
 }

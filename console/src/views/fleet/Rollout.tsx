@@ -5,7 +5,7 @@ import { mayRequest } from "../../api/rollouts";
 import { quoted } from "../../model/findings";
 import { isChanging, isWell, textOf } from "../../model/fleet";
 import { policyOptions } from "../../model/policy";
-import { canPromote, canUndo, haltRecord, resumeDeletions } from "../../model/rolloutActions";
+import { canPromote, canResume, canUndo, haltRecord, resumeDeletions } from "../../model/rolloutActions";
 import {
   type Group,
   hasSharedName,
@@ -28,7 +28,7 @@ import { Earlier } from "./Earlier";
 import { templateRemarks } from "./FleetFindings";
 import { named } from "./hosts";
 import { PromoteDialog, signature, UndoDialog } from "./Review";
-import { ChangeList, Returning } from "./RolloutChanges";
+import { ChangeList } from "./RolloutChanges";
 import { Stages } from "./Stages";
 import { RolloutState, stateName } from "./State";
 
@@ -140,7 +140,6 @@ export function Rollout({ group, situations }: { group: Group; situations: Situa
   const isRunning = slots.length > 0 || hosts.some(isChanging);
   const worst = stateOf(group);
   const state = worst !== "done" ? worst : isRunning ? "in progress" : undefined;
-  const isHalted = state === "halted";
   // Hosts that rightly keep the last good state are neither up to date nor behind.
   const isHeldBack =
     held.length > 0 ||
@@ -168,11 +167,14 @@ export function Rollout({ group, situations }: { group: Group; situations: Situa
       ) : (
         <Badge tone="good">{t("up to date")}</Badge>
       )}
-      {mayRequest(group, "halt") && !own.some(({ remedy }) => remedy?.kind === "resume") && (
-        <button onClick={() => (isHalted ? askToResume : askToHalt)(group)}>
-          {isHalted ? t("Resume") : t("Halt")}
-        </button>
+      {mayRequest(group, "halt") && !group.halt && (
+        <button onClick={() => askToHalt(group)}>{t("Halt")}</button>
       )}
+      {mayRequest(group, "halt") &&
+        canResume(group) &&
+        !own.some(({ remedy }) => remedy?.kind === "resume") && (
+          <button onClick={() => askToResume(group)}>{t("Resume")}</button>
+        )}
     </>
   );
   return (
@@ -254,18 +256,7 @@ export function askToResume(group: Group) {
   ask({
     title: t("Resume group {name}?", { name: group.name }),
     action: t("Resume"),
-    children: group.halt?.isByPerson ? (
-      <p>{t("The halt ends. What was undone or rolled back stays stopped.")}</p>
-    ) : (
-      <>
-        <p>{t("The waiting hosts apply the present keys. Recorded rollbacks are forgotten.")}</p>
-        <Returning
-          keys={group.rollouts
-            .filter(isUndoInForce)
-            .flatMap(({ keys, templates }) => (templates.length ? [...keys, t("Templates")] : keys))}
-        />
-      </>
-    ),
+    children: <p>{t("The halt ends. What was undone or rolled back stays stopped.")}</p>,
     run: () => call("Txn", { success }),
   });
 }

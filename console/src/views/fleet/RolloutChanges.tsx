@@ -57,7 +57,7 @@ export function RolloutDiff({ group, rollout }: { group: Group; rollout: Progres
   return <Wait of={diff}>{(changes) => <Changes changes={changes} />}</Wait>;
 }
 
-export const Returning = ({ keys }: { keys: string[] }) =>
+const Returning = ({ keys }: { keys: string[] }) =>
   keys.length ? (
     <p class="note warn">
       {t("These held or undone values go out again too: {keys}", { keys: named(keys) })}

@@ -170,7 +170,7 @@ def obey_halt(decision: Decision, halt: Halt) -> None:
     """Show the rollout as halted by an operator, or by the failures of another resource."""
     decision.wait_notice = WaitNotice(WaitReason.HALTED, halt.reason)
     advice = f"etcd-py-agent rollout resume {decision.paths.group}"
-    if halt.resource in decision.group.resources:  # To resume would send the failed value out again.
+    if halt.resource in decision.group.resources:  # The advice about the failed change ends the halt too.
         failed = decision.group.resources[halt.resource].progress
-        advice = failed.next if failed.is_undo_in_force and failed.next else advice
+        advice = failed.next if failed.is_open and failed.next else advice
     decision.set_phase(RolloutPhase.HALTED, Reason.GROUP_HALTED, halt.reason, advice=advice)

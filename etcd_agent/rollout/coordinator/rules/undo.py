@@ -1,7 +1,7 @@
 """The coordinator's side of an undo: it moves the last good state back, and keeps all hosts there.
 
 The store still has the undone keys, so the rollout stays open. The undo is over when the keys and templates
-are put back, when an operator resumes the group, or with another write: the undone writes are then held.
+are put back, when an operator retries the change, or with another write: the undone writes are then held.
 Where they cannot be held, the undo lasts until they are *revised*.
 """
 
@@ -253,12 +253,12 @@ def cancel_if_refused(decision: Decision) -> bool:
 
 
 def end_if_over(decision: Decision) -> bool:
-    """Lift an undo that an operator has resumed, or end one that is over. Returns whether it did either."""
+    """Lift an undo that an operator has retried, or end one that is over. Returns whether it did either."""
     observed, request = decision.observed, decision.stored.undo
     if not decision.progress.is_undo_in_force:
         return False
     away = _members_not_back(decision)
-    if request is None:  # ``rollout resume`` has deleted it.
+    if request is None:  # ``rollout resume --retry`` has deleted it.
         decision.clear_exposures(observed.exposures.keys() - away)
         decision.progress = decision.progress.resumed()
         return True

@@ -104,7 +104,7 @@ class Deployment:
                 if state != "halt":
                     wait_until(lambda: all(reached()), self.describe)
                 if state == "undone":
-                    self.ctl("rollout undo web --no-keys")
+                    self.ctl("rollout undo web --yes --no-keys")
                     wait_until(lambda: not any(reached()), self.describe)
                 yield
                 spread = max(reached())

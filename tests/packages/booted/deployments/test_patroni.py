@@ -172,7 +172,7 @@ def test_the_undo_of_a_change_from_before_the_failover(deployment, members):
         follow_section(deployment, "A failover")
         judge_arrival(deployment, new)
         for resource in ("haproxy-patroni", "pgbouncer"):
-            deployment.ctl(f"rollout undo web --resource {resource} --keys")
+            deployment.ctl(f"rollout undo web --yes --resource {resource} --keys")
     assert not any(reached(deployment))
 
 
