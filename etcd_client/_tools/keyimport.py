@@ -34,7 +34,7 @@ def keys_of(name: str, content: bytes, warn: Callable[[str], object]) -> dict[by
     if form not in PARSERS:
         raise InputError(f"{name}: expected the suffix {', '.join(PARSERS)}")
     try:
-        text = textfiles.decode(content).lstrip(textfiles.MARK)
+        text = textfiles.decode(content, allows_nul=form == "env").lstrip(textfiles.MARK)
         # Only between the quotes of a shell can a carriage return be a part of a value.
         text = text if form == "env" else textfiles.with_line_feeds(text)
         return PARSERS[form](text, lambda doubt: warn(f"{name}: {doubt}"))

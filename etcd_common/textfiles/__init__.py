@@ -71,16 +71,17 @@ def with_line_feeds(text: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def decode(content: bytes) -> str:
+def decode(content: bytes, *, allows_nul: bool = False) -> str:
     """Decode UTF-8, and keep each character as it is in the file. Raises TextError.
 
     A NUL byte is refused too. It is valid UTF-8 but no text, and would let a file in UTF-16 pass as garbage.
+    allows_nul: for a format that has no other way to write that byte in a value.
     """
     try:
         text = content.decode("utf-8")
     except UnicodeDecodeError as error:
         raise _not_utf_8(content, error.start, error.reason) from None
-    if "\0" in text:
+    if "\0" in text and not allows_nul:
         raise _not_utf_8(content, content.index(0), "a NUL byte")
     return text
 
