@@ -156,8 +156,8 @@ export const CHINESE = {
   "Without the internal keys below {prefixes}.": "不包括 {prefixes} 下的内部键。",
   "The text has secrets, and is hidden.": "文本含有机密，已隐藏。",
   "$ unchanged lines": "$ 行未改变",
-  "Keys with a lease belong to running programs, and an import would make them permanent: {keys}":
-    "带租约的键属于正在运行的程序，导入后会变成永久的键：{keys}",
+  "Keys with a lease belong to running programs, and are left out: {keys}":
+    "带租约的键属于正在运行的程序，不会导出：{keys}",
   // Watch
   "From revision": "起始修订号",
   now: "当前",

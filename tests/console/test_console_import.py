@@ -92,11 +92,11 @@ def test_a_pasted_text_with_its_own_secrets_stays_hidden(site: Site, client: Cli
 def test_an_export_is_imported_as_it_was(site: Site, client: Client) -> None:
     values = {b"/e/bytes": b"\xff\0", b"/e/null": b"null", b"/e/lines": b"!a\r\n", "/e/预".encode(): b""}
     client.txn(success=[ops.put(*each) for each in values.items()])
-    client.put("/e/null", "null", lease=client.lease(600))
+    client.put("/e/leased", "up", lease=client.lease(600))
     page = site.open(prefix="/e/")
     button(page, "Export").click()
     exported = downloaded(page, button(page.get_by_role("dialog"), "Download"))
-    expect(page.get_by_role("status")).to_contain_text("would make them permanent: /e/null")
+    expect(page.get_by_role("status")).to_contain_text("are left out: /e/leased")
     client.delete_prefix("/e/")
     compare(page, "keys.json", exported, "/e/")
     confirm(page, "Write")

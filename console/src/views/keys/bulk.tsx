@@ -109,13 +109,11 @@ export function ExportDialog({ spans: marked, revision, onClose }: Props & { rev
 
   async function run() {
     const found = await readAll(spans, revision, onProgress);
-    download(`keys-${found.revision}.json`, [fileOf(found.kvs)]);
+    download(`keys-${found.revision}.json`, [fileOf(found.kvs.filter(({ lease }) => !lease))]);
     const leased = found.kvs.filter(({ lease }) => lease).map(({ key }) => escaped(key));
     if (leased.length)
       warn(
-        t("Keys with a lease belong to running programs, and an import would make them permanent: {keys}", {
-          keys: named(leased),
-        }),
+        t("Keys with a lease belong to running programs, and are left out: {keys}", { keys: named(leased) }),
       );
   }
 
