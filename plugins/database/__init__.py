@@ -47,6 +47,7 @@ from . import (
     formats,
     former_users,
     in_container,
+    jdbc,
     model,
     option_file,
     other_users,
@@ -159,57 +160,65 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
     def one(view: View, name: str) -> model.Database:
         return model.database(view, name or settings.name)
 
-    def single(form: Callable[[model.Database], str]) -> Callable[..., str]:
+    def as_stored(form: Callable[[model.Database], str]) -> Callable[..., str]:
         return lambda view, name="": form(one(view, name))
+
+    def single(form: Callable[[model.Database], str], group: str = "") -> Callable[..., str]:
+        return as_stored(partial(jdbc.written, form, group=group))
+
+    def pool_file(view: View) -> str:
+        form = partial(pool.ini, pool=model.pool(view), has_console=bool(settings.pgbouncer))
+        return jdbc.written_together(form, _databases(view), "pgbouncer")
+
+    def django_file(view: View) -> str:
+        form = partial(formats.django_databases, default=settings.name, in_use=_django_aliases(view.resource))
+        return jdbc.written_together(form, _databases(view), "django")
 
     functions: dict[str, Callable[..., Any]] = {
         "database": one_or_default(one),
         "libpq_uri": single(formats.libpq_uri),
         "libpq_dsn": single(formats.libpq_dsn),
-        "libpq_env": lambda view, name="": formats.libpq_env(one(view, name), reader=settings.env_reader),
+        "libpq_env": single(partial(formats.libpq_env, reader=settings.env_reader)),
         "pgpass": lambda view: formats.pgpass(_databases(view)),
-        "pgbouncer_ini": lambda view: pool.ini(
-            _databases(view), model.pool(view), has_console=bool(settings.pgbouncer)
-        ),
+        "pgbouncer_ini": pool_file,
         "pgbouncer_userlist": lambda view: pool.userlist(_databases(view), model.pool(view)),
-        "sqlalchemy_url": lambda view, name="", driver="": formats.sqlalchemy_url(
-            one(view, name), driver or settings.driver
+        "sqlalchemy_url": lambda view, name="", driver="": jdbc.written(
+            partial(formats.sqlalchemy_url, driver=driver or settings.driver), one(view, name), "sqlalchemy"
         ),
-        "jdbc_url": single(formats.jdbc_url),
-        "jdbc_properties": single(formats.jdbc_properties),
-        "my_cnf": lambda view, name="": formats.my_cnf(one(view, name), settings.my_cnf_reader),
-        "django_databases": lambda view: formats.django_databases(
-            _databases(view), settings.name, _django_aliases(view.resource)
-        ),
+        "jdbc_url": as_stored(formats.jdbc_url),
+        "jdbc_properties": as_stored(formats.jdbc_properties),
+        "my_cnf": single(partial(formats.my_cnf, reader=settings.my_cnf_reader)),
+        "django_databases": django_file,
         "mysql_url": single(formats.mysql_url),
         "redis_url": single(formats.redis_url),
         "mongodb_url": single(formats.mongodb_url),
-        "spring_properties": single(spring.spring_properties),
-        "spring_yaml": single(spring.spring_yaml),
-        "go_dsn": single(drivers.go_dsn),
-        "dotnet_string": single(drivers.dotnet_string),
-        "dotnet_settings": single(drivers.dotnet_settings),
-        "rails_yaml": lambda view, name="": drivers.rails_yaml(one(view, name), settings.environment),
-        "php_array": single(formats.php_array),
-        "database_env": lambda view, name="": formats.database_env(
-            one(view, name), settings.env_prefix, reader=settings.env_reader
+        "spring_properties": as_stored(spring.spring_properties),
+        "spring_yaml": as_stored(spring.spring_yaml),
+        "go_dsn": single(drivers.go_dsn, "go"),
+        "dotnet_string": single(drivers.dotnet_string, "dotnet"),
+        "dotnet_settings": single(drivers.dotnet_settings, "dotnet"),
+        "rails_yaml": single(partial(drivers.rails_yaml, environment=settings.environment), "rails"),
+        "php_array": single(formats.php_array, "php"),
+        "database_env": single(
+            partial(formats.database_env, prefix=settings.env_prefix, reader=settings.env_reader)
         ),
         "database_json": single(formats.as_json),
     }
     if not settings.variables:
         return functions
 
-    def chosen(form: Callable[[dict[str, str]], str]) -> Callable[..., str]:
-        return single(lambda database: form(variables.values(database, settings.variables)))
+    def environment(database: model.Database) -> str:
+        values = variables.values(database, settings.variables)
+        return envfile.lines(values, values, settings.env_reader, variables.DOTENV_NAME)
 
-    environment = chosen(
-        lambda values: envfile.lines(values, values, settings.env_reader, variables.DOTENV_NAME)
-    )
+    properties = partial(variables.for_java, fields=settings.variables)
     return functions | {
-        "database_env": environment,
-        "libpq_env": environment,
-        "jdbc_properties": chosen(formats.java_properties),
-        "spring_properties": chosen(lambda values: formats.java_properties(spring.escaped(values))),
+        "database_env": as_stored(environment),
+        "libpq_env": as_stored(environment),
+        "jdbc_properties": as_stored(lambda each: formats.java_properties(properties(each))),
+        "spring_properties": as_stored(
+            lambda each: formats.java_properties(spring.escaped(properties(each)))
+        ),
     }
 
 

@@ -192,7 +192,7 @@ def sqlalchemy_url(database: Database, driver: str = "") -> str:
 def _sqlalchemy_driver(database: Database) -> str:
     """The dialect and the driver that the database's URL names, or the default."""
     scheme = database.notation.scheme
-    if "+" in scheme and not database.notation.is_of_jdbc:
+    if "+" in scheme:
         return scheme
     return "mariadb+pymysql" if scheme == MARIADB else _DRIVERS[database.engine]
 
@@ -435,12 +435,6 @@ def _pdo(database: Database, options: Mapping[str, str]) -> str:
 
 def database_env(database: Database, prefix: str = "DATABASE_", *, reader: str = "shell") -> str:
     """``DATABASE_URL``, ``DATABASE_HOST``, ... for a shell, systemd and dotenv (see ``envfile``)."""
-    if database.notation.is_of_jdbc and database.engine in (POSTGRESQL, MYSQL):
-        # The advice is fixed text, because a part of the URL would be masked for a sensitive resource.
-        warn(
-            f"/databases/{database.name}: {prefix}URL keeps the scheme jdbc:, which only Java reads; "
-            'for other programs, set "engine" beside "url" to the word after jdbc:'
-        )
     fields = {
         "URL": application_url(database),
         "HOST": database.host_list,
@@ -482,8 +476,6 @@ def _url_in_notation(database: Database) -> str:
         return redis_url(database)
     if database.engine == MONGODB:
         return mongodb_url(database)
-    if notation.is_of_jdbc:
-        return jdbc_url_with_login(database)
     if "+" in notation.scheme or notation.parameters.count("host") > 1:
         return sqlalchemy_url(database, notation.scheme)
     if database.engine == MYSQL:

@@ -80,6 +80,8 @@ class Database:
     """Which of "port" and "database" a URL leaves to the driver's environment or files."""
     url_options: tuple[str, ...] = field(default=(), compare=False)
     """The names of the options that come from a URL."""
+    jdbc_parameters: tuple[str, ...] = field(default=(), compare=False)
+    """The names of the parameters of a ``jdbc:`` URL. Their values are in ``options`` or ``jdbc``."""
     may_be_standby: bool = field(default=False, compare=False)
     """Whether the keys ask Patroni for other members than its leader."""
 
@@ -250,7 +252,8 @@ class _Reader(Reader):
         data = self._object(top, "url") if self.exists(top) else self._tree(top)
         self.names(top, data, (*_FIELDS, *GROUPS))
         has_url, has_host_field = "url" in data, "host" in data
-        url_options = tuple(self.field(top, data, "url", _url)[0]["options"]) if has_url else ()
+        of_url, written = self.field(top, data, "url", _url) if has_url else ({}, urls.Notation())
+        url_options = tuple(of_url.get("options", ()))
         data, notation = self._with_url(top, data) if has_url else (data, urls.Notation())
         named = self.field(top, data, "engine", choice(tuple(urls.ENGINES)), POSTGRESQL)
         engine, default_port = urls.ENGINES[named]
@@ -286,6 +289,7 @@ class _Reader(Reader):
             has_default_user=has_url and "database" in data and not user and name != FALLBACK,
             left_open=_left_open(name, engine, data) if has_url and not notation.is_of_jdbc else (),
             url_options=url_options,
+            jdbc_parameters=written.parameters if written.is_of_jdbc else (),
             may_be_standby=data.get("role", "leader") != "leader",
             **groups,
         )

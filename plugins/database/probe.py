@@ -19,7 +19,7 @@ from etcd_agent import (
     surroundings,
 )
 
-from . import application, doubts, model, options
+from . import application, doubts, jdbc, model, options
 from .model import MYSQL, POSTGRESQL, REDIS, Database
 from .option_names import MYSQL_OPTIONS, POSTGRESQL_OPTIONS, asks_for_protection
 
@@ -79,6 +79,8 @@ def targets(view: View, name: str, known_values: Mapping[str, str] | None = None
 
 def target_of(title: str, database: Database, resource: Resource) -> Target:
     """Return the target of a database. Raises RenderError."""
+    if not application.formats_of(resource) & {"jdbc", "spring"}:
+        database = jdbc.converted(database)
     given = options.standard(database, database.options, set())
     names = _SETTINGS[database.engine]
     settings = {ours: given[theirs] for theirs, ours in names.items() if given.get(theirs)}

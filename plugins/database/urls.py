@@ -106,7 +106,7 @@ def read(text: str) -> tuple[dict[str, Any], Notation]:
         fields |= _servers(fields["host"], default_port)  # SQLAlchemy's form: host=a:1&host=b:2
     if scheme.partition("+")[0] == "rediss" or scheme in ("redis+ssl", "redis+tls"):
         options["ssl"] = "true"
-    if url["jdbc"]:
+    if url["jdbc"] and engine in ("postgresql", "mysql"):
         fields["jdbc"] = _of_jdbc(engine, options)
     return {**fields, "options": options}, replace(notation, with_plus=with_plus)
 
@@ -139,7 +139,7 @@ def _parameters(query: str, *, is_plus_a_space: bool) -> dict[str, str]:
 
 
 def _of_jdbc(engine: str, options: dict[str, str]) -> dict[str, str]:
-    """Take out the options that only JDBC knows. Those about TLS stay, so that no other format drops them."""
+    """Take out the options that only JDBC knows. ``jdbc.py`` converts them for other programs."""
     if engine == "postgresql" and options.get("ssl") == "true":
         del options["ssl"]
         options.setdefault("sslmode", "verify-full")  # as in the driver

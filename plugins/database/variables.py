@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from etcd_agent import tables
 
-from . import formats
-from .model import Database
+from . import formats, jdbc
+from .model import MYSQL, POSTGRESQL, Database
 
 NAME = re.compile(r'[\w%][\w%.,/"\[\]-]*', re.ASCII)
 """The names that need no escape in a properties file."""
 DOTENV_NAME = re.compile(r"[A-Za-z_][\w.]*", re.ASCII)
 """The names in an environment file. Unlike a shell, dotenv libraries allow dots."""
 FIELDS: Mapping[str, Callable[[Database], str | None]] = {
-    "url": formats.application_url,
+    "url": partial(jdbc.written, formats.application_url),
     "jdbc_url": formats.jdbc_url,
     "jdbc_url_with_login": formats.jdbc_url_with_login,
     "host": lambda database: database.host_list,
@@ -46,3 +47,10 @@ def setting(value: Any) -> dict[str, str]:
 def values(database: Database, fields: Mapping[str, str]) -> dict[str, str]:
     """Return the value of each variable, except for a password that the keys lack. Raises RenderError."""
     return {name: value for name, field in fields.items() if (value := FIELDS[field](database)) is not None}
+
+
+def for_java(database: Database, fields: Mapping[str, str]) -> dict[str, str]:
+    """As ``values``, for a properties file, whose ``url`` stays a ``jdbc:`` URL if it is stored so."""
+    is_kept = database.notation.is_of_jdbc and database.engine in (POSTGRESQL, MYSQL)
+    url = "jdbc_url_with_login" if is_kept else "url"
+    return values(database, {name: url if field == "url" else field for name, field in fields.items()})

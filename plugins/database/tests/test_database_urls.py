@@ -15,7 +15,6 @@ from hypothesis import strategies as st
 from psycopg.conninfo import conninfo_to_dict
 
 from etcd_agent import RenderError
-from etcd_agent.masking.redact import Secrets
 from etcd_agent.model import omissions
 from tests.plugin_support import plugin_module, rendered, resource_of, view_of
 
@@ -195,9 +194,6 @@ def database_url(url: str, **beside: Any) -> Any:
         "postgresql://u:old@/d?host=%2Fcloudsql%2Fp%3Ar%3Ai",
         "postgresql://u:old@localhost:1/d?host=%2Fs&schema=public",
         "postgresql+pg8000://u:old@/d?unix_sock=%2Fs",
-        "jdbc:postgresql://a:1/d?password=old&tcpKeepAlive=true&user=u",
-        "jdbc:mysql://a:1/d?password=old&serverTimezone=UTC&useSSL=false&user=u",
-        "jdbc:mariadb://a:1/d?password=old&trustServerCertificate=true&useSsl=true&user=u",
         "rediss+sentinel://:old@a:1/0",
     ],
 )
@@ -209,26 +205,6 @@ def test_the_url_of_an_application_comes_back_with_a_new_password(url: str) -> N
 def test_an_engine_beside_the_url_gives_the_plain_scheme() -> None:
     assert database_url("mysql+pymysql://u@a:1/d", engine="mysql") == "mysql://u@a:1/d"
     assert database_url("postgres://u@a:1/d") == "postgresql://u@a:1/d"
-
-
-@pytest.mark.parametrize("engine", ["postgresql", "mysql", "mariadb"])
-def test_the_scheme_jdbc_is_kept_with_a_warning_that_names_the_option(engine: str) -> None:
-    url = f"jdbc:{engine}://a:1/d?password=p&user=u"
-    assert database_url(url) == url
-    assert database_url(url, engine=engine) == f"{engine.replace('mariadb', 'mysql')}://u:p@a:1/d"
-    database_env = plugin_module("database.formats").database_env
-    with omissions.collected() as warnings:
-        database_env(read({"url": url}))
-        database_env(read({"url": url, "engine": engine}))
-    (warning,) = warnings
-    assert '"engine"' in warning
-    secrets = Secrets(lambda: [url.encode(), b"postgres"], list)
-    assert secrets.masked(warning) == warning
-
-
-def test_the_schema_of_a_jdbc_url_becomes_the_search_path() -> None:
-    written = database_url("jdbc:postgresql://db1/shop?user=u&currentSchema=s1")
-    assert written == "jdbc:postgresql://db1:5432/shop?options=-c%20search_path%3Ds1&user=u"
 
 
 def as_sqlalchemy_connects(text: str) -> tuple[str, dict[str, str]]:
