@@ -229,7 +229,9 @@ class Planner:
 
         The hooks read all keys to find a few, so only a search tells that. It misses an encoded secret.
         """
-        files, warnings = self._plugins.adapt(resource, rendered, disk, snapshot)
+        owned = self._context.manifest(resource).owned
+        foreign = {dest for dest, state in disk.items() if state is not None and dest not in owned}
+        files, warnings = self._plugins.adapt(resource, rendered, disk, snapshot, foreign)
         if not resource.secrecy.is_on:
             return files, warnings
 

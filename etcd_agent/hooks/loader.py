@@ -17,7 +17,7 @@ import re
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NoReturn
@@ -269,11 +269,18 @@ class PluginSet:
         files: Sequence[RenderedFile],
         disk: Mapping[str, FileState | None],
         snapshot: Snapshot = NO_KEYS,
+        foreign: Collection[str] = (),
     ) -> tuple[tuple[RenderedFile, ...], tuple[str, ...]]:
         """The files after each plugin's ``agent_adapt``, and the warnings. RenderError if a plugin fails."""
         contents = {file.dest: file.content for file in files}
         previous = {dest: state.content for dest, state in disk.items() if state is not None}
-        arguments = {"resource": resource, "files": contents, "previous": previous, "snapshot": snapshot}
+        arguments = {
+            "resource": resource,
+            "files": contents,
+            "previous": previous,
+            "snapshot": snapshot,
+            "foreign": foreign,
+        }
         warnings: list[str] = []
         own_parts: dict[str, bytes] = {}
         for record, call in self._each("agent_adapt", arguments):

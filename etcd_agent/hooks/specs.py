@@ -120,12 +120,14 @@ class AgentSpecs:
         files: Mapping[str, bytes],
         previous: Mapping[str, bytes],
         snapshot: Snapshot = NO_KEYS,
+        foreign: Collection[str] = (),
     ) -> Adapted | None:
         """Adapt rendered files to what changes without a key, such as the answers of DNS. *Veto.*
 
         ``files`` are the contents by destination, after the plugins before this one; ``previous`` are those
         on disk. Called in every pass and by ``plan``. Warnings do not stop the apply: the status shows them,
         and the pass is repeated until they are gone. ``snapshot`` has the keys that were rendered.
+        ``foreign`` names the files on disk that the resource has not written yet.
 
         ``render`` does not call it. If the hook puts the rendered text into a file that others edit too, it
         also sets ``own_parts``; their edits then do not end the hold after a rollback.

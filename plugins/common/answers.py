@@ -59,10 +59,7 @@ class Request:
 
     def dump(self) -> str:
         """Return the form for ``Target.requests``."""
-        fields = asdict(self)
-        if not self.buffer_size:
-            del fields["buffer_size"]  # Release 0.6.0 refuses that field.
-        return json.dumps(fields)
+        return json.dumps(asdict(self))
 
     @classmethod
     def load(cls, dumped: str) -> Request:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Container, Mapping
 
-from etcd_agent import RenderError, tables, warn
+from etcd_agent import RenderError, refuse_change, tables
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _BARE = re.compile(r"[A-Za-z0-9_@%+=:,./-]*")
@@ -51,7 +51,7 @@ def lines(
     """The file. RenderError for an invalid name.
 
     A variable of ``exact`` that dotenv would change is refused if ``reader`` includes dotenv. If no reader is
-    stated it is only a warning, because the file is right for a shell and systemd.
+    stated, a failover still gets its file, which is right for a shell and systemd.
     """
     for name, value in variables.items():
         if not names.fullmatch(name):
@@ -63,7 +63,7 @@ def lines(
             )
             if reader != UNSTATED:
                 raise RenderError(problem)
-            warn(problem)
+            refuse_change(problem)
     return "".join(f"{name}={_written(name, value, reader)}\n" for name, value in variables.items())
 
 

@@ -11,7 +11,7 @@ import math
 import os
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -93,9 +93,10 @@ class Settings:
     extra_from_keys: bool
     env_reader: str = envfile.UNSTATED
     my_cnf_reader: str = ""
-    keep_other_lines: bool = False
+    keep_other_lines: bool | None = None
+    """None: only those of a file that the agent has not made. Likewise ``keep_other_users``."""
     variables: Mapping[str, str] = field(default_factory=dict)
-    keep_other_users: bool = False
+    keep_other_users: bool | None = None
 
     @property
     def console(self) -> pool.Console:
@@ -122,8 +123,8 @@ def settings_of(resource: Resource) -> Settings | None:
         extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
         env_reader=table.take("env_reader", envfile.READER, envfile.UNSTATED),
         my_cnf_reader=table.take("my_cnf_reader", tables.choice(*option_file.READERS), ""),
-        keep_other_lines=table.take("keep_other_lines", tables.boolean, False),
-        keep_other_users=table.take("keep_other_users", tables.boolean, False),
+        keep_other_lines=table.take("keep_other_lines", tables.boolean, None),
+        keep_other_users=table.take("keep_other_users", tables.boolean, None),
         variables=table.take("variables", variables.setting, {}),
     )
     table.finish()
@@ -290,6 +291,7 @@ def agent_adapt(
     files: Mapping[str, bytes],
     previous: Mapping[str, bytes],
     snapshot: Snapshot = undefined.NO_KEYS,
+    foreign: Collection[str] = (),
 ) -> Adapted | None:
     """Keep a pool's former users, and put the rendered lines among the others of each shared file."""
     if (settings := settings_of(resource)) is None:
@@ -298,12 +300,15 @@ def agent_adapt(
     warnings: list[str] = []
     for dest in files.keys() & other_users.dests(resource):
         present = previous.get(dest, b"")
-        old = other_users.own(present) if settings.keep_other_users else present
+        if settings.keep_other_users is None and dest in foreign:
+            present = other_users.taken_over(files[dest], present)
+        is_shared = _shares_users(settings, present)
+        old = other_users.own(present) if is_shared else present
         former, notes = _former_users(
             settings, View(resource, snapshot), dest, files, {**previous, dest: old}
         )
         warnings += notes
-        if settings.keep_other_users:
+        if is_shared:
             contents[dest] = other_users.merged(files[dest] + former, present)
         elif former:
             contents[dest] = files[dest] + former
@@ -315,18 +320,23 @@ def agent_adapt(
             )
     for dest, form in shared_file.formats_of(resource).items():
         present = previous.get(dest, b"")
-        if dest not in files or not (settings.keep_other_lines or shared_file.is_shared(form, dest, present)):
+        is_shared = settings.keep_other_lines or shared_file.is_shared(form, dest, present)
+        is_taken_over = settings.keep_other_lines is None and dest in foreign
+        if dest not in files or not (is_shared or is_taken_over):
             continue
-        contents[dest] = shared_file.merged(form, dest, files[dest], present)
-        warnings += conflicts.warnings(form, dest, files[dest], contents[dest])
-        if not settings.keep_other_lines:
-            warnings.append(
-                f"{dest}: the lines outside the agent's two comments stay, but an older agent would delete "
-                "them: set keep_other_lines = true again, or remove these lines"
-            )
+        merged = shared_file.merged(form, dest, files[dest], present)
+        if is_shared or shared_file.is_shared(form, dest, merged):
+            contents[dest] = merged
+            warnings += conflicts.warnings(form, dest, files[dest], merged)
     if not contents and not warnings:
         return None
     return Adapted(contents, tuple(warnings), own_parts={dest: files[dest] for dest in contents})
+
+
+def _shares_users(settings: Settings, present: bytes) -> bool:
+    """Whether a list of users keeps those outside the agent's two comments."""
+    is_unset = settings.keep_other_users is None
+    return other_users.is_shared(present) if is_unset else bool(settings.keep_other_users)
 
 
 def _former_users(
@@ -396,7 +406,7 @@ def agent_conflicts(
 def agent_restore(resource: Resource, dest: str, saved: bytes, present: bytes) -> bytes | None:
     """In a file that the agent shares with an application, a rollback restores only the agent's lines."""
     settings, form = settings_of(resource), shared_file.formats_of(resource).get(dest)
-    if settings and settings.keep_other_users and dest in other_users.dests(resource):
+    if settings and dest in other_users.dests(resource) and _shares_users(settings, saved):
         return other_users.restored(saved, present)
     if settings is None or form is None:
         return None

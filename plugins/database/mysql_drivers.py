@@ -73,6 +73,7 @@ DJANGO = Driver(
     "django",
     {**_MYSQLCLIENT, **_files("ssl.", *_ALL_FILES)},
     known_others=rf"{_OF_PYTHON}|isolation_level|ssl\.\w+",
+    knows_all_others=True,
     checked_modes=(REQUIRED,),
     takes_statements=True,
 )
@@ -83,6 +84,7 @@ _MYSQLDB = Driver(
     "sqlalchemy",
     {**_MYSQLCLIENT, **_files("ssl_", *_ALL_FILES)},
     known_others=_OF_PYTHON,
+    knows_all_others=True,
     own_tls="ssl_check_hostname",
     checked_modes=(REQUIRED,),
     takes_statements=True,
@@ -117,6 +119,7 @@ SQLALCHEMY = {
         },
         own_tls=_PYTHON_TLS,
         known_others=f"{_OF_PYTHON}|bind_address|max_allowed_packet|program_name",
+        knows_all_others=True,
         # Its earlier versions go on without TLS in every mode.
         checked_modes=(REQUIRED, VERIFY_CA, VERIFY_IDENTITY),
         modes_with_ca=(VERIFY_CA, VERIFY_IDENTITY),

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import NoReturn
 
-from etcd_agent import tables, warn
+from etcd_agent import refuse_change, tables, warn
 
 from . import frameworks
 from .model import MYSQL, POSTGRESQL, Database
@@ -55,6 +55,8 @@ class Driver:
     """Whether options that are not standard are passed to it."""
     known_others: str = ".*"
     """A pattern for those of them that it is known to read, if it fails on any other."""
+    knows_all_others: bool = False
+    """Whether one library reads the file, so that an option outside that pattern fails each login."""
     own_tls: str = ""
     """A pattern for its own options about TLS."""
     checked_modes: tuple[str, ...] = ()
@@ -64,7 +66,7 @@ class Driver:
     modes_with_ca: tuple[str, ...] = ()
     """MySQL's modes that it can enforce only with ``ssl-ca``."""
     can_prefer_tls: bool = True
-    """Whether it has MySQL's mode PREFERRED. If not, it logs in without TLS, which that mode allows."""
+    """Whether it has MySQL's mode PREFERRED. If not, that mode is refused: no login would use TLS."""
     ignores_unknown: bool = False
     """Whether it logs in despite an option that it lacks. That is a warning unless TLS depends on it."""
 
@@ -102,9 +104,9 @@ def translated(database: Database, driver: Driver) -> dict[str, str]:
     left_out = {standard_name(database.engine, name) for name, value in own.items() if not value}
     options = standard(database, given, left_out)
     if options.get("ssl-mode") == PREFERRED and not driver.can_prefer_tls:
-        warn(
-            f"/databases/{database.name}: {driver.title} has no mode {PREFERRED}, and logs in without TLS; "
-            f"set ssl-mode to {REQUIRED} or {DISABLED} under {driver.group}"
+        refuse_change(
+            f"/databases/{database.name}: {driver.title} has no mode {PREFERRED}, and would log in without "
+            f"TLS; set ssl-mode to {REQUIRED} or {DISABLED} under {driver.group}"
         )
         options, own = _without_standard_tls(options), _without_standard_tls(own)
     _warn_of_plus(database, driver, given)
@@ -115,7 +117,7 @@ def translated(database: Database, driver: Driver) -> dict[str, str]:
         if parameters is not None:
             found |= parameters
             if name not in own and name not in driver.table and not is_standard(database.engine, name):
-                _warn_if_unknown(database, driver, name)
+                _object_if_unknown(database, driver, name)
             own.pop(name, None)
         elif name not in own and driver.ignores_unknown and not _may_require_tls(name, options):
             warn(
@@ -252,10 +254,10 @@ def _warn_of_new_role(database: Database, driver: Driver, options: Mapping[str, 
         )
 
 
-def _warn_if_unknown(database: Database, driver: Driver, name: str) -> None:
-    """Warn of an option that the driver is not known to have.
+def _object_if_unknown(database: Database, driver: Driver, name: str) -> None:
+    """Refuse an option that the driver is not known to have; only warn if any driver may read the file.
 
-    No refusal, because a later version of the driver may know the option.
+    A later version of the driver may know the option, which then goes into the driver's own field.
     """
     if not re.fullmatch(driver.known_others, name):
         near = tables.nearest(
@@ -266,7 +268,8 @@ def _warn_if_unknown(database: Database, driver: Driver, name: str) -> None:
             if driver.group
             else "if libpq reads this file, replace the option by libpq's own"
         )
-        warn(
+        report = refuse_change if driver.knows_all_others else warn
+        report(
             f"/databases/{database.name}: the option {name!r} is not known to {driver.title}, so every "
             f"login may fail; {f'did you mean {near!r}?' if near else cure}"
         )

@@ -29,6 +29,18 @@ def merged(rendered: bytes, present: bytes) -> bytes:
     return _BEGIN + own + _END + others  # At the top, so that appending a user moves no line.
 
 
+def taken_over(rendered: bytes, present: bytes) -> bytes:
+    """Return a file that the agent has not made, without the users of the keys; marked if others remain."""
+    wanted = set(_USER.findall(rendered))
+    others = _USER.sub(lambda line: b"" if line[1] in wanted else line[0], _BLOCK.sub(b"", present))
+    return merged(b"", others) if _USER.search(others) else present
+
+
+def is_shared(present: bytes) -> bool:
+    """Whether a file has the agent's two comments."""
+    return bool(_BLOCK.search(present))
+
+
 def own(present: bytes) -> bytes:
     """Return the agent's users in a file."""
     return b"".join(_BLOCK.findall(present))

@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from etcd_agent import warn
+from etcd_agent import refuse_change
 
 from . import differences
 from .model import Database, Pool
@@ -57,8 +57,7 @@ def secured(databases: Sequence[Database], pool: Pool, *, has_console: bool) -> 
     if not given:
         # In an included file, a section [pgbouncer] would reset the settings of the main file.
         if not has_console:
-            # No refusal: the main file may well have it.
-            warn(
+            refuse_change(
                 f"/databases/{database.name}: the option 'sslmode' has no effect unless pgbouncer's main "
                 f"file sets {MODE}; set the plugin's setting pgbouncer, so that the agent can verify that, "
                 f"or {_LEAVE_OUT}"

@@ -29,7 +29,14 @@ _OF_PSYCOPG = f"{_OF_LIBPQ}|autocommit|prepare_threshold"
 
 
 def _on_libpq(title: str, group: str, known_others: str) -> Driver:
-    return Driver(title, group, {"sslmode": _mode("sslmode")}, takes_standard=True, known_others=known_others)
+    return Driver(
+        title,
+        group,
+        {"sslmode": _mode("sslmode")},
+        takes_standard=True,
+        known_others=known_others,
+        knows_all_others=True,
+    )
 
 
 def with_implied_mode(database: Database) -> Database:

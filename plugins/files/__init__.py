@@ -102,7 +102,7 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
             )
         data = tree(view, top)
         if not settings.mapping and settings.types == "json":
-            documents.warn_of_differences(view, start(top), form, data)
+            documents.refuse_differences(view, start(top), form, data)
         return _WRITERS[form](data)
 
     def tree(view: View, top: str | None = None) -> dict[str, Any]:

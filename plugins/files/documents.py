@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from etcd_agent import RenderError, View, warn
+from etcd_agent import RenderError, View, refuse_change, warn
 from etcd_common.display import printable
 from etcd_common.documents import comparison, merging, nested, nested_formats
 from etcd_common.documents.placeholders import Quoted
@@ -42,22 +42,23 @@ def leaves(view: View, top: str, layer_lists: str, layer_names: str) -> list[tup
         raise _refusal(view, top, error) from None
 
 
-def warn_of_differences(view: View, top: str, form: str, written: Mapping[str, Any]) -> None:
-    """Warn if the data ``written`` by the mapping "json" is not that of the file which the keys stand for."""
+def refuse_differences(view: View, top: str, form: str, written: Mapping[str, Any]) -> None:
+    """Refuse if the data ``written`` by the mapping "json" differs from that of the mapping "nested"."""
     keys, start = _keys(view, top, form, "replace", ""), top.rstrip("/")
     try:
         imported = comparison.data_of(form, nested_formats.write(form, keys, "keep"))
     except ValueError:  # no valid file gives these keys
         return
     paths = list(comparison.differences(written, imported, start))
+    report = refuse_change if paths else warn  # Other quotes alone give the same data.
     if form != "json":  # which has only one kind of quotes
         quoted = (entry.path for entry in nested.paths_of(keys) if isinstance(entry.value, Quoted))
         paths += (f"{start}/{nested.shown(path)}" for path in quoted)
     if paths:
         more = f" and {len(paths) - _NAMED} more" if len(paths) > _NAMED else ""
-        warn(
+        report(
             f"the {form} file differs from `export --nested` in {', '.join(paths[:_NAMED])}{more}; set "
-            'plugins.files.mapping = "nested" if the keys come from a file, or "json" to keep this output'
+            'plugins.files.mapping = "nested" if the keys come from a file, or "json" if they have JSON'
         )
 
 

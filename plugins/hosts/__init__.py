@@ -66,7 +66,9 @@ def settings_of(resource: Resource) -> Settings | None:
         return None
     reload: tuple[str, ...] | str | None = table.take("reload", tables.command, None)
     restart: tuple[str, ...] | str | None = table.take("restart", tables.command, None)
-    managed_block = table.take("managed_block", tables.boolean, False)
+    managed_block = table.take("managed_block", tables.boolean, None)
+    if managed_block is None:
+        managed_block = any(_is_of_others(each.dest) for each in resource.templates if each.src == _HOSTS)
     settings = Settings(
         managed_block=managed_block,
         host_records=table.take("host_records", tables.boolean, True),
@@ -82,6 +84,15 @@ def settings_of(resource: Resource) -> Settings | None:
     )
     table.finish()
     return settings
+
+
+def _is_of_others(path: str) -> bool:
+    """Whether a hosts file exists that the agent has not made as a whole."""
+    try:
+        with open(path, "rb") as file:
+            return block.is_of_others(file)
+    except OSError:  # The apply reports a file that cannot be read.
+        return False
 
 
 agent_register_templates = templates_beside(

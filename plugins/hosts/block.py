@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from etcd_agent import RenderError, warn
@@ -17,6 +18,16 @@ class Parts(NamedTuple):
     before: bytes
     own: bytes
     after: bytes
+
+
+def is_of_others(lines: Iterable[bytes]) -> bool:
+    """Whether a file has a block, or has lines and lacks the comment that begins a file of the agent."""
+    has_lines = False
+    for line in lines:
+        if line.startswith((_WHOLE_FILE, b"# BEGIN etcd-py-agent ")):
+            return not line.startswith(_WHOLE_FILE)
+        has_lines = has_lines or bool(line.strip())
+    return has_lines
 
 
 def split(resource_name: str, dest: str, content: bytes) -> Parts:

@@ -42,14 +42,14 @@ class Settings(service.Settings):
     """``[plugins.keepalived]``: the commands that keys can name."""
 
     scripts: Mapping[str, extra_lines.Lines]
-    marker: bool = False
+    marker: bool = True
 
 
 def _settings(table: Table) -> Settings:
     return Settings(
         **service.take(table, "/usr/sbin/keepalived", "keepalived.service", _LEVELS),
         scripts=table.take("scripts", _scripts, {}),
-        marker=table.take("marker", tables.boolean, False),
+        marker=table.take("marker", tables.boolean, True),
     )
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import tempfile
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from etcd_agent import (
     Staged,
     Table,
     hookimpl,
+    refuse_change,
     syntax,
     tables,
     templates_beside,
@@ -24,7 +26,7 @@ from etcd_agent import (
 )
 
 from ..common import service
-from . import main_file, model
+from . import main_file, model, ports
 
 AGENT_API = ">=1,<2"
 NAME = "rsyslog"
@@ -75,6 +77,18 @@ agent_check_settings = _SERVICE.agent_check_settings
 agent_observe = _SERVICE.agent_observe
 agent_register_functions = _SERVICE.agent_register_functions
 agent_register_templates = templates_beside(__file__, NAME, {"rsyslog.conf.j2": SYNTAX})
+
+
+@hookimpl
+def agent_adapt(resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]) -> None:
+    """Refuse a new input whose port is in use. A container has ports of its own."""
+    if settings_of(resource) is None or resource.reload.container:
+        return
+    for port in ports.taken(b"\n".join(files.values()), b"\n".join(previous.values())):
+        refuse_change(
+            f"{port} is in use on this host, so rsyslogd could not receive there; if rsyslogd itself has it "
+            "from another file, remove that input and restart rsyslog"
+        )
 
 
 @hookimpl

@@ -166,9 +166,17 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     unit = _unit(settings, resource)
     if any(check.is_unit_file(path, settings.unit) for path in (*applied.files, *applied.changed)):
         unit.reload_unit_files()
-    # A process gets its environment only at its start.
-    verb = units.RESTART if _environment_files(resource, applied.changed) else _VERBS[settings.action]
-    return unit.reload(applied, verb)
+    return unit.reload(
+        applied, units.RESTART if _needs_start(settings, resource, applied) else _VERBS[settings.action]
+    )
+
+
+def _needs_start(settings: Settings, resource: Resource, applied: Applied) -> bool:
+    """Whether the change may have what a process gets only at its start, such as its environment."""
+    drop_ins = {each.dest for each in resource.templates if each.src == f"{NAME}:drop-in.conf.j2"}
+    if not drop_ins.isdisjoint(applied.changed) and not model.are_for_running_unit(applied.keys):
+        return True
+    return bool(_environment_files(resource, applied.changed))
 
 
 def _environment_files(resource: Resource, paths: Sequence[str]) -> list[str]:

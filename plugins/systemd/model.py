@@ -24,6 +24,12 @@ _ENVIRONMENT = "Environment"
 LEVELS = tuple(f"/{name}" for name in (*SECTIONS, _ENVIRONMENT))
 _DIRECTIVE = re.compile(r"[A-Z][A-Za-z0-9]{1,79}")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
+# systemd applies these directives of [Service] to a running process, or reads them when it needs them.
+_WHILE_RUNNING = re.compile(
+    r"Memory(?:Min|Low|High|Max|Limit|SwapMax)|CPU(?:Weight|Shares|Quota\w*)|Allowed(?:CPUs|MemoryNodes)"
+    r"|IO(?:Weight|Device\w+|\w+Max)|TasksMax|\w+Accounting|ManagedOOM\w+|Timeout\w+|Restart\w*"
+    r"|Exec(?:Reload|Stop|StopPost)|KillMode|KillSignal|SuccessExitStatus"
+)
 PROPERTIES = ("NeedDaemonReload", "DropInPaths", "EnvironmentFiles")
 
 
@@ -51,6 +57,12 @@ def build(view: View, top: str = "", allowed: Sequence[str] | None = None) -> tu
         Section(name, reader.directives(f"{top}/{name}", allowed), extra.at(f"/{name}")) for name in SECTIONS
     )
     return tuple(section for section in sections if section.directives or section.extra)
+
+
+def are_for_running_unit(keys: Sequence[str]) -> bool:
+    """Whether these changed keys need no restart. Without any, as in a rollback, that is not known."""
+    of_service = (key.rpartition("/")[2] for key in keys if "/Service/" in key or key.endswith("/Service"))
+    return bool(keys) and all(map(_WHILE_RUNNING.fullmatch, of_service))
 
 
 class _Reader(Reader):

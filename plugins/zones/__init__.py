@@ -9,19 +9,23 @@ from __future__ import annotations
 import posixpath
 import re
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from etcd_agent import (
+    Adapted,
     Applied,
     Problem,
     Resource,
     ServiceState,
+    Snapshot,
     Staged,
+    View,
     attached,
     hookimpl,
+    refuse_change,
     syntax,
     tables,
     templates_beside,
@@ -31,7 +35,7 @@ from etcd_agent import (
 from ..common import service
 from ..common.key_reader import dns_server
 from ..common.versions import Program
-from . import dnsmasq, model
+from . import dnsmasq, model, serials
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -52,7 +56,7 @@ _ZONE_FILE = re.compile(r"[^{]*/db\.\{\{\s*item\.name\s*\}\}")
 _HOW_TO_LOAD = {
     _UNBOUND: "unbound.conf must include the rendered configuration (on EL it includes /etc/unbound/conf.d)",
     _DNSMASQ: "dnsmasq.conf needs a conf-dir with the folder of this file",
-    _ZONE: "the server's configuration must name this file, and a given serial must change with the zone",
+    _ZONE: "the server's configuration must name this file",
 }
 
 
@@ -124,6 +128,35 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
         register("zones_placeholders", dnsmasq.placeholders)
         register("zones_file", lambda view, name: f"{_folder(resource)}/db.{name}")
         register("zones_extra", lambda view: model.extra(view).at)
+
+
+@hookimpl
+def agent_adapt(
+    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes], snapshot: Snapshot
+) -> Adapted | None:
+    """Raise the serial of each changed zone, or require that of its keys. Unbound and dnsmasq ignore it."""
+    if settings_of(resource) is None or _server(resource) != _ZONE:
+        return None
+    view, contents = View(resource, snapshot), {}
+    for name in model.names(view):
+        dest = f"{_folder(resource)}/db.{name}"
+        if dest not in files or dest not in previous:
+            continue
+        if not model.has_serial(view, name):
+            contents[dest] = serials.counted(files[dest], previous[dest])
+        elif serials.lacks_new_serial(files[dest], previous[dest]):
+            refuse_change(
+                f"/zones/{name}: servers ignore a changed zone with the same serial; raise the serial, or "
+                "delete it, so that the agent counts it"
+            )
+    return Adapted(contents, own_parts={dest: files[dest] for dest in contents})
+
+
+@hookimpl
+def agent_restore(resource: Resource, saved: bytes, present: bytes) -> bytes | None:
+    """A rollback raises a counted serial too, because secondary servers may have the newer zone."""
+    is_counted = settings_of(resource) is not None and serials.is_counted(present)
+    return serials.counted(saved, present) if is_counted else None
 
 
 @hookimpl

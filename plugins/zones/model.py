@@ -71,10 +71,15 @@ def zone(view: View, name: str) -> list[Record]:
     if not servers:
         servers = ["localhost."]
         records.insert(0, _record(name, "@", fields["ttl"], "NS", servers[0]))
-    # A revision of the keys would not do: it does not grow when a key is deleted.
+    # Health checks tell zones apart by it. Where it must grow, ``serials.py`` replaces it.
     serial = fields.get("serial") or zlib.crc32(repr((fields, records, extra(view).at(top))).encode())
     soa = " ".join(map(str, (servers[0], fields["contact"], serial, *(fields[time] for time in _TIMES))))
     return [_record(name, "@", fields["ttl"], "SOA", soa), *records]
+
+
+def has_serial(view: View, name: str) -> bool:
+    """Whether the keys give a zone its serial."""
+    return "serial" in _Reader(view).record(f"/zones/{name}", _ZONE, below=("records",))
 
 
 def to_resolve(view: View) -> list[str]:

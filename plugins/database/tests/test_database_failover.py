@@ -33,7 +33,9 @@ class Host:
     def __init__(self, folder: Path, template: str) -> None:
         self.file = folder / "file"
         resource = f'[resource]\nkeys = ["/"]\n[[template]]\n{template}\ndest = "{self.file}"\n'
-        resource += 'mode = "0600"\nsensitive = true\n[plugins.database]\nname = "main"\n'
+        resource += (
+            'mode = "0600"\nsensitive = true\n[probe]\nenabled = false\n[plugins.database]\nname = "main"\n'
+        )
         write_tree(folder, {"agent.toml": f'state_dir = "{folder}/state"\n', "conf.d/db.toml": resource})
         self.config = load(str(folder / "agent.toml"))
         self.keys: dict[str, str] = {}

@@ -13,6 +13,7 @@ import pytest
 import yaml
 
 from etcd_agent import RenderError
+from etcd_agent.model import omissions
 from tests.plugin_support import plugin_module, rendered, resource_of
 
 SHARED = ("django.py", "dotnet.json", "go.dsn", "jdbc.properties", "php", "rails.yml", "spring.yaml", "env")
@@ -30,9 +31,11 @@ VALUES = {
 
 @pytest.fixture
 def warnings(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The warnings and the refusals."""
     lines: list[str] = []
-    for module in ("formats", "model", "option_file", "options", "pool_tls"):
+    for module in ("formats", "model", "option_file", "options"):
         monkeypatch.setattr(plugin_module(f"database.{module}"), "warn", lines.append)
+    monkeypatch.setattr(omissions, "warn", lines.append)
     return lines
 
 
@@ -201,14 +204,15 @@ def test_pgbouncer_gets_the_tls_of_its_databases() -> None:
             pool_of(keys)
 
 
-def test_an_included_file_warns_if_its_tls_cannot_be_verified(warnings: list[str]) -> None:
+def test_an_included_file_is_refused_if_its_tls_cannot_be_verified(warnings: list[str]) -> None:
     assert "needs at least: server_tls_sslmode = verify-full" in pool_of(VERIFIED, pgbouncer="host=/run")
     assert warnings == []
     pool_of(VERIFIED)
     assert len(warnings) == 1 and "'sslmode' has no effect unless" in warnings[0]
+    assert isinstance(warnings[0], omissions.Refusal)
 
 
-def test_an_option_that_would_fail_every_login_is_a_warning(warnings: list[str]) -> None:
+def test_an_option_that_would_fail_every_login_is_refused_if_the_driver_is_known(warnings: list[str]) -> None:
     for form in ("env", "rails.yml"):
         text_of(form, "postgres", {"schema": "public"})
     text_of("django.py", "postgres", {"pool": True}, django={"new": 1})
@@ -216,6 +220,7 @@ def test_an_option_that_would_fail_every_login_is_a_warning(warnings: list[str])
     assert warnings == []
     for form in ("libpq.uri", "php", "django.py", "sqlalchemy.url"):
         text_of(form, "postgres", {"conect_timeout": 1})
+        assert isinstance(warnings[0], omissions.Refusal) == (form != "libpq.uri")
         assert warnings.pop().endswith("every login may fail; did you mean 'connect_timeout'?")
     for form in ("django.py", "sqlalchemy.url"):
         text_of(form, "mysql", {"pool": 5})
@@ -232,7 +237,7 @@ def test_an_option_that_would_fail_every_login_is_a_warning(warnings: list[str])
         ("jdbc.properties", {"ssl-mode": "PREFERRED"}),
     ],
 )
-def test_a_missing_option_that_requires_no_tls_is_a_warning(form, options, warnings) -> None:
+def test_a_missing_option_that_requires_no_tls_is_named(form, options, warnings) -> None:
     assert text_of(form, "mariadb", options) == text_of(form, "mariadb", {})
     assert len(warnings) == 1
 

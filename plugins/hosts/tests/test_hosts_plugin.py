@@ -164,7 +164,7 @@ def test_dnsmasq_checks_reads_and_answers(tmp_path: Path) -> None:
         )
         wait_until(lambda: health() == "None", health)
         # A file on disk that is not a hosts file of this dnsmasq.
-        hosts.write_text("10.0.0.9 unknown.example\n")
+        hosts.write_text("# Written by etcd-py-agent;\n10.0.0.9 unknown.example\n")
         assert "unknown.example: answered with " in health()
     finally:
         ended([process])

@@ -166,6 +166,26 @@ def test_reload_and_restart(unit: Unit) -> None:
     assert unit.reload("/d/app.service.d/50.conf") is None and unit.asked == []
 
 
+@pytest.mark.parametrize(
+    ("keys", "verb"),
+    [
+        (
+            ["/app/Service/MemoryMax", "/app/Service/TimeoutStopSec", "/app/Unit/After"],
+            "try-reload-or-restart",
+        ),
+        (["/app/Service/MemoryMax", "/app/Service/Environment"], "try-restart"),
+        (["/app/Service/LimitNOFILE"], "try-restart"),
+        (["/app/extra/Service"], "try-restart"),
+        ([], "try-restart"),
+    ],
+)
+def test_a_directive_that_needs_a_start_gets_a_restart(unit: Unit, keys: list[str], verb: str) -> None:
+    files = ("/d/app.service.d/50.conf",)
+    resource = dataclasses.replace(unit.resource, templates=(Template("systemd:drop-in.conf.j2", files[0]),))
+    done = plugin_module("systemd").agent_reload(resource, Applied(1, files, files, keys=tuple(keys)))
+    assert done == f"app.service: {verb}"
+
+
 def test_a_unit_that_the_new_files_have_broken_is_started_with_the_old_ones(unit: Unit) -> None:
     unit.shows(ActiveState="failed")
     applied = Applied(1, ("/d/app.service.d/50.conf",), (), rollback=True)
