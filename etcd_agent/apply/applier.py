@@ -54,6 +54,7 @@ from etcd_agent.masking.redact import Result, cleaned, concealed, masked
 from etcd_agent.masking.sensitive import SensitiveKeys
 from etcd_agent.model.access import ServiceAccess
 from etcd_agent.model.gate import ApplyKind, ApplyStep, Gate, HostFiles, PassResult
+from etcd_agent.model.key_use import KeyUse
 from etcd_agent.model.omissions import Refusal
 from etcd_agent.model.results import (
     APPLIED,
@@ -192,6 +193,10 @@ class ResourceApplier:
             if is_strict and refusals:
                 raise RenderError(masked(refusals[0]))
             return files
+
+    def key_use(self, resource: Resource) -> KeyUse:
+        """What the resource's latest rendering has left unread."""
+        return self._planner.key_use(resource)
 
     def plan(
         self, resource: Resource, snapshot: Snapshot, *, force: bool = False, accepts_store: bool = False

@@ -28,6 +28,7 @@ from etcd_agent.errors import RenderError, printable
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
 from etcd_agent.masking.sealed_resources import SealedResources, without_old_secrets
+from etcd_agent.model.key_use import KeyUse
 from etcd_agent.model.omissions import Refusal
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Safety, Template
@@ -36,6 +37,7 @@ from etcd_agent.render.isolation import Isolated
 from etcd_agent.render.render_cache import Offer, RenderCache, Rendered
 from etcd_agent.render.renderer import Renderer, owner_ids, with_secret
 from etcd_agent.render.sealed import Opener
+from etcd_agent.render.unread_keys import key_use
 from etcd_agent.store import apis, schema
 from etcd_agent.store.keyspace import View
 
@@ -98,6 +100,11 @@ class Planner:
     def render(self, resource: Resource, snapshot: Snapshot) -> tuple[RenderedFile, ...]:
         """Return the resource's files for these keys. Raises SchemaError or RenderError."""
         return self._files_and_values(resource, snapshot)[0]
+
+    def key_use(self, resource: Resource) -> KeyUse:
+        """Return what the resource's latest rendering has left unread."""
+        latest = self._cache.latest(resource)
+        return key_use(resource, *latest) if latest else KeyUse()
 
     def _files_and_values(
         self, resource: Resource, snapshot: Snapshot

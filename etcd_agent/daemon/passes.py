@@ -6,7 +6,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -167,7 +167,7 @@ def run(
     others = applier.take_other_parts(resource)
     protection, key_use = None, None
     try:
-        key_use = KeyUse(is_of_v2(snapshot)) if snapshot else None
+        key_use = replace(applier.key_use(resource), is_v2=is_of_v2(snapshot)) if snapshot else None
         protection = applier.protections.of(resource)
     except Exception:  # any error: the result of the pass must be reported
         logger.debug("%s: its guards or the use of its keys are not known", resource.name, exc_info=True)

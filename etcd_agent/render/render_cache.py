@@ -87,7 +87,7 @@ class RenderCache:
     def latest(self, resource: Resource) -> tuple[Mapping[str, Entry], Sequence[Rendered]] | None:
         """The keys and the result of the resource's latest rendering; None if it has had none."""
         kept = self._kept.get(resource.name)
-        return (kept.entries, kept.templates) if kept and kept.resource == resource else None
+        return (kept.entries, kept.templates) if kept else None
 
     def forget(self, resource: Resource) -> None:
         self._kept.pop(resource.name, None)

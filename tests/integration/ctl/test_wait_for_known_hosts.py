@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from etcd_agent.disk.locks import is_locked
+from etcd_client import Client
 from etcd_fleet.operator import doubts, following, stopped_hosts
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
@@ -72,3 +73,23 @@ def test_a_stopped_host_fails_a_wait_only_while_it_lacks_the_value(site, monkeyp
     monkeypatch.setattr(following, "doubt_about_stopped", restart)
     assert ctl("put /app/value newer --wait")[0] == 0
     assert site.fleet.content("h01") == "newer 80\n"
+
+
+def test_a_stopped_host_is_judged_after_a_compaction(site):
+    assert site.ctl("put /app/port 81 --wait")[0] == 0
+    wait_until(lambda: "2 APPLIED" in site.ctl("fleet")[1], "the reports")
+    site.stop("h01")
+    with Client(site.url) as client:
+        client.compact(client.put("/other", "").revision)
+    if site.has_group:
+        status, said = site.ctl("rollout status web --wait")
+        assert status == 0, said + site.ctl("get --prefix /_agents/status/h01")[1]
+    assert site.ctl("del /app/port --wait")[0] == 8
+
+
+def test_a_new_key_that_no_template_reads_has_its_own_status(site, monkeypatch):
+    status, said = site.ctl("put /app/prot 81 --wait")
+    assert status == 12 and "no template reads /app/prot" in said, said
+    assert site.ctl("put /app/port 80 --wait")[0] == 0
+    monkeypatch.setattr(following, "NO_READER", doubts.Doubt(doubts.NO_READER.reason, expiring(0.0)))
+    assert site.ctl("put /pap/port 81 --wait")[0] == 12
