@@ -211,7 +211,6 @@ def _with_follow_up(outcome: PassOutcome, found: PassOutcome) -> PassOutcome:
         if outcome.kind is ROLLED_BACK
         else found.findings.failing_checks,
         is_crashing=found.findings.is_crashing,
-        needs_restart=found.findings.needs_restart,
         has_service_ended=found.findings.has_service_ended,
         drift=outcome.findings.drift + found.findings.drift,
     )

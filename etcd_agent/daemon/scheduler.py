@@ -531,9 +531,8 @@ class Scheduler:
         if outcome.kind in (ROLLED_BACK, HELD):
             warnings = tuple(filter(None, (*outcome.findings.warnings, outcome.findings.service)))
             # A service that crashes with the old files too is the news, whether or not it is up just now.
-            # After a restart, programs that were written for 0.5.0 expect ROLLED_BACK.
             is_no_cure = outcome.kind is HELD and outcome.retry and outcome.findings.is_crashing
-            state = State.FAILED if is_no_cure and not outcome.findings.needs_restart else State.ROLLED_BACK
+            state = State.FAILED if is_no_cure else State.ROLLED_BACK
             return replace(status, state=state, error=outcome.error, hash=outcome.hash, warnings=warnings)
         changes = status.changes + (bool(outcome.changed) and outcome.kind != DRIFTED)
         if outcome.kind == WAITING:

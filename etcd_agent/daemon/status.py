@@ -28,8 +28,6 @@ logger = logging.getLogger(__name__)
 
 _ASK_LIMIT_S = 10.0
 _RETRY_S = 5.0
-_OPTIONAL = ("held", "other_parts", "failing_checks")  # Earlier releases refuse a file with these fields.
-_ONLY_WHILE_RUNNING = ("protection", "is_crashing")  # Likewise, and they are of no use without an agent.
 _LEAST_GAP_S = 0.05
 _HEARTBEAT_S = 1.0
 """The file waits so long for the passes after a leased write, since most of those change nothing."""
@@ -110,10 +108,7 @@ def write_status(state_dir: str, status: AgentStatus) -> None:
 @lru_cache(maxsize=4096)
 def _line(status: ResourceStatus) -> str:
     """Cached: few of many resources change between two writes, and passes wait for the interpreter."""
-    fields = {name: value for name, value in fields_of(status).items() if value or name not in _OPTIONAL}
-    for name in _ONLY_WHILE_RUNNING:
-        del fields[name]
-    return json.dumps(fields, default=fields_of)
+    return json.dumps(status, default=fields_of)
 
 
 def read_status(state_dir: str) -> AgentStatus:
@@ -146,23 +141,17 @@ def present_status(state_dir: str) -> AgentStatus:
 
 def _parse(document: Mapping[str, Any]) -> AgentStatus:
     resources = tuple(map(_parse_resource, document["resources"]))
-    document = _with_code(document, "store_error")
     return AgentStatus(**{**document, "resources": resources, "nodes": tuple(document["nodes"])})
 
 
 def _parse_resource(document: Mapping[str, Any]) -> ResourceStatus:
-    fields = _with_code(document, "error")
+    fields = dict(document)
     fields |= {name: tuple(document.get(name, ())) for name in ("drift", "warnings", "failing_checks")}
     fields |= {name: State(document[name]) for name in ("state", "other_parts") if document.get(name)}
     fields["held"] = tuple(held_of(document))
     if document.get("protection"):
         fields["protection"] = Protection.of(document["protection"])
     return ResourceStatus(**fields)
-
-
-def _with_code(document: Mapping[str, Any], error_field: str) -> dict[str, Any]:
-    """Add ``is_store_replaced`` to a status of 0.3.0 or earlier, which said that only in its error."""
-    return {"is_store_replaced": "etcd-py-agent accept-cluster" in document.get(error_field, ""), **document}
 
 
 def report(status: AgentStatus, *, alive: bool, now: float) -> Iterable[str]:

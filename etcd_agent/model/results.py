@@ -269,8 +269,6 @@ class Findings:
     """The parts that keep their last good keys. The rest of the outcome is about the other parts."""
     is_crashing: bool = False
     """A service has failed, or is in a loop of restarts."""
-    needs_restart: bool = False
-    """New files restart a service."""
 
     @property
     def service_problem(self) -> str:
@@ -351,7 +349,7 @@ class ResourceStatus:
     failing_checks: tuple[str, ...] = ()
     is_crashing: bool = False
     protection: Protection | None = None
-    """None before the first pass, and in the file of a stopped agent."""
+    """None before the first pass."""
 
     @property
     def held_text(self) -> str:

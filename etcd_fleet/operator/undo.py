@@ -150,7 +150,7 @@ def request_undo(
     """Write the requests for an undo, and return their first revision.
 
     ``is_whole``: it extends to rollouts that begin with its changes later. Each resource gets a request,
-    because coordinators before 0.4.0 extend none.
+    so that all go back at once.
     """
     requests = {name: undo_request(group, name, to, by=by, is_whole=is_whole) for name, to in targets.items()}
     puts = [

@@ -143,7 +143,6 @@ def watch(work: Work, seen: Seen, step: Watch) -> PassOutcome:
             each.activity is Activity.FAILED or each.keeps_crashing or each.fails_to_start
             for each in services
         ),
-        needs_restart=work.resource.asks_for_restart or not all(each.can_reload for each in services),
         has_service_ended=work.state.record().baseline.has_one_ended(services),
         drift=() if work.resource.drift == "ignore" else drift,
     )

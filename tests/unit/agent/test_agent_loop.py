@@ -239,7 +239,6 @@ def test_states() -> None:
     assert made.statuses["web"].error == "why" and made.statuses["web"].revision == 7
     uncured = PassOutcome(HELD, 8, error="why", verdict=Verdict.SUSPECT).with_findings(is_crashing=True)
     assert run(uncured) is State.FAILED
-    assert run(uncured.with_findings(needs_restart=True)) is State.ROLLED_BACK
     assert run(PassOutcome(UNCHANGED, 9)) is State.APPLIED
     made.changed(RESOURCE, 3.0)
     assert made.statuses["web"].state is State.PENDING
