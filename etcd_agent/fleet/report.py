@@ -10,7 +10,9 @@ the newest status of each resource is kept, and written afterwards. A store may 
 the login is read-only or it has only the v2 API. That is logged once, and tried again about once a minute.
 
 A clone of the host overwrites these keys, and its end deletes the host's key. So the thread checks them three
-times in each TTL, and writes all reports again when the clone has ended.
+times in each TTL, and writes all reports again when the clone has ended. Each report names its agent, so
+two running agents with one name notice each other. They keep each other's reports, and say so in the host's
+key if they have a resource in common.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from typing import Any
 
 from etcd_agent.errors import ConfigError
 from etcd_agent.fleet.report_pace import Document, ReportPacer
+from etcd_agent.fleet.twins import Twins, has_missed_renewal
 from etcd_agent.model.key_use import KeyUse
 from etcd_agent.model.probe import LABELS
 from etcd_agent.model.protection import Protection
@@ -97,12 +100,6 @@ def _key_use_fields(use: KeyUse) -> dict[str, Any]:
     fields = {"v2": use.is_v2, "unread": list(use.unread)}
     counted = {} if use.key_count is None else {"key_count": use.key_count}
     return counted | {name: value for name, value in fields.items() if value}
-
-
-def _has_missed_renewal(lease: Lease) -> bool:
-    """Whether less than half of the lease is left. A running agent renews it after a third."""
-    found = lease.time_to_live()
-    return found.ttl_s < found.granted_ttl_s // 2
 
 
 def _has_key(lease: Lease) -> bool:
@@ -192,6 +189,7 @@ class StoreReporter:
         """By key, the revision at which this reporter has last written each report of a resource."""
         self._may_read_host_key = True
         self._has_met_clone = False
+        self._twins = Twins(config, client)
         self._is_refused = False
         self._key_uses: dict[str, KeyUse] = {}
         self._thread = threading.Thread(target=self._run, name="report", daemon=True)
@@ -356,6 +354,7 @@ class StoreReporter:
         if self._clock() >= self._check_at and not self._closing:
             self._check_at = self._clock() + self._ttl_s / _CHECKS_PER_TTL
             self._check_stored_keys(lease)
+            self._note_twin()
         with self._news:
             due, about, pairs = self._due(), self._about, self._key_pairs
             if self._clock() >= self._revisions_at:
@@ -364,7 +363,9 @@ class StoreReporter:
         # They are in each report, because the host's own key ends with the agent.
         held = {KEY_PAIRS: pairs} if pairs else {}
         puts = [
-            self._put(self._resource_key(name), {**document, **held}, lease_id)
+            self._put(
+                self._resource_key(name), {**document, **held, **self._twins.signature(lease)}, lease_id
+            )
             for name, document in due.items()
         ]
         if about is not self._written_about:
@@ -405,10 +406,19 @@ class StoreReporter:
         return lease
 
     def _stale_keys(self) -> list[bytes]:
-        """Read the keys of this host's reports about resources that are not configured."""
+        """Read the keys of this host's reports about resources that no running agent has."""
         known = {self._resource_key(name).encode() for name in self._resources}
-        found = self._client.get_prefix(f"{host_key(self._prefix, self._host)}/", keys_only=True)
-        return [kv.key for kv in found.kvs if kv.key not in known]
+        found = self._client.get_prefix(f"{host_key(self._prefix, self._host)}/").kvs
+        foreign = self._twins.notice(found, known)
+        self._note_twin()
+        return [kv.key for kv in found if kv.key not in known and kv.key not in foreign]
+
+    def _note_twin(self) -> None:
+        """Put into the host's report whether another running agent has one of its resources."""
+        has_twin = self._twins.is_any_running()
+        with self._news:
+            if has_twin != self._about.get("has_twin", False):
+                self._about = {**self._about, "has_twin": has_twin}
 
     def _claim(self, lease: Lease, stale: Sequence[bytes]) -> None:
         """Write the host's key with the lease, delete the stale keys, and make all reports due."""
@@ -440,9 +450,10 @@ class StoreReporter:
         if holder == lease.lease_id and self._are_as_written(reports):
             return
         self._warn_of_clone()
+        stale = self._stale_keys()
         # Two running agents would delete each other's reports for ever.
-        if holder in (0, lease.lease_id) or _has_missed_renewal(self._client.existing_lease(holder)):
-            self._claim(lease, self._stale_keys())
+        if holder in (0, lease.lease_id) or has_missed_renewal(self._client.existing_lease(holder)):
+            self._claim(lease, stale)
 
     def _reclaim_if_overwritten(self, lease: Lease) -> None:
         """Claim the host's keys if they have changed. Nothing is deleted: the other agent may still run."""
@@ -451,6 +462,7 @@ class StoreReporter:
         is_alone = bool(self._mod_revisions) and not self._has_met_clone
         if not (self._are_as_written(reports) and (is_alone or _has_key(lease))):
             self._warn_of_clone()
+            self._stale_keys()  # It notices the other agent.
             self._claim(lease, stale=())
 
     def _warn_of_clone(self) -> None:

@@ -27,13 +27,15 @@ def check_on_hosts(
     values: Values,
     proposal: Proposal | None,
     exclusion: Exclusion | None = None,
+    *,
+    allows_stopped: bool = False,
 ) -> None:
-    """Print the hosts' plans on standard error. Raises Failure if one refuses, or none answers."""
+    """Print the hosts' plans on standard error. Raises Failure unless each reader accepts."""
     # Only the proposal's readers learn its values from this request.
     request = {"proposal": base64_text(proposal.key), "number": proposal.number} if proposal else None
     try:
         with waiting("asking the hosts"):
-            answers, silent = ask_hosts(client, agents_prefix, values, request, exclusion)
+            answers, silent, stopped = ask_hosts(client, agents_prefix, values, request, exclusion)
     except NotApplicable as error:
         raise Failure(str(error)) from error
     hosts_by_plan: dict[ResourcePlan, list[str]] = {}
@@ -52,14 +54,12 @@ def check_on_hosts(
     if not answers:
         advice = "; ".join(reasons) or "it needs running agents that read these keys and have [plan] enabled"
         raise Failure(f"no host has checked the change, so nothing was written; {advice}", REJECTED)
-    for reason in reasons:
-        echo(f"Warning: {reason}", err=True)
     accepting = _hosts_of(hosts_by_plan, [plan for plan in hosts_by_plan if not plan.error])
     broken = _hosts_of(hosts_by_plan, [plan for plan in hosts_by_plan if plan.fails_anyway])
     refusing = _hosts_of(
         hosts_by_plan, [plan for plan in hosts_by_plan if plan.error and not plan.fails_anyway]
     )
-    # An earlier release does not compare, and a host may fail in another way.
+    # A host may also fail in another way.
     failing = {*broken, *(_failing_already(client, agents_prefix, answers) if refusing else ())}
     if failing:
         echo(
@@ -68,6 +68,12 @@ def check_on_hosts(
         )
     if refusing or not accepting:  # If all hosts are broken, nothing shows that the change works.
         raise Failure(f"the change is refused by {_named(refusing or broken)}; nothing was written", REJECTED)
+    if unchecked := [host for host in silent if not (allows_stopped and host in stopped)]:
+        way_out = "add --allow-stopped" if stopped.issuperset(unchecked) else "leave out --check"
+        text = f"{'; '.join(reasons)}. Nothing was written; to go on without an answer, {way_out}"
+        raise Failure(text, REJECTED)
+    for reason in reasons:
+        echo(f"Warning: {reason}", err=True)
     echo(f"checked on {counted(len(accepting), 'host')}", err=True)
 
 

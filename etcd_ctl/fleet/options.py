@@ -68,7 +68,14 @@ class Delivery(DeliveryOptions):
         if self.check:
             from etcd_ctl.fleet.check import check_on_hosts
 
-            check_on_hosts(client, self.agents_prefix, values, proposal, self.exclusion)
+            check_on_hosts(
+                client,
+                self.agents_prefix,
+                values,
+                proposal,
+                self.exclusion,
+                allows_stopped=self.allows_stopped,
+            )
 
     def after(
         self, client: Client, changes: Iterable[KeyChange], revision: int = 0, *, is_proposal: bool = False
@@ -133,13 +140,15 @@ def _values(changes: Iterable[KeyChange]) -> Mapping[str, bytes | None]:
 def with_delivery(function: Callable[..., None]) -> Callable[..., None]:
     """Add the options to a command below `with_settings`, and pass them on as `delivery`."""
 
-    @click.option("--check", is_flag=True, help="Write nothing if a host would refuse it, or none answers.")
+    @click.option(
+        "--check", is_flag=True, help="Write nothing if a host would refuse it, or does not answer."
+    )
     @click.option("--wait", is_flag=True, help="Follow it through approval and rollout; 0: it runs.")
     @click.option("--timeout", "timeout_s", type=Duration(), help="With --wait: wait no longer than this.")
     @click.option(
         "--allow-stopped/--require-all",
         default=None,
-        help="With --wait: whether a host whose agent is stopped may lack it.  [default: require-all]",
+        help="Whether --check and --wait leave out hosts whose agents are stopped.  [default: require-all]",
     )
     @AGENTS_PREFIX
     @functools.wraps(function)
@@ -156,10 +165,9 @@ def with_delivery(function: Callable[..., None]) -> Callable[..., None]:
     ) -> None:
         if timeout_s and not wait:
             raise Failure("--timeout needs --wait; the limit of a request is --command-timeout")
-        if allow_stopped is not None and not wait:
-            raise Failure(
-                f"{'--allow-stopped' if allow_stopped else '--require-all'} needs --wait", ARGUMENTS
-            )
+        if allow_stopped is not None and not (wait or check):
+            option = "--allow-stopped" if allow_stopped else "--require-all"
+            raise Failure(f"{option} needs --wait or --check", ARGUMENTS)
         if wait and options.get("dry_run"):
             raise Failure("--wait and --dry-run exclude each other", ARGUMENTS)
         function(

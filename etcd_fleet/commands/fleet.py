@@ -16,6 +16,7 @@ from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 from etcd_fleet.commands.caller import NOT_WELL, Caller, json_option, redraws, watch_option
 from etcd_fleet.operator import actions
+from etcd_fleet.operator.doubts import doubt_about_twin
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.groups import readable_groups
 from etcd_fleet.operator.queries import read_group, read_hosts, read_overview
@@ -32,7 +33,8 @@ from etcd_fleet.views.hosts import fleet_document, held_lines, rows, summary, ta
 def fleet(caller: Caller, as_json: bool, watch: bool, forget: str | None) -> None:
     """Show all hosts that report to the store.
 
-    Exit status 0: all live and all resources are applied; 6: something is not well.
+    Exit status 0: all live and all resources are applied; 6: something is not well, such as an agent that
+    has refused its new configuration.
 
     \b
     Example:
@@ -73,13 +75,11 @@ def _print_json(fleet: Mapping[str, object], warnings: list[str], *, compact: bo
     click.echo(json.dumps(document, separators=(",", ":")) if compact else json.dumps(document, indent=1))
 
 
-def _shared_ids(groups: Iterable[Group], reporting: set[str]) -> list[str]:
+def _shared_ids(groups: Iterable[Group], hosts: Sequence[HostReports]) -> list[str]:
     """Return a warning for each id that several agents have."""
-    return [
-        f"two agents have the id {name}, and only one shows here; give each its own [host] id"
-        for group in groups
-        for name in shared_names(group, reporting)
-    ]
+    names = {host.name for host in hosts if host.has_twin}
+    names.update(*(shared_names(group, {host.name for host in hosts}) for group in groups))
+    return [doubt_about_twin(name).reason for name in sorted(names)]
 
 
 def _groups_of(client: Client, caller: Caller, hosts: Sequence[HostReports]) -> list[Group]:
@@ -96,7 +96,7 @@ def _show(client: Client, caller: Caller, as_json: bool, *, compact: bool = Fals
     prefix = caller.report_prefix
     hosts = read_reports(client, prefix)
     groups = _groups_of(client, caller, hosts)
-    shared = _shared_ids(groups, {host.name for host in hosts})
+    shared = _shared_ids(groups, hosts)
     warnings = shared + [remark for group in groups for remark in template_remarks(group)]
     if as_json:
         _print_json(fleet_document(hosts), warnings, compact=compact)

@@ -23,6 +23,8 @@ from etcd_fleet.state.group import Group, ResourceState
 
 MOMENT_S = 20.0
 """An election, a restart or a report takes no longer."""
+_TWIN_S = 90.0
+"""The lease of a dead agent ends within this time."""
 _DEADLINE_S = Rollout().deadline_s
 _NOT_FAILED = (State.APPLIED, State.DRIFTED, State.PENDING, State.APPLYING, State.WAITING_SLOT)
 
@@ -42,6 +44,12 @@ NO_READER = Doubt(
     "and that the agents run and may write their reports",
     MOMENT_S,
 )
+
+
+def doubt_about_twin(host: str) -> Doubt:
+    """Return the doubt about a name that two agents have. After a power failure, one soon proves dead."""
+    reason = f"two agents have the id {host}, and only one shows here; give each its own [host] id"
+    return Doubt(reason, _TWIN_S)
 
 
 OwnKeys = Mapping[str, int]

@@ -16,6 +16,7 @@ from etcd_fleet.operator.doubts import (
     NO_READER,
     Doubt,
     doubt_about_report,
+    doubt_about_twin,
     find_doubts,
     held_parts_of,
 )
@@ -252,6 +253,8 @@ class ChangeFollower:
             doubts += find_doubts(view.group, self._stored[view.group.paths], view.reports, self._own)
         lone_readers = list(self._lone_readers(views, hosts))
         doubts += (doubt for _, doubt in lone_readers if doubt)
+        twins = {host for host, _ in self._reports_of_readers([host for host in hosts if host.has_twin])}
+        doubts += map(doubt_about_twin, sorted(twins))
         if doubts:
             return doubts
         stopped = self._stopped_readers(views, hosts)

@@ -23,7 +23,7 @@ from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.entries import key_text
 from etcd_fleet.protocol.exclusion import Exclusion
 from etcd_fleet.protocol.paths import plan_requests
-from etcd_fleet.protocol.reports import HostReports, keys_read
+from etcd_fleet.protocol.reports import HostReports, is_of_v2, keys_read
 
 _ANSWER_S = 30
 _DENIED = "this user may not ask them; an administrator runs `etcd-pyctl grant USER --plans`"
@@ -48,10 +48,12 @@ class Answer:
 
 
 class Plans(NamedTuple):
-    """The answers by host, and the reason of each running host that reads the keys and has given none."""
+    """The answers by host, and the reason of each known host that reads the keys and has given none."""
 
     answers: Mapping[str, Answer]
     silent: Mapping[str, str]
+    stopped: frozenset[str]
+    """The silent hosts whose agents do not run."""
 
 
 @dataclass(slots=True)
@@ -63,7 +65,7 @@ class _Audience:
 
 
 def request_for(values: Values) -> dict[str, object]:
-    """Return the request for these values. That for one put has the form that all releases answer."""
+    """Return the request for these values. That for one put has a shorter form."""
     changes: list[dict[str, object]] = [
         {"key": base64_text(to_bytes(key)), "value": None if value is None else base64_text(value)}
         for key, value in values.items()
@@ -83,7 +85,7 @@ def ask_hosts(
     ``proposal`` is the request that names the proposal of these values, if there is one.
     """
     prefix, hosts = f"{agents_prefix}/plan", read_hosts(client, f"{agents_prefix}/status")
-    readers = [host for host in hosts if any(keys_read(report, values) for report in host.resources.values())]
+    readers = [host for host in hosts if _reads_any(host, values)]
     audiences = (
         _audiences(prefix, readers, values) if hosts else {plan_requests(prefix): _Audience(set(values))}
     )
@@ -109,8 +111,15 @@ def ask_hosts(
     by_name = {host.name: host for host in hosts}
     silent = [host.name for host in readers if host.name not in answers]
     return Plans(
-        answers, {name: reasons.get(name) or _why_silent(by_name.get(name), values) for name in silent}
+        answers,
+        {name: reasons.get(name) or _why_silent(by_name.get(name), values) for name in silent},
+        frozenset(silent) - {host.name for host in hosts if host.is_alive},
     )
+
+
+def _reads_any(host: HostReports, values: Values) -> bool:
+    """Whether a resource of the host follows any of these keys of the v3 API."""
+    return any(keys_read(report, values) for report in host.resources.values() if not is_of_v2(report))
 
 
 def _audiences(prefix: str, readers: Iterable[HostReports], values: Values) -> dict[str, _Audience]:
@@ -166,7 +175,7 @@ def _send(client: Client, lease: Lease, requests: Mapping[str, Mapping[str, obje
         text = json.dumps(request)
         try:
             client.put(f"{folder}{lease.lease_id:x}", text, lease=lease)
-        except PermissionDenied:  # A role from before 0.5.0 may ask all agents, but no group.
+        except PermissionDenied:  # A narrow role may ask only some of the hosts.
             denied.append(folder)
             if len(denied) == len(requests):
                 raise

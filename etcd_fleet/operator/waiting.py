@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from etcd_client import Client
 from etcd_fleet.operator.compacted import substitutes
-from etcd_fleet.operator.doubts import Doubt, find_doubts
+from etcd_fleet.operator.doubts import Doubt, doubt_about_twin, find_doubts
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.queries import read_group, read_hosts
 from etcd_fleet.operator.status import GroupView, former_hosts, view_of
@@ -115,6 +115,7 @@ class GroupObserver:
                 reported = _reported_steady_keys(view.group)
             self._stored.counts_leases = self._stored.ask_quiet_hosts(view.group)
             doubts = list(find_doubts(view.group, self._stored, view.reports))
+            doubts += (doubt_about_twin(host.name) for host in view.hosts if host.has_twin)
             if not doubts and not allows_stopped and (stopped := self._stopped_behind(view.group)):
                 doubts.append(doubt_about_stopped(stopped))
             if patience.is_settled(doubts) or (doubts and time.monotonic() >= ends_at):

@@ -14,6 +14,7 @@ These fields are there only if they apply. `crashing`: the service has failed, o
 renewal is due first, with Unix times. `v2`: the keys and the revision are those of the v2 API. `group`: the
 rollout group of the resource. `key_count`: the number of its keys without a lease, so a new key is reported
 at once. `unread`: those of its ten newest keys that no template reads.
+`agent`: which agent has written the report, and its lease.
 `next_change`: by a rule of the agent's release, the next change "rewrites" the files, or is "refused".
 
 Reports stay plain JSON objects, because ``--json`` passes on the fields of every release. Any field may be
@@ -90,9 +91,15 @@ class HostReports:
         return (self.about or {}).get("reload_refused") is True
 
     @property
+    def has_twin(self) -> bool:
+        """Whether another running agent writes the same reports, so that they show only one of the two."""
+        return (self.about or {}).get("has_twin") is True
+
+    @property
     def well(self) -> bool:
-        """Whether it is alive, and all its resources are well."""
-        return self.is_alive and all(map(is_well, self.resources.values()))
+        """Whether its one agent runs the configuration on its disk, and all its resources are well."""
+        is_sound = self.is_alive and not self.has_refused_reload and not self.has_twin
+        return is_sound and all(map(is_well, self.resources.values()))
 
 
 class HeldOnHosts(NamedTuple):

@@ -42,6 +42,8 @@ export interface Host {
   group: string;
   isCanary: boolean;
   hasRefusedReload: boolean;
+  /** Another running agent writes the same reports. */
+  hasTwin: boolean;
   answersPlans: boolean;
   /** It follows only the requests for its group. */
   hasGroupPlans: boolean;
@@ -103,6 +105,7 @@ function aboutOf(document: Document) {
   return {
     group: textOf(document.group),
     hasRefusedReload: document.reload_refused === true,
+    hasTwin: document.has_twin === true,
     isCanary: document.canary === true,
     answersPlans: document.plans === true || document.group_plans === true,
     hasGroupPlans: document.group_plans === true,
@@ -150,7 +153,7 @@ const isApplied = (resource: Resource) =>
   resource.state === "APPLIED" && !resource.reloadPending && !resource.drift.length && !resource.held.length;
 
 export const isWell = (host: Host) =>
-  host.isAlive && !host.hasRefusedReload && host.resources.every(isApplied);
+  host.isAlive && !host.hasRefusedReload && !host.hasTwin && host.resources.every(isApplied);
 
 export const isChanging = ({ isAlive, resources }: Host) =>
   isAlive && resources.some(({ state }) => ["PENDING", "WAITING_SLOT", "APPLYING"].includes(state));

@@ -59,7 +59,7 @@ def test_a_host_that_once_could_not_go_back_follows_the_next_undo(shop, tmp_path
     assert (tmp_path / "app.conf").read_text() == "second"
 
 
-def test_an_undo_names_templates_and_a_refused_one_leaves_the_exit_status_of_fleet(shop, tmp_path):
+def test_an_undo_names_templates_and_a_refused_one_fails_fleet(shop, tmp_path):
     resource = tmp_path / shop.fleet.canary / "conf.d/app.toml"
     resource.write_text(resource.read_text().replace('contents = "', 'contents = "new '))
     shop.fleet.signal(shop.fleet.canary, signal.SIGHUP)
@@ -67,7 +67,7 @@ def test_an_undo_names_templates_and_a_refused_one_leaves_the_exit_status_of_fle
     resource.write_text("[resource")
     shop.fleet.signal(shop.fleet.canary, signal.SIGHUP)
     wait_until(lambda: re.search("APPLIED .* has refused its new", shop.ctl("fleet")), "the report")
-    assert run_ctl(shop.url, "fleet").returncode == 0
+    assert run_ctl(shop.url, "fleet").returncode == 6
     assert "change   the templates or the resource file of app" in shop.ctl(
         "rollout undo web --yes --no-keys"
     )

@@ -313,11 +313,15 @@ def test_an_invited_group_checks_counts_and_undoes_changes(admin, tmp_path, monk
             lambda: all(word in admin("fleet").stdout for word in ("APPLIED", "UNKNOWN")), "the reports"
         )
         person("join", admin("invite operator gus --write /app/ --group checked --plans").stdout)
-        assert "no answer from h01: it has not read" in person("put /app/value old --check").stderr
+        silent = person("put /app/value unchecked --check")
+        assert silent.returncode == 7 and "no answer from h01: it has not read" in silent.stderr
         fleet.signal("h01", signal.SIGTERM)
+        wait_until(lambda: "1 alive" in admin("fleet").stdout, "the end of the agent")
+        assert "add --allow-stopped" in person("put /app/value unchecked --check").stderr
         done = person("put /app/value new --check --wait --allow-stopped")
         assert (done.returncode, fleet.content("h00")) == (0, "new on h00\n") and "+new on h00" in done.stderr
         assert "hosts: 1 changed, 0 not affected, 1 without a running agent (h01)\n" in done.stderr
+        admin("fleet --forget h01")
         assert person("del /app/value --check").returncode == 7
         person("put /app/unread 1")
         done = person("del --prefix /app/unr --check --wait")

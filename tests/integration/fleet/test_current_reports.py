@@ -15,6 +15,7 @@ from etcd_agent.model.protection import Protection
 from etcd_agent.model.results import ResourceStatus, State
 from etcd_client import Client, Lease
 from etcd_client.admin.users import Users
+from etcd_fleet.operator import doubts
 from etcd_fleet.protocol.reports import HostReports, hosts_of
 from tests.ctl import run_ctl
 from tests.servers import start_server
@@ -104,3 +105,27 @@ def test_a_host_outlives_its_clone(root, tmp_path, monkeypatch, end, names, has_
         now += config.report.ttl_s
         original._write()
         assert root.put("/other", "").revision == revision + 1, "an idle agent writes nothing"
+
+
+@pytest.mark.parametrize("name", ["app", "other"])
+def test_two_agents_of_one_name_say_so_if_they_have_a_resource_in_common(root, tmp_path, monkeypatch, name):
+    root.delete_prefix(STATUS)
+    config, now = configured(tmp_path), 0.0
+    resources = (replace(config.resources[0], name=name),)
+    monkeypatch.setattr(StoreReporter, "_run", lambda _: None)
+    first = StoreReporter(config, root)
+    second = StoreReporter(replace(config, state_dir="/second", resources=resources), root, clock=lambda: now)
+    for reporter, resource in ((first, "app"), (second, name)):
+        reporter.changed(ResourceStatus(resource, State.APPLIED, revision=2**40))
+        reporter._write()
+    host = reports(root, config)
+    assert (host.resources.keys(), host.well) == ({"app", name}, name == "other")
+    if name == "app":
+        monkeypatch.setattr(doubts, "_TWIN_S", 0.0)
+        waited = run_ctl(root.endpoints[0], "--user=root:secret", "put", "/a", "1", "--wait")
+        assert waited.returncode == 8 and f"two agents have the id {host.name}" in waited.stdout
+    first._leave()
+    now += config.report.ttl_s
+    second._write()
+    assert reports(root, config).well
+    second._leave()
