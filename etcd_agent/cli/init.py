@@ -231,6 +231,8 @@ def init(context: click.Context, /, **options: Any) -> None:
         echo(f"After each change, the health check of the container {container.name} must pass.")
     elif (container or options["unit"] or sample.unit) and "\n#[health]" in sample.text:
         echo(f"Set [health] in {resource.source}, or --wait can succeed before the application fails.")
+    if not (container or options["unit"] or sample.unit) and "\n#[reload]" in sample.text:
+        echo(f"Nothing is reloaded after a change, so the application must read {sample.target} by itself.")
     preparation += _environment_steps(sample, resource)
     warn_of_hidden(place, config, [sample.target])
     examples = {config.prefix + key: value for key, value in sample.examples.items()}

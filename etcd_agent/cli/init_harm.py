@@ -14,7 +14,7 @@ from etcd_agent.errors import AgentError
 from etcd_agent.model.results import NO_KEYS, FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource
 
-_USER_LIST = "database:userlist.txt.j2"
+_USER_LIST, _HBA_FILE = "database:userlist.txt.j2", "database:pgbouncer.hba.j2"
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +83,7 @@ def _losses(
     planned = {file.dest: file.content for file in files}
     keeps_users = resource.plugins.get("database", {}).get("keep_other_users")
     shared = {each.dest for each in resource.templates if keeps_users and each.src == _USER_LIST}
+    shared |= {each.dest for each in resource.templates if each.src == _HBA_FILE}
     for dest, state in foreign.items():
         if dest in shared:
             continue

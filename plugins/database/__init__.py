@@ -52,6 +52,7 @@ from . import (
     option_file,
     other_users,
     pool,
+    pool_hba,
     probe,
     shared_file,
     spring,
@@ -183,6 +184,7 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         "pgpass": lambda view: formats.pgpass(_databases(view)),
         "pgbouncer_ini": pool_file,
         "pgbouncer_userlist": lambda view: pool.userlist(_databases(view), model.pool(view)),
+        "pgbouncer_hba": lambda view: pool_hba.pairs(_databases(view), model.pool(view)),
         "sqlalchemy_url": lambda view, name="", driver="": jdbc.written(
             partial(formats.sqlalchemy_url, driver=driver or settings.driver), one(view, name), "sqlalchemy"
         ),
@@ -312,8 +314,13 @@ def agent_adapt(
             contents[dest] = other_users.merged(files[dest] + former, present)
         elif former:
             contents[dest] = files[dest] + former
+    userlist = b"".join(contents.get(dest, files[dest]) for dest in other_users.dests(resource))
+    for dest in pool_hba.dests(resource):
+        contents[dest] = pool_hba.merged(files[dest], previous.get(dest, b""), userlist)
+    has_pairs = any(files[dest] for dest in pool_hba.dests(resource))
     for dest in files.keys() & {each.dest for each in resource.templates if each.src == _POOL_SOURCE}:
-        if pool.mixes_further_user(os.fsdecode(files[dest]), os.fsdecode(previous.get(dest, b""))):
+        texts = os.fsdecode(files[dest]), os.fsdecode(previous.get(dest, b""))
+        if not has_pairs and pool.mixes_further_user(*texts):
             warnings.append(
                 f"{_LOGINS}each client of the pool can use every database with the rights of its stored "
                 "user; to keep them apart, list the allowed pairs in pgbouncer's auth_hba_file"
@@ -408,6 +415,8 @@ def agent_restore(resource: Resource, dest: str, saved: bytes, present: bytes) -
     settings, form = settings_of(resource), shared_file.formats_of(resource).get(dest)
     if settings and dest in other_users.dests(resource) and _shares_users(settings, saved):
         return other_users.restored(saved, present)
+    if settings and dest in pool_hba.dests(resource):
+        return pool_hba.restored(saved, present)
     if settings is None or form is None:
         return None
     is_shared = settings.keep_other_lines or shared_file.is_shared(form, dest, present)

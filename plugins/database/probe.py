@@ -30,7 +30,7 @@ _MOST_TARGETS = 24
 _MOST_OUTPUT_BYTES = 32 << 20
 _START_S = 10.0
 """What the helper may need to start on a busy host."""
-_OF_ALL_DATABASES = ("pgpass.j2", "pgbouncer.ini.j2", "userlist.txt.j2", "django.py.j2")
+_OF_ALL_DATABASES = ("pgpass.j2", "pgbouncer.ini.j2", "pgbouncer.hba.j2", "userlist.txt.j2", "django.py.j2")
 _DEFAULT_SOCKETS = "/var/run/postgresql"
 _SETTINGS = {
     POSTGRESQL: {

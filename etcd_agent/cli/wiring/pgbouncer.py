@@ -25,7 +25,8 @@ UNIT = "pgbouncer.service"
 _USER = "etcd_py_agent"
 """The agent's user on the console. The marker in the agent's file has the same name."""
 _LOGIN = re.compile(rf'^"{_USER}"\s+"(\w+)"'.encode(), re.MULTILINE)
-_BY_AUTH_FILE = ("md5", "scram-sha-256", "plain", "trust", "any")
+_METHODS = {"md5": "md5", "scram-sha-256": "scram-sha-256", "plain": "password", "trust": "trust"}
+"""The method in an ``auth_hba_file`` for each ``auth_type``."""
 _MOST_INCLUDES = 10  # pgbouncer's limit of their depth
 _COMMENT = ";; For etcd-py-agent."
 _BY_HAND = "write the resource by hand, from conf.d/pgbouncer.toml.sample"
@@ -44,13 +45,18 @@ def plan(sample: Sample, passfile: str, unit: str) -> Wiring:
     settings = {each.name: each.value for each in entries if each.name and each.section == "pgbouncer"}
     databases = [each.name for each in entries if each.name and each.section in ("databases", "%include")]
     auth_file = settings.get("auth_file") or sample.templates[1]["dest"]
-    _refuse_unfit(path, target, auth_file, settings, databases)
+    hba_file = sample.templates[2]["dest"]
+    _refuse_unfit(path, target, auth_file, hba_file, settings, databases)
+    method = _METHODS.get(settings.get("auth_type", "md5"))
 
     private = FileState(b"", 0o640, main.uid, _group(unit, settings, main))
     users = (disk.read(auth_file) or private).content
     password = found[1].decode() if (found := _LOGIN.search(users)) else secrets.token_hex(24)
     content = main.content
-    if missing := _missing_settings(settings, auth_file):
+    missing = _missing_settings(settings, auth_file)
+    if method:
+        missing += ("auth_type = hba", f"auth_hba_file = {hba_file}")
+    if missing:
         content = _with_settings(path, content, entries, missing)
     if not any(each.section == "%include" for each in entries):
         content = appended(content, "", _COMMENT, f"%include {target}")
@@ -62,6 +68,8 @@ def plan(sample: Sample, passfile: str, unit: str) -> Wiring:
             f"*:*:pgbouncer:{_USER}:{password}\n".encode(), 0o600, os.geteuid(), os.getegid()
         ),
     }
+    if method:
+        files[hba_file] = replace(private, content=_admitting_all(method))
     if content != main.content:
         files[path] = replace(main, content=content)
 
@@ -139,14 +147,16 @@ def _with_settings(path: str, content: bytes, entries: Sequence[_Entry], setting
 
 
 def _refuse_unfit(
-    path: str, target: str, auth_file: str, settings: Mapping[str, str], databases: list[str]
+    path: str, target: str, auth_file: str, hba_file: str, settings: Mapping[str, str], databases: list[str]
 ) -> None:
     """Raise ConfigError if the agent would damage this pgbouncer's files, or could not log in."""
-    if os.path.realpath(target) in map(os.path.realpath, (path, auth_file)):
+    if os.path.realpath(target) in map(os.path.realpath, (path, auth_file, hba_file)):
         raise ConfigError(f"--target: pgbouncer needs {target} as it is; expected a new file beside it")
     if _USER in databases:
         raise ConfigError(f"{path} has another file of the agent already: give that file as --target")
-    if (auth_type := settings.get("auth_type", "md5")) not in _BY_AUTH_FILE:
+    auth_type = settings.get("auth_type", "md5")
+    is_wired = (auth_type, settings.get("auth_hba_file")) == ("hba", hba_file)
+    if auth_type not in (*_METHODS, "any") and not is_wired:
         raise ConfigError(
             f"{path}: init cannot give the agent a login with auth_type {auth_type}: {_BY_HAND}"
         )
@@ -163,6 +173,19 @@ def _missing_settings(settings: Mapping[str, str], auth_file: str) -> list[str]:
     if not settings.get("auth_file"):
         lines.append(f"auth_file = {auth_file}")
     return lines
+
+
+def _admitting_all(method: str) -> bytes:
+    """Return an ``auth_hba_file`` that admits every client by this method, as its ``auth_type`` has done."""
+    sources = (("local", ""), ("host", " 0.0.0.0/0"), ("host", " ::/0"))
+    return appended(
+        b"",
+        *(
+            f"{kind} {database} all{network} {method}"
+            for database in ("all", "replication")
+            for kind, network in sources
+        ),
+    )
 
 
 def _group(unit: str, settings: Mapping[str, str], main: FileState) -> int:

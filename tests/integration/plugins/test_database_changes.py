@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
@@ -11,6 +12,8 @@ import psycopg
 import pytest
 
 from etcd_agent.apply.preview import Preview
+from etcd_agent.cli.samples import samples
+from etcd_agent.cli.wiring import pgbouncer
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import ProbeError, RenderError
@@ -233,6 +236,42 @@ auth_type = scram-sha-256\nauth_file = {folder}/userlist.txt\nadmin_users = admi
         with psycopg.connect(login.replace("right", "revoked")):
             host.apply(rotated, clients__web="own")
         assert "revoked" not in (folder / "userlist.txt").read_text()
+
+
+@pytest.mark.parametrize("auth_type", ["md5", "scram-sha-256"])
+def test_no_user_of_a_pool_gets_the_rights_of_another_database(servers, auth_type):
+    (port,) = free_ports(1)
+    with tempfile.TemporaryDirectory(prefix="etcd-py-pgbouncer-") as name, ExitStack() as stack:
+        folder = Path(name)
+        main = f"""[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =
+auth_type = {auth_type}\nauth_file = {folder}/userlist.txt\n"""
+        write_tree(folder, {"pgbouncer.ini": main, "userlist.txt": '"ann" "hers"\n'})
+        sample = samples()["pgbouncer"].adapted("/app", f"{folder}/databases.ini")
+        wiring = pgbouncer.plan(sample, f"{folder}/passfile", "none.service")
+        for path, state in wiring.files.items():
+            Path(path).write_bytes(state.content)
+        postgres.give(folder)
+        (folder / "passfile").chmod(0o600)
+        host = Host(folder, servers)
+        resource = re.sub(r"(?m)^group .*", GROUP, wiring.sample.text)
+        write_tree(folder, {"conf.d/db.toml": resource.replace('"/app"', '"/"')})
+        reports = {"databases__reports": host.url("reader")}
+        host.apply(host.url("writer"), **reports)
+        stack.callback(postgres.Pgbouncer(folder / "pgbouncer.ini", folder / "log").stop)
+        wait_until(lambda: "process up" in (folder / "log").read_text(), (folder / "log").read_text)
+
+        def acts_as(login, entry):
+            try:
+                with psycopg.connect(f"postgresql://{login}@127.0.0.1:{port}/{entry}") as client:
+                    return client.execute("SELECT current_user").fetchone()[0]
+            except psycopg.OperationalError:
+                return None
+
+        assert [acts_as("reader:right", entry) for entry in ("reports", "main")] == ["reader", None]
+        assert [acts_as(login, "main") for login in ("ann:hers", "ann:wrong")] == ["writer", None]
+        host.apply(host.url("other_writer"), **reports)
+        logins = ("writer:right", "other_writer:right", "reader:right")
+        assert [acts_as(login, "main") for login in logins] == ["other_writer", "other_writer", None]
 
 
 def test_a_reader_of_patronis_replicas_returns_to_the_leader(servers, tmp_path):

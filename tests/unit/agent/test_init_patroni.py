@@ -50,6 +50,8 @@ def test_a_pool_keeps_its_settings_and_users(tmp_path, init, store):
     main = (tmp_path / "pgbouncer.ini").read_text()
     assert main.startswith(MAIN) and main.endswith(f"%include {tmp_path}/databases.ini\n")
     assert "admin_users = ann, etcd_py_agent\n" in main
+    assert f"auth_type = hba\nauth_hba_file = {tmp_path}/etcd-py-agent.hba\n" in main
+    assert "host all all 0.0.0.0/0 md5\n" in (tmp_path / "etcd-py-agent.hba").read_text()
     password = (tmp_path / "pgbouncer.pgpass").read_text().strip().rpartition(":")[2]
     assert (tmp_path / "userlist.txt").read_text() == f'"ann" "hers"\n"etcd_py_agent" "{password}"\n'
     assert not (tmp_path / "userlist.txt").stat().st_mode & 0o007
