@@ -67,6 +67,7 @@ def is_plainly_meant(
     """Whether an undo takes back just the newest change, and that is stopped, waits, or is the user's write.
 
     ``undone`` are the rollouts that it takes back, with their ``changes``. One write can be in several.
+    A write without an author is meant only if there is no other.
     """
     if newest not in undone:
         return False
@@ -75,7 +76,14 @@ def is_plainly_meant(
     if any(each.templates for each in undone if each not in standing):
         return False
     is_all_standing = bool(standing) and all(change.revision in revisions for change in changes)
-    return is_all_standing or is_own_write(changes, user)
+    return is_all_standing or is_own_write(changes, user) or _is_only_write(group, undone, changes)
+
+
+def _is_only_write(group: Group, undone: Sequence[Progress], changes: Sequence[Change]) -> bool:
+    """Whether the changes are one write without an author, and the group has no other that could be meant."""
+    has_held_write = any(state.held.holds for state in group.resources.values())
+    is_alone = not has_held_write and list(undone) == undoable_rollouts(group)
+    return is_alone and [change.author for change in changes] == [""]
 
 
 def _stands_still(group: Group, rollout: Progress) -> bool:

@@ -104,7 +104,7 @@ def test_the_status_says_why_hosts_have_rolled_a_leased_write_back(shop):
 
 def test_no_resume_sends_out_an_undone_value(shop, tmp_path):
     shop.ctl("put /shop/value second --wait")
-    shop.ctl("rollout undo web --no-keys --yes")
+    assert "is being undone" in shop.ctl("rollout undo web --no-keys"), "no other change could be meant"
     shop.await_status("all hosts are in the last good state")
     shop.ctl("rollout halt web")
     assert "halt     to end it: etcd-pyctl rollout resume web\n" in shop.ctl("rollout status web")
