@@ -486,6 +486,9 @@ class Operator:
         with suppress(NotApplicable):
             actions.end_halt(self._client, PATHS)
 
+    def has_undo(self):
+        return any(state.undo for state in read_group(self._client, PATHS).resources.values())
+
     def _tell(self, event):
         self._world.tell_writes()
         for oracle in self._world.stops.values():

@@ -260,6 +260,15 @@ class World:
             if self.now - began > 300:  # a host repeats what fails
                 break
 
+    def send_out(self):
+        """End a halt, and retry what is undone."""
+        self.operator.resume()
+        if self.operator.has_undo():
+            self.retry()
+
+    def retry(self):
+        self.operator.retry()
+
     def roll_out(self):
         """Correct what is bad, and promote until all living hosts run the keys."""
         keys = self.keys
@@ -267,13 +276,13 @@ class World:
             self.put(key, "good")
         if any(host.template != self.template for host in self.hosts) or self.template.startswith("bad"):
             self.deploy("template", self.hosts)
-        self.operator.resume()
+        self.send_out()
         for _ in range(20):
             self.settle(6)
             if self.operator.is_applied() and not self.lacking(self.keys, self.living):
                 break
             self.promote()
-            self.operator.resume()
+            self.send_out()
             self.operator.retry_held()
         assert not self.lacking(self.keys, self.living), f"a good change does not arrive: {self.operator}"
         assert self.operator.is_applied(), f"the status does not admit success: {self.operator}"

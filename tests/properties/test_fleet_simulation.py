@@ -77,7 +77,7 @@ def all_urgent_keys(old, seen, new, patterns, *_):
 BUGS = {
     "too many hosts at once": (driver, "assignments_of", one_slot_more),
     "exposed beyond": (Admission, "choose", lambda admission: admission._tally.ready),
-    "no files|not back": (LastGoodStore, "_read_copy", lambda *_: None),
+    "no files|not back|the undone value": (LastGoodStore, "_read_copy", lambda *_: None),
     "torn": (version, "with_urgent_changes", all_urgent_keys),
     "urgent keys have not arrived": (version, "with_urgent_changes", lambda old, *_: old.entries),
     "not back after the undo": (

@@ -88,7 +88,7 @@ def test_a_person_is_told_what_to_grant(admin, monkeypatch):
     monkeypatch.setattr("etcd_fleet.operator.plans._ANSWER_S", 1)
     person("join", admin("invite operator emil --write /shop/").stdout)
     admin("rollout halt shop")
-    for line in ("put /shop/x 1 --check", "rollout resume shop"):
+    for line in ("put /shop/x 1 --check", "rollout resume shop --retry"):
         advice = person(line).stderr.split("`")[1]
         assert admin(advice.removeprefix("etcd-pyctl").replace("USER", "emil")).returncode == 0
         assert "denied" not in person(line).stderr

@@ -181,7 +181,7 @@ def test_a_wait_gives_the_coordinator_time_to_resume(stop):
     stop(world)
     world.settle(6)
     assert not any(doubt.patience_s for doubt in find_doubts(*world.operator.look(), {}))
-    world.operator.resume()
+    world.operator.retry()
     assert any(doubt.patience_s for doubt in find_doubts(*world.operator.look(), {}))
 
 

@@ -399,6 +399,9 @@ def test_a_failure_in_a_later_wave_can_undo_the_earlier_ones():
     assert world.operator.rollout().reason.startswith("undone by on_failure, because gone rolled it back")
     world.resume()
     world.run(90)
+    assert len(having(world, "good")) == 10 and read_group(world.client, PATHS).halt is None
+    world.operator.retry()
+    world.run(90)
     assert len(having(world, "new")) == 10
 
 
