@@ -465,7 +465,7 @@ def commands(program: Path, folder: Path, server: Server) -> Iterator[Line]:
         return Line("commands", f"CPU of {Path(command[0]).name} {words}", _ms(used_s))
 
     yield line(of_agent, "once")
-    path.write_text(path.read_text() + '[report]\nenabled = true\n[rollout]\ngroup = "bench"\n')
+    path.write_text(path.read_text() + '[rollout]\ngroup = "bench"\nbake = "0s"\n')
     with agent:
         agent.client.put(f"/bench/{agent.names[0]}/value", "second")
         agent.wait(lambda: agent.content(agent.names[0]) == "second", "the change is not applied")

@@ -65,6 +65,7 @@ enabled = true
 ttl = "30s"
 [rollout]
 group = "soak"
+bake = "0s"
 """
 RESOURCE = """\
 [resource]

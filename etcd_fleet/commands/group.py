@@ -22,6 +22,7 @@ from etcd_fleet.operator.status import policy_warnings
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.group_policy import DEFAULT_POLICY, SETTINGS, GroupPolicy, is_stated
 from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.policy import Rollout
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.policies import policy_in, write_policy
 from etcd_fleet.views import policies
@@ -162,9 +163,14 @@ def group_set(caller: Caller, name: str, unset: Sequence[str], note: str, yes: b
         echo(f"warning: {warning}", err=True)
 
 
+def _own_settings(records: Group) -> set[Rollout]:
+    """Return the settings that the running hosts have in their own files."""
+    return {status.policy for name in records.resources for status in records.living(name).values()}
+
+
 def _displaced_settings(records: Group, policy: GroupPolicy, given: Container[str]) -> Iterator[str]:
     """Yield a line for each setting that was not given now, and takes the place of what a host states."""
-    hosts = {status.policy for name in records.resources for status in records.living(name).values()}
+    hosts = _own_settings(records)
     for setting, text in policies.held_texts(policy).items():
         stated = {policies.setting_texts(own)[setting] for own in hosts if is_stated(own, setting)} - {text}
         if stated and setting not in given:
@@ -209,6 +215,8 @@ def _change(
     with needing(f"read and write {paths.policy} and {paths.policy_copy}", "--group", paths.group):
         stored = client.get(paths.policy)
         policy = policy_in(stored) or DEFAULT_POLICY
+        if hosts := _own_settings(read_group(client, paths)):  # What is in force stays in force.
+            policy = policy.yielding_to(list(hosts))
         for setting, fields in settings.items():
             policy = replace(policy.without(setting), **fields)
         policy = replace(policy, is_default=False, by=caller.signature(), at=round(time.time(), 3))

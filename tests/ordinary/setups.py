@@ -8,7 +8,7 @@ from tests.ordinary.model import DELETED, Keys, Service, Setup
 from tests.plugin_load import NGINX as NGINX_PROGRAM
 from tests.plugin_load import TEMPORARY
 
-GROUP = '[rollout]\ngroup = "web"\n[report]\nenabled = true\n'
+GROUP = '[rollout]\ngroup = "web"\nbake = "0s"\n[report]\nenabled = true\n'
 """The tables of agent.toml for a host in a rollout group."""
 
 

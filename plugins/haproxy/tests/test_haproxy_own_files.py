@@ -90,7 +90,7 @@ def test_an_own_frontend_answers_503_and_the_others_follow_their_keys(tmp_path: 
             f"frontend own\n mode http\n bind {site.address}\n timeout client 1m\n"
             " use_backend shop if { path /shop }\n default_backend blog\n"
         )
-        site.start({"/backends/shop/servers/a": site.a.address})
+        site.start({"/backends/shop/servers/a": site.a.address}, "[probe]\nenabled = false\n")
         assert (status("/shop"), status("/")) == (200, 503)
         outcome = site.change({"/backends/shop/servers/a": None, "/backends/blog/servers/a": site.b.address})
         wait_until(lambda: (status("/shop"), status("/")) == (503, 200), "the backends follow their keys")

@@ -79,7 +79,7 @@ def test_a_wrong_server_is_stopped_and_a_right_server_arrives(web, store_url):
     web.client.put(KEY, web.backends[500])
     assert host.command("once")[0] != 0 and not (web.folder / "reloads").exists()
     assert "correct the keys first" in host.adopt("--undo")[2]
-    text = host.resource.read_text().replace("compare = true", "[health]\nretries = 0")
+    text = host.resource.read_text() + "\n[probe]\ncompare = false\n[health]\nretries = 0\n"
     host.resource.write_text(text)
     assert (host.command("once")[0], web.status_of("shop")) == (5, 200)
     web.client.put(KEY, web.backends[201])

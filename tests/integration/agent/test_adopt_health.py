@@ -74,7 +74,7 @@ class Web:
     def hurry(self, *, compares: bool = False) -> None:
         """Let the first failure of a check count. Without ``compares``, wrong servers reach it."""
         text, settings = self.resource.read_text(), f'retries = 0\ntimeout = "{REQUEST_S:g}s"\n'
-        text = text if compares else text.replace("compare = true\n", "")
+        text = text if compares else f"{text}\n[probe]\ncompare = false\n"
         self.resource.write_text(
             text.replace("[health.upstreams]", f"[health]\n{settings}[health.upstreams]")
         )

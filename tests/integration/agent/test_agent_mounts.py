@@ -53,7 +53,7 @@ class Host:
         command = [sys.executable, "-m", "etcd_agent.cli", "--config", self.folder / "agent.toml", *arguments]
         return subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False)
 
-    def apply(self, port, more=""):
+    def apply(self, port, more="[probe]\nenabled = false"):
         (self.folder / "conf.d/a.toml").write_text(
             f'[resource]\nkeys = ["/upstreams"]\n[[template]]\nsrc = "nginx:http.conf.j2"\n'
             f'dest = "{self.dest}"\n[plugins.nginx]\nconf = "{self.folder}/none"\ncheck = false\n'
@@ -88,8 +88,8 @@ def test_a_file_that_is_mounted_onto_itself_is_still_replaced_atomically(host):
 
 def test_a_probe_needs_no_main_file(host):
     host.start_nginx("true")
-    assert host.apply(host.port, "[probe]").returncode == 0
-    assert "connection refused" in host.apply(host.dead_port, "[probe]").stderr
+    assert host.apply(host.port, "").returncode == 0
+    assert "connection refused" in host.apply(host.dead_port, "").stderr
     assert f":{host.port}" in host.dest.read_text()
 
 

@@ -32,7 +32,7 @@ def test_a_held_part_is_named_and_refuses_no_other_change(
     web.hurry()
     with (web.folder / "etc/agent.toml").open("a") as file:
         file.write("\n[report]\nenabled = true\n[plan]\nenabled = true\n")
-        file.write(f'[rollout]\ngroup = "{group}"\n' if group else "")
+        file.write(f'[rollout]\ngroup = "{group}"\nbake = "0s"\n' if group else "")
     web.agent.start()
     wait_until(lambda: "APPLIED" in web.command("status")[1], web.agent.tail)
     wrong = {"typo": "a b", "dead": f"127.0.0.1:{free_ports(1)[0]}", "500": web.backends[500]}

@@ -273,7 +273,7 @@ def test_damage_never_yields_another_invitation():
 def test_only_a_new_group_gets_the_default_policy_and_only_people_change_it(admin, tmp_path):
     admin('put /_agents/rollout/existing/state/app {"number":1}')
     assert "policy" not in admin("invite agent e1 --group existing").stderr
-    assert "has no policy" in admin("group show existing").stdout
+    assert "nobody; this is the default" in admin("group show existing").stdout
     invited = admin("invite agent f1 --group fresh --read /fresh/")
     page = read("docs/how-to/rollouts.md").split("```text\n")[1].partition("```")[0]
     assert textwrap.indent(page, "  ") in invited.stderr

@@ -45,7 +45,7 @@ def configure(fleet, name, url):
     folder = fleet.folder / name
     (resource,) = (block.text for block in PAGE if block.language == "toml")
     agent = '[host]\nlabels = { env = "production" }\n'
-    agent += '[rollout]\ngroup = "shop-%{env}"\nanswer_plans = true\n[report]\nenabled = true\n'
+    agent += '[rollout]\ngroup = "shop-%{env}"\nanswer_plans = true\nbake = "0s"\n'
     if name == "h00":
         agent = agent.replace("production", "staging")
     password = folder / "agent.login/password"

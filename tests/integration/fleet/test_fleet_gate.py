@@ -44,11 +44,11 @@ from etcd_agent.rollout.coordinator import driver
 from etcd_agent.rollout.gate import FleetGate
 from etcd_agent.rollout.host import tracked
 from etcd_agent.rollout.host.membership import NO_ANSWER
-from etcd_client import Client, lag
+from etcd_client import Client, lag, ops
 from etcd_fleet.operator.actions import halt_group
 from etcd_fleet.protocol.codec import parse_object
 from etcd_fleet.protocol.entries import entries_of, revisions_of
-from etcd_fleet.protocol.group_policy import DEFAULT_POLICY
+from etcd_fleet.protocol.group_policy import GroupPolicy
 from etcd_fleet.protocol.paths import Paths, host_key, resource_key
 from etcd_fleet.state.policies import write_policy
 from tests.limits import REQUEST_S, expiring
@@ -78,6 +78,7 @@ class Fleet:
         self.rollout = Rollout(f"g{self.number}", **settings)  # type: ignore[arg-type]
         self.paths = Paths(self.rollout.prefix, self.rollout.group)
         self.hosts: dict[str, Host] = {}
+        write_policy(self.client, self.paths, GroupPolicy(), replaces=0)  # It leaves all to the hosts.
 
     def resource(self, name: str = "web") -> Resource:
         return Resource(
@@ -497,7 +498,7 @@ def test_only_a_service_that_keeps_its_process_gets_the_bake_time_of_a_reload(
     make: Make, pid_before, pid_after, bake_s
 ) -> None:
     fleet = make()
-    write_policy(fleet.client, fleet.paths, DEFAULT_POLICY, replaces=0)
+    fleet.client.txn(success=[ops.delete(fleet.paths.policy), ops.delete(fleet.paths.policy_copy)])
     host, services = fleet.host("a"), [ServiceState("web", Activity.RUNNING, pid_before)]
     host.gate.plugins = SimpleNamespace(gather=lambda hook, **_: services)
     fleet.change()
@@ -522,7 +523,7 @@ def test_only_a_service_that_keeps_its_process_gets_the_bake_time_of_a_reload(
 @pytest.mark.parametrize("known_by", [{"pid": 7}, {"keeps_process": True}], ids=str)
 def test_only_the_reload_of_a_proxy_gets_the_short_bake_time(make: Make, known_by, settings, bake_s) -> None:
     fleet = make()
-    write_policy(fleet.client, fleet.paths, DEFAULT_POLICY, replaces=0)
+    fleet.client.txn(success=[ops.delete(fleet.paths.policy), ops.delete(fleet.paths.policy_copy)])
     host, resource = fleet.host("a"), replace(fleet.resource(), **settings)
     services = [ServiceState("web", Activity.RUNNING, **known_by)]
     host.gate.plugins = SimpleNamespace(gather=lambda hook, **_: services)

@@ -38,7 +38,9 @@ listen = "127.0.0.1:{metrics}"
 enabled = true
 [rollout]
 group = "web"
-pause_templates = true
+canary = 0
+bake = "0s"
+on_failure = "halt"
 max_concurrent = "50%"
 waves = [{{ hosts = 1, bake = "1s", pause = true }}, "100%"]
 """

@@ -143,7 +143,7 @@ def test_a_new_host_adopts_the_last_good_values(group, tmp_path):
         host,
         {
             "nginx/main.conf": MAIN.format(host=host, http=http),
-            "agent.toml": f'{agent}[rollout]\ngroup = "web"\n',
+            "agent.toml": f'{agent}[rollout]\ngroup = "web"\nbake = "0s"\n',
         },
     )
     (host / "conf.d").mkdir()

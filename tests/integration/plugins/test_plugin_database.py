@@ -597,6 +597,7 @@ def test_a_failover_does_not_wait_for_the_old_primary(world: World, is_silent: b
             with world.connect("admin", "ad'min", "pgbouncer") as console:
                 return str(console.execute(f"SHOW {table}").fetchall())
 
+        world.agent.run("apply", "--force", "pool")  # The primary is dead from the start.
         wait_until(lambda: str(old.getsockname()[1]) in shown("DATABASES"), world.agent.tail)
         threading.Thread(target=world.answer, daemon=True).start()
         wait_until(lambda: "'new'" in shown("SERVERS") or "connect failed" in world.log, lambda: world.log)

@@ -1,4 +1,4 @@
-"""A real nginx and HAProxy with ``[probe]``: no mistake takes the last working server from a site."""
+"""A real nginx and HAProxy: even without ``compare``, no mistake takes the last working server from a site."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
                 "/frontends/web/routes/blog": {"path": "/blog", "backend": "blog"},
             }
         keys |= {f"{servers(made)}/a": made.a.address, "/services/blog/b": dump(made.b.address, {})}
-        made.start(keys, 'services = "/services"\n[probe]\n')
+        made.start(keys, 'services = "/services"\n[probe]\ncompare = false\n')
         yield made
 
 

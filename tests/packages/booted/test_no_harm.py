@@ -273,7 +273,7 @@ def test_a_new_host_of_a_rollout_group(judge):
     host.shell("systemctl stop etcd-py-agent && rm -r /var/lib/etcd-py-agent/* /etc/judge/*")
     host.shell("rm -f /etc/etcd-py-agent/conf.d/lazy.toml")
     grace = f'start_grace = "{REQUEST_S:g}s"'  # A boot waits no longer than this for the slots.
-    rollout = '[rollout]\ngroup = "web"\nmax_failures = 0'
+    rollout = '[rollout]\ngroup = "web"\nmax_failures = 0\ncanary = 0\nbake = "0s"\non_failure = "halt"'
     host.write("/etc/etcd-py-agent/agent.toml", f"{nodes}\n{grace}\n{rollout}\n")
     with judge.event("grouped", starts=1, boots=True):
         judge.shut_down()
