@@ -40,7 +40,7 @@ class Host:
         self.addresses["dead"] = f"127.0.0.1:{dead}"
         http = "".join(f"{name}_temp_path {folder}/temp;\n" for name in TEMPORARY)
         resource = f'[resource]\nkeys = ["/upstreams"]\n[probe]\ncompare = false\n'
-            f'[plugins.nginx]\nconf = "{folder}/main.conf"\n'
+        resource += f'[plugins.nginx]\nconf = "{folder}/main.conf"\n'
         resource += f'pid = "{folder}/pid"\n[health]\ninterval = "50ms"\n'
         for site, port in zip(SITES, ports, strict=True):
             http += f"upstream {site} {{ include {folder}/{site}.conf; }}\n"

@@ -1,4 +1,4 @@
-"""A real nginx and HAProxy: even without ``compare``, no mistake takes the last working server from a site."""
+"""With nginx and HAProxy, even without ``compare``, no mistake takes the last working server from a site."""
 
 from __future__ import annotations
 
