@@ -39,7 +39,7 @@ class Host:
         self.addresses = {name: each.address for name, each in self.origins.items()}
         self.addresses["dead"] = f"127.0.0.1:{dead}"
         http = "".join(f"{name}_temp_path {folder}/temp;\n" for name in TEMPORARY)
-        resource = f'[resource]\nkeys = ["/upstreams"]\n[probe]\ncompare = false\n'
+        resource = '[resource]\nkeys = ["/upstreams"]\n[probe]\ncompare = false\n'
         resource += f'[plugins.nginx]\nconf = "{folder}/main.conf"\n'
         resource += f'pid = "{folder}/pid"\n[health]\ninterval = "50ms"\n'
         for site, port in zip(SITES, ports, strict=True):
