@@ -20,7 +20,9 @@ def name_of(case: Case) -> str:
 def test_every_template_is_tried() -> None:
     templates = {f"{path.parts[-3]}:{path.name}" for path in (ROOT / "plugins").glob("*/templates/*.j2")}
     tried = {name_of(case) for case in CASES}
-    assert templates - tried == {"database:userlist.txt.j2"}, "the plugin's own tests check userlist"
+    assert templates - tried == {"database:userlist.txt.j2", "database:pgbouncer.hba.j2"}, (
+        "the plugin's own tests check these"
+    )
 
 
 @pytest.mark.parametrize("case", CASES, ids=name_of)
