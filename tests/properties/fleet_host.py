@@ -486,8 +486,9 @@ class Operator:
         with suppress(NotApplicable):
             actions.end_halt(self._client, PATHS)
 
-    def has_undo(self):
-        return any(state.undo for state in read_group(self._client, PATHS).resources.values())
+    def has_stopped_rollout(self):
+        states = read_group(self._client, PATHS).resources.values()
+        return any(state.undo or state.failures for state in states)
 
     def _tell(self, event):
         self._world.tell_writes()

@@ -261,9 +261,9 @@ class World:
                 break
 
     def send_out(self):
-        """End a halt, and retry what is undone."""
+        """End a halt, and retry what is undone or has failed."""
         self.operator.resume()
-        if self.operator.has_undo():
+        if self.operator.has_stopped_rollout():
             self.retry()
 
     def retry(self):
