@@ -410,9 +410,11 @@ def test_reports(make: Make) -> None:
     key = resource_key(prefix, "web1", "web")
     first = wait_until(lambda: fleet.client.get(key), "the first report")
     assert first.lease == 0
-    assert parse_object(first.value) == {
+    report = parse_object(first.value)
+    assert report.pop("agent")["lease"] == str(alive.lease)
+    assert report == {
         "state": "APPLYING", "revision": 5, "hash": "h", "since": 10.0, "error": "", "reload_pending": False,
-        "drift": [], "keys": list(host.config.resources[0].ranges),
+        "drift": [], "keys": list(host.config.resources[0].ranges), "group": fleet.rollout.group,
     }  # fmt: skip
     assert fleet.client.get(resource_key(prefix, "web1", "removed")) is None
     assert fleet.client.get(resource_key(prefix, "web10", "other")) is not None

@@ -518,10 +518,10 @@ def test_a_rolled_back_value_outlasts_a_resume_between_failovers(deploy, is_down
     if is_down:
         world.fleet.start("h00")
     world.reach("pg2 one")
-    world.ctl("rollout", "resume", "web")
+    assert "stays halted" in world.ctl("rollout", "resume", "web").stderr
     world.lead("pg3")
     world.reach("pg3 one")
-    world.show("refuses it")
+    world.show("halted")
     world.lead("pg4")
     world.reach("pg4 one")
     assert [line for line in world.lines() if "two" in line] == ["pg1 two"]
