@@ -33,6 +33,30 @@ EXCEPTIONS = (
         status=0,
         outage="The pool has dropped the former user, and so has locked out its clients.",
     ),
+    *(
+        Exemption(
+            f"databases: {engine}: use a user with fewer rights",
+            since="0.8.0",
+            status=3,
+            outage="The login succeeds, and then each write of the application fails.",
+        )
+        for engine in ("PostgreSQL", "MariaDB")
+    ),
+    *(
+        Exemption(
+            f"{proxy}: add a server before it has started",
+            since="0.8.0",
+            status=3,
+            outage="A mistyped port looks the same, and gets its share of the requests.",
+        )
+        for proxy in ("nginx", "haproxy")
+    ),
+    Exemption(
+        "haproxy: move a frontend to another port",
+        since="0.8.0",
+        status=3,
+        outage="Each client of the old port is refused.",
+    ),
 )
 
 KNOWN_BREAKS = {

@@ -23,7 +23,7 @@ def in_a_group(setup: Setup) -> Setup:
 
 
 def without_compare(setup: Setup) -> Setup:
-    """The host with `[probe]` alone. Since 0.6.0, `init` also sets `compare`, which asks for more caution."""
+    """The host with `[probe]` alone, with which releases before 0.8.0 compare no servers."""
     return replace(setup, settings={**setup.settings, "probe": {}})
 
 

@@ -24,7 +24,7 @@ def redis(user: str = "blue", port: str = "<redis>", path: str = "0") -> str:
 
 
 def with_plain_probe(template: str, url: str) -> Setup:
-    """A resource as the manual prints it, with `[probe]` alone. Since 0.6.0, `init` also sets `compare`."""
+    """A resource with `[probe]` alone, with which releases before 0.8.0 compare no rights."""
     resource = f"""
 [resource]
 prefix = "/app"
