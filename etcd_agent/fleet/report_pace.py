@@ -5,7 +5,7 @@ report wait, and all others, failures among them, are due at once:
 
     PENDING or APPLYING, where passes often change no file    until a file changes, at most ``PASSING_S``
     files that urgent keys keep changing (churn)              for the periodic refresh, or the churn's end
-    the revision alone, after a change of keys                for the periodic refresh
+    the revision alone, after several changes in a row        for the periodic refresh
     the same in a rollout group, after urgent keys            for other news
 
 Outside a group ``put --wait`` waits for the reported revision, so urgent keys must refresh it there.
@@ -26,6 +26,8 @@ _CHURN_CHANGES, _CHURN_S = 4, 60.0
 """So many changes of the files within this time are churn. A failover takes fewer."""
 _QUIET_GAPS, _LEAST_QUIET_S = 3, 5.0
 """Churn has ended after so many of its usual gaps without a change."""
+_PROMPT_WRITES, _ROW_GAP_S = 5, 60.0
+"""So many writes in a row that change no file may be a person's, who waits. A gap this long ends the row."""
 _PASSING_STATES = (State.PENDING, State.APPLYING)
 _RESTING_STATES = (State.APPLIED, State.NOT_RUNNING, State.WAITING_SLOT)
 """The states that a resource leaves for a pass, even if that changes nothing."""
@@ -56,6 +58,9 @@ class ReportPacer:
         self._files_hash = ""
         self._owed_revision = 0
         """A command may wait for a report with this revision."""
+        self._idle_writes, self._idle_write_at = 0, -math.inf
+        """How many writes in a row have changed no file, and when the last one came."""
+        self._is_revision_awaited = False
         self._owes_files = False
         """Keys that are not urgent have changed files since the last report."""
         self._urgent_changes_at: deque[float] = deque(maxlen=_CHURN_CHANGES)
@@ -84,10 +89,19 @@ class ReportPacer:
             self._expects_idle_passes = self._is_in_group or is_urgent or not has_new_files
             if not (is_urgent and self._is_in_group):
                 self._owed_revision = self._latest.get("revision", 0)
+            self._is_revision_awaited = False
+            if not (is_urgent or has_new_files or self._is_in_group):
+                self._count_idle_write(now)
         if has_new_files and is_urgent:
             self._count_urgent_change(now)
         elif has_new_files:
             self._owes_files = True
+
+    def _count_idle_write(self, now: float) -> None:
+        """Let the first writes of a row be reported at once."""
+        self._idle_writes = self._idle_writes + 1 if now - self._idle_write_at < _ROW_GAP_S else 1
+        self._idle_write_at = now
+        self._is_revision_awaited = self._idle_writes <= _PROMPT_WRITES
 
     def _count_urgent_change(self, now: float) -> None:
         """Begin or prolong the churn, if the files have changed often."""
@@ -112,7 +126,7 @@ class ReportPacer:
         )
         # The revision falls when an older copy of the store is accepted.
         has_revision = self._owed_revision <= written["revision"] <= document["revision"]
-        if is_refresh and not has_revision and document != written:
+        if (is_refresh or self._is_revision_awaited) and not has_revision and document != written:
             return document
         lagging: tuple[str, ...] = ()
         if is_churning and not is_refresh:  # The first warning is news; which instances it names is not.

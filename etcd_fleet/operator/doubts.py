@@ -26,6 +26,14 @@ MOMENT_S = 20.0
 _TWIN_S = 90.0
 """The lease of a dead agent ends within this time."""
 _DEADLINE_S = Rollout().deadline_s
+_OF_ABSENT_AGENTS = (
+    Reason.NO_COORDINATOR,
+    Reason.HOST_DIED,
+    Reason.CANARY_DEAD,
+    Reason.TOO_FEW_HOSTS,
+    Reason.STAGE_FULL,
+)
+"""These end by themselves if the agents have only been restarted."""
 _NOT_FAILED = (State.APPLIED, State.DRIFTED, State.PENDING, State.APPLYING, State.WAITING_SLOT)
 
 
@@ -204,7 +212,7 @@ def _patience_s(rollout: Progress) -> float:
     """Return how long to wait for a rollout that is not done."""
     if rollout.reason_code == Reason.UNREPORTED:
         return _DEADLINE_S
-    if rollout.reason_code == Reason.NO_COORDINATOR:
+    if rollout.reason_code in _OF_ABSENT_AGENTS:
         return MOMENT_S
     if rollout.state == RolloutPhase.IN_PROGRESS:
         return math.inf  # If it stalls, the coordinator blocks it.

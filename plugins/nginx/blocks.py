@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from etcd_agent import View, warn
+from etcd_agent import View, refuse_change, warn
 
 from ..common.directives import Directive, Keys, Values, line, parameters
 from ..common.key_reader import NAME, shown
@@ -57,7 +57,13 @@ def included_servers(view: View, top: str) -> list[Row]:
     if view.resource.covers(top):
         for child in (each for each in view.ls(top) if each != "servers"):
             key = view.absolute(top if view.exists(top) and child == name else f"{top}/{child}")
-            warn(f"key {key} has no effect on the block of {name} in your own file; only servers/ID has")
+            # Another host may generate the whole block from the same keys. No host reads an unknown name.
+            object_to = (
+                warn
+                if child in (fields.UPSTREAM if folder == "/upstreams" else fields.STREAM)
+                else refuse_change
+            )
+            object_to(f"key {key} has no effect on the block of {name} in your own file; only servers/ID has")
     return list(rows([*_servers(found), *(keys.extra(top) if folder == "/upstreams" else ())], depth=1))
 
 

@@ -13,6 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_agent import RenderError, View
+from etcd_agent.model.omissions import Refusal
 from etcd_agent.model.results import Entry, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from tests.plugin_support import functions_of, rendered, renderer_of, resource_of, snapshot_of
@@ -325,6 +326,12 @@ def test_an_own_upstream_takes_only_servers_from_keys() -> None:
     assert "db has no servers" in file.warnings[0] and "/streams/db/method has no effect" in file.warnings[1]
     with pytest.raises(RenderError, match='expected "/upstreams/NAME" or "/streams/NAME"'):
         included_servers({}, "db")
+
+
+@pytest.mark.parametrize(("name", "is_refused"), [("server/3", True), ("methd", True), ("method", False)])
+def test_a_mistyped_key_of_an_own_upstream_is_refused(name: str, is_refused: bool) -> None:
+    file = included_servers({"/upstreams/app/servers/a": "a:1", f"/upstreams/app/{name}": "b:1"})
+    assert [isinstance(line, Refusal) for line in file.warnings] == [is_refused]
 
 
 def directives(text: str) -> Iterator[str]:

@@ -14,6 +14,7 @@ from etcd_agent.model.definitions import subtrees_of
 from etcd_agent.model.settings import Report, Resource, Rollout, Wave
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_client import ops
+from etcd_fleet.operator.doubts import find_doubts
 from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
 from etcd_fleet.operator.held import plan_held_restore
 from etcd_fleet.operator.queries import read_group, read_history
@@ -225,7 +226,10 @@ def test_a_change_that_kills_its_first_host_goes_no_further():
     (victim,) = changing(world)
     victim.is_alive = False
     world.run(100)
-    assert world.operator.rollout().reason == f"{victim.name} died while it took the change"
+    rollout = world.operator.rollout()
+    assert rollout.reason.startswith(f"{victim.name} died while it took the change; start its agent")
+    assert " undo " in rollout.next, "a promotion would give the change to a second host"
+    assert all(each.patience_s for each in find_doubts(*world.operator.look(), {})), "it may be restarting"
     assert not having(world, "new")
 
 

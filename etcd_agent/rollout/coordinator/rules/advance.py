@@ -216,6 +216,8 @@ def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
     refusal = _refused_promotion(stage)
     helps = not refusal and _would_promotion_help(stage.tally, obstacle)
     advice, text = decision.command("promote" if helps else "undo"), obstacle.text + refusal
+    if obstacle.reason is Reason.HOST_DIED and not helps:
+        text += "; start its agent to finish the test, or undo the change"
     if obstacle.reason is Reason.PROBE_FAILS:  # The advice must be harmless for a typo.
         advice = f"{decision.command('undo')} --keys"
         if OLD_IS_REFUSED in text:
@@ -229,7 +231,7 @@ def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
 
 def _would_promotion_help(tally: Tally, obstacle: Obstacle) -> bool:
     """Whether to advise a promotion of a blocked rollout, and not an undo."""
-    if tally.refusing and not tally.tested:
+    if (tally.refusing or tally.lost) and not tally.tested:
         return False  # All evidence is against the change.
     if tally.ready:
         return True
