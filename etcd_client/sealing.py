@@ -40,6 +40,7 @@ _SUITE = hpke.Suite(hpke.KEM.P256, hpke.KDF.HKDF_SHA256, hpke.AEAD.AES_256_GCM)
 _PUBLIC_MARK = "etcd-py-public-key-1:"
 _PUBLIC = re.compile(rf"{_PUBLIC_MARK}([\w-]{{87}})(?![\w-])", re.ASCII)
 _PRIVATE = re.compile(r"-----BEGIN PRIVATE KEY-----([^-]*)(-----END PRIVATE KEY-----)?")
+_REPLACES = re.compile(r"# ([0-9a-f]{16}) replaces ([0-9a-f]{16})\b")
 _EXPECTED = "expected the output of `etcd-pyctl secret keygen`"
 
 
@@ -76,18 +77,23 @@ class PublicKey:
 
 
 class PrivateKey:
-    """The half of a key pair that opens. Without `key`, it is a new pair."""
+    """The half of a key pair that opens. Without `key`, it is a new pair.
 
-    def __init__(self, key: ec.EllipticCurvePrivateKey | None = None) -> None:
+    replaces: the ID of the pair that its prefix had before, if any.
+    """
+
+    def __init__(self, key: ec.EllipticCurvePrivateKey | None = None, *, replaces: str = "") -> None:
+        self.replaces = replaces
         self._key = key or ec.generate_private_key(ec.SECP256R1())
         self.public = PublicKey(self._key.public_key())
 
     def file_text(self) -> str:
-        """Return the text of a key file: a comment with the ID, and the key in PEM."""
+        """Return the text of a key file: comments with the IDs, and the key in PEM."""
         pem = self._key.private_bytes(
             serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
-        return f"{KEY_FILE_MARK}{self.public.id}\n{pem.decode()}"
+        lineage = f"# {self.public.id} replaces {self.replaces}\n" if self.replaces else ""
+        return f"{KEY_FILE_MARK}{self.public.id}\n{lineage}{pem.decode()}"
 
     def open(self, sealed: SealedText) -> bytes:
         """Return the secret. Raises SealError."""
@@ -107,22 +113,23 @@ def _text_of(content: bytes, source: str) -> str:
 
 def private_keys(content: bytes, source: str) -> list[PrivateKey]:
     """Return the keys in a key file. Raises InputError, which names the source."""
-    blocks = _PRIVATE.findall(_text_of(content, source))
+    blocks = _PRIVATE.findall(text := _text_of(content, source))
     if not blocks:
         raise InputError(f"{source} {'has no private key' if content.strip() else 'is empty'}: {_EXPECTED}")
     keys = [_private_key("".join(body.split())) if end else None for body, end in blocks]
     if not all(keys):
         raise InputError(f"{source} has a key that is truncated, damaged or of another kind: {_EXPECTED}")
-    return [key for key in keys if key]
+    replaced = dict(_REPLACES.findall(text))
+    return [PrivateKey(key, replaces=replaced.get(PublicKey(key.public_key()).id, "")) for key in keys if key]
 
 
 @lru_cache(maxsize=64)
-def _private_key(body: str) -> PrivateKey | None:
+def _private_key(body: str) -> ec.EllipticCurvePrivateKey | None:
     """Return the key with this Base64 of PKCS #8; None unless it is a valid key of P-256."""
     with suppress(ValueError, TypeError, UnsupportedAlgorithm):
         key = serialization.load_der_private_key(decoded(body.encode()), None)
         if isinstance(key, ec.EllipticCurvePrivateKey) and isinstance(key.curve, ec.SECP256R1):
-            return PrivateKey(key)
+            return key
     return None
 
 

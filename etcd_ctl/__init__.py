@@ -123,7 +123,7 @@ def commands(**options: Any) -> None:
       4    the value of an option, or the output format, is not supported
       5    the server ended the watch, or there is no whole snapshot
       6    fleet, rollout: hosts need attention; --wait: the rollout is paused; reseal: a key is skipped
-      7    the hosts or an approver have rejected the change, or a host could not open a sealed value
+      7    the hosts or an approver have rejected the change, or it would lose or leak something
       8    --wait: it has failed or was undone, or a host whose agent is stopped lacks it
       9    --wait: another write has replaced it
       10   --wait: the time is up

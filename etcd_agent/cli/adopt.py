@@ -31,9 +31,11 @@ from etcd_agent.config.toml_edit import literal
 from etcd_agent.daemon import logs
 from etcd_agent.errors import AgentError, CheckError, ConfigError, HealthError
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.operations.put import guard_write
 from etcd_agent.store.follower import Store
 from etcd_common.connection_options import name_and_password
 from etcd_common.display.streams import styled
+from etcd_common.overrides import OF_VALUES, override_options, take_overrides
 
 
 def _setting(text: str) -> tuple[str, str]:
@@ -85,6 +87,7 @@ def _setting(text: str) -> tuple[str, str]:
 @click.option("--dry-run", is_flag=True, help="show the plan, run the checks, and change nothing")
 @click.option("--yes", is_flag=True, help="do not ask")
 @click.option("--print-keys", is_flag=True, help="only print the new keys, for `etcd-pyctl apply`")
+@override_options(*OF_VALUES)
 @agent_setup.START
 @click.pass_context
 def adopt(context: click.Context, /, **options: Any) -> None:
@@ -120,6 +123,7 @@ def adopt(context: click.Context, /, **options: Any) -> None:
       etcd-py-agent adopt confd --group web
     """
     logs.set_up("critical", "text")  # the command reports each failure itself
+    options["overrides"] = take_overrides(options)
     place, name = agent_setup.place_of(context), options["name"] or options["plugin"]
     agent_setup.check_start(place, options)
     is_of_files = _is_of_files(options)
@@ -213,6 +217,8 @@ def _adopt(draft: Draft, store: Store, request: Request, options: Mapping[str, A
             _warn(f"the existing keys differ: {conflict}")
         click.echo(json.dumps({key: value.decode() for key, value in plan.values.items()}, indent=2))
         return
+    new_keys = [change for changes in plan.transactions for change in changes]
+    guard_write(draft.config, store.client, new_keys, options["overrides"])
     with progress("trying the sites"):
         plan = adopter.with_health_checks(plan)
     _show(plan)

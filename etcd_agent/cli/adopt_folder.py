@@ -23,9 +23,12 @@ from etcd_agent.errors import CheckError, ConfigError, GuardError, HealthError
 from etcd_agent.hooks.builtin import http_problem
 from etcd_agent.model.results import ActionKind
 from etcd_agent.model.settings import Resource
+from etcd_agent.operations.put import guard_write
 from etcd_agent.store.follower import Store, declared_secrets
 from etcd_agent.systemd import drop_in
 from etcd_client._tools.sealed_text import has_plain_private_key
+from etcd_client.changeset import KeyChange
+from etcd_client.types import to_bytes
 from etcd_common.display import printable
 
 KINDS = ("folder", "file")
@@ -72,6 +75,8 @@ def adopt_files(
     with progress("reading the keys and the files"):
         plan = plan_adoption(draft, store, request)
     resource = plan.resource
+    new_keys = [KeyChange(to_bytes(key), value) for key, value in plan.new_values.items()]
+    guard_write(config, store.client, new_keys, options["overrides"])
     _show(plan, request.path)
     with progress("checking"):
         found = _preview(draft, store, plan)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import asdict, replace
 from typing import Any
 
@@ -33,7 +33,6 @@ from etcd_agent.config.resource_file import on_host
 from etcd_agent.daemon import logs
 from etcd_agent.errors import (
     ConfigError,
-    GuardError,
     SchemaError,
     printable,
 )
@@ -41,12 +40,13 @@ from etcd_agent.model.results import ActionKind
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.operations.other_readers import other_readers
 from etcd_agent.operations.previews import preview_all
-from etcd_agent.operations.put import Put, affected_resources, check_sealed_values, check_unread_values
+from etcd_agent.operations.put import Put, affected_resources, check_unread_values, guard_write
 from etcd_agent.store.certificate_user import user_of
 from etcd_agent.store.follower import Store
 from etcd_client.changelog import note_warning
 from etcd_common.display.questions import is_confirmed
 from etcd_common.display.streams import joined, styled
+from etcd_common.overrides import Override, override_options, take_overrides
 from etcd_fleet.operator.undone import held_warnings, write_warnings
 
 _MOST_HOSTS = 5
@@ -334,7 +334,12 @@ def plan(
 @click.option("--delete", "deleted", multiple=True, metavar="KEY", help="delete this key")
 @click.option("--plan", "planned", is_flag=True, help="show the diff and ask before writing")
 @click.option("--yes", is_flag=True, help="with --plan: do not ask")
-@click.option("--force", is_flag=True, help="write even if a schema, template, guard or check refuses")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="write even if a schema, template or check refuses, or a host cannot open a sealed value",
+)
+@override_options(Override.DELETIONS, Override.PLAIN, Override.CIPHERTEXT)
 @click.option("-m", "--message", "note", default="", help="why: a note for `etcd-pyctl log`")
 @_SHOW_SECRETS
 @as_person
@@ -344,9 +349,9 @@ def put(
     deleted: Sequence[str],
     planned: bool,
     yes: bool,
-    force: bool,
     note: str,
     show_secrets: bool,
+    **options: Any,
 ) -> None:
     """Write keys, unless this host would refuse them.
 
@@ -367,18 +372,18 @@ def put(
       etcd-py-agent put --plan --delete /nginx/upstreams/app/servers/b
     """
     logs.set_up("warning", "text")
-    change = _change(settings, deleted)
+    change, overrides = _change(settings, deleted), take_overrides(options)
     if not change.keys:
         raise ConfigError("nothing to write: expected KEY=VALUE or --delete KEY")
     if config.backend.type == "etcd":
         raise ConfigError('put writes keys of v3: with backend = "etcd" use ETCDCTL_API=2 etcd-pyctl set')
     if not config.source:
-        _put_unchecked(config, change, note, asks=planned and not yes, force=force)
+        _put_unchecked(config, change, note, overrides, asks=planned and not yes)
         return
     affected = affected_resources(config, change)
     check_access(config, (top for resource in affected for top in resource.ranges), change.keys)
     with store_of(config) as store:
-        pending = _prepare(config, store, change, guarded=planned)
+        pending = _prepare(config, store, change, overrides, guarded=planned)
         found = previews(config, store, affected, change, show_secrets=show_secrets)
         _warn_of_unread(config, change)
         if planned:
@@ -391,30 +396,32 @@ def put(
             sys.exit(status)
         try:
             check_unread_values(config, store, change)
-            check_sealed_values(config, store, change)
-        except (SchemaError, GuardError) as error:
+        except SchemaError as error:
             echo(styled(str(error), fg="red"), err=True)
             status = error.exit_status
-        if status not in (0, CHANGES) and not force:
+        if status not in (0, CHANGES) and Override.FORCE not in overrides:
             echo("Nothing was written. --force writes the keys in spite of this.", err=True)
             sys.exit(status)
         _write(store, pending, note, found, asks=planned and not yes)
 
 
-def _put_unchecked(config: AgentConfig, change: Change, note: str, *, asks: bool, force: bool) -> None:
+def _put_unchecked(
+    config: AgentConfig, change: Change, note: str, overrides: Collection[Override], *, asks: bool
+) -> None:
     echo(styled("No host has checked this change: there is no agent on this machine.", fg="yellow"), err=True)
     with store_of(config) as store:
-        if not force:
-            check_sealed_values(config, store, change)
-        pending = _prepare(config, store, change, guarded=asks)
+        pending = _prepare(config, store, change, overrides, guarded=asks)
         if asks:
             echo(*map(str, pending.changes), err=True)
             warn_of_other_readers(config, store, change.keys)
         _write(store, pending, note, (), asks=asks)
 
 
-def _prepare(config: AgentConfig, store: Store, change: Change, *, guarded: bool) -> Put:
+def _prepare(
+    config: AgentConfig, store: Store, change: Change, overrides: Collection[Override], *, guarded: bool
+) -> Put:
     pending = Put(store, change, guarded=guarded)
+    guard_write(config, store.client, pending.changes, overrides)
     for key in pending.losing_leases:
         name = printable(key.decode(errors="surrogateescape"))
         echo(f"Warning: {name} has a lease, and put makes it permanent; `etcd-pyctl edit` keeps it", err=True)

@@ -42,7 +42,7 @@ from etcd_agent.store.follower import with_remedy
 from etcd_agent.store.keyspace import REPORTS
 from etcd_agent.store.public_errors import SENSITIVE, public_error
 from etcd_client import Client, EtcdError, KeyValue, Lease, NotFound, PermissionDenied, RequestError, ops
-from etcd_client._tools.sealed_writes import KEY_PAIRS
+from etcd_client._tools.sealed_writes import KEY_PAIRS, REPLACED_PAIRS
 from etcd_fleet.protocol.paths import host_key, resource_key
 from etcd_fleet.protocol.records import MAX_ERROR
 from etcd_fleet.protocol.subtrees import overlap
@@ -361,7 +361,9 @@ class StoreReporter:
                 self._revisions_at = self._clock() + REVISION_S
         lease_id = lease.lease_id if self._is_ephemeral else 0
         # They are in each report, because the host's own key ends with the agent.
-        held = {KEY_PAIRS: pairs} if pairs else {}
+        held: dict[str, object] = {KEY_PAIRS: list(pairs)} if pairs else {}
+        if replaced := {old: new for new, old in pairs.items() if old}:
+            held[REPLACED_PAIRS] = replaced
         puts = [
             self._put(
                 self._resource_key(name), {**document, **held, **self._twins.signature(lease)}, lease_id

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 
 from etcd_agent.apply.applier import snapshot_with
 from etcd_agent.apply.preview import Change, Preview, readers
@@ -17,14 +18,15 @@ from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.operations.client import error_of
 from etcd_agent.store import schema
 from etcd_agent.store.follower import Store
-from etcd_client import EtcdError, KeyValue, PermissionDenied, changeset, compare
+from etcd_client import Client, EtcdError, KeyValue, PermissionDenied, changeset, compare
+from etcd_client._tools.guard import Write
 from etcd_client._tools.sealed_text import has_sealed_text
-from etcd_client._tools.sealed_writes import CURE, key_pairs_of, lacks
 from etcd_client.changeset import KeyChange
 from etcd_client.compare import Compare
-from etcd_client.errors import InputError, SealError
+from etcd_client.errors import InputError
 from etcd_client.types import prefix_range_end, to_bytes
-from etcd_fleet.operator.queries import read_hosts
+from etcd_common.overrides import Override
+from etcd_fleet.operator.guarding import Refused, guard
 
 
 class Put:
@@ -43,18 +45,19 @@ class Put:
             present = self._read(wanted)
         self.losing_leases = [key for key, kv in present.items() if kv.lease and wanted[key] is not None]
         """The keys that have a lease now, and become permanent."""
-        expected = present if guarded else {}
         self.changes = [
-            KeyChange.of(key, value, expected.get(key), keeps_lease=False) for key, value in wanted.items()
+            KeyChange.of(key, value, present.get(key), keeps_lease=False) for key, value in wanted.items()
         ]
         """One for each key, even if its value stays: the put of a trigger is what makes the hosts apply."""
 
     def write(self, note: str, previews: Sequence[Preview]) -> int:
         """Write all keys in one transaction, and return its revision. A guard also covers the previews."""
         conditions = _unchanged(previews) if self._is_guarded else []
+        # A put that keeps its lease would fail if the key has been deleted meanwhile.
+        changes = [replace(each, keeps_lease=each.keeps_lease and self._is_guarded) for each in self.changes]
         with _errors_of_the_agent():
             return changeset.write(
-                self._client, self.changes, note=note, conditions=conditions, guarded=self._is_guarded
+                self._client, changes, note=note, conditions=conditions, guarded=self._is_guarded
             )
 
     def _read(self, keys: Mapping[bytes, object]) -> dict[bytes, KeyValue]:
@@ -63,7 +66,11 @@ class Put:
         except PermissionDenied:
             if self._is_guarded:
                 raise
-            return {}  # Without a guard, the permission to write is enough.
+        found: dict[bytes, KeyValue] = {}
+        for key in keys:
+            with suppress(PermissionDenied):  # Without a guard, the permission to write is enough.
+                found |= changeset.stored(self._client, [key])
+        return found
 
 
 def affected_resources(config: AgentConfig, change: Change) -> list[Resource]:
@@ -84,16 +91,15 @@ def check_unread_values(config: AgentConfig, store: Store, change: Change) -> No
         schema.check(snapshot_with(Snapshot(0, 0, {}, schemas), values))
 
 
-def check_sealed_values(config: AgentConfig, store: Store, change: Change) -> None:
-    """Raise GuardError for a sealed value that a known host could not open, or StoreError."""
-    if sealed := {key: value for key, value in change.values.items() if has_sealed_text(value)}:
-        with _errors_of_the_agent(), suppress(PermissionDenied):  # The manual says who is not checked.
-            try:
-                found = lacks(key_pairs_of(sealed), read_hosts(store.client, config.report.prefix))
-            except SealError as error:
-                raise GuardError(str(error)) from None
-            if found:
-                raise GuardError(f"{found[0]}: {CURE}")
+def guard_write(
+    config: AgentConfig, client: Client, changes: Sequence[KeyChange], overrides: Collection[Override]
+) -> None:
+    """Raise GuardError for changes that would lose or leak something, or StoreError."""
+    with _errors_of_the_agent():
+        try:
+            guard(client, config.report.prefix, Write(changes, overrides))
+        except Refused as error:
+            raise GuardError(str(error)) from None
 
 
 def _unchanged(seen: Sequence[Preview]) -> list[Compare]:

@@ -33,13 +33,13 @@ def key_folder(config: AgentConfig) -> Path:
     return Path(config.source or f"{config.confdir}/agent.toml").with_suffix(".keys")
 
 
-def key_pairs(config: AgentConfig) -> list[str]:
-    """Return the IDs of the key pairs that the host has now."""
+def key_pairs(config: AgentConfig) -> dict[str, str]:
+    """Return the ID of each key pair that the host has now, with that of the pair it replaces or ""."""
     if not os.path.isdir(folder := key_folder(config)):
-        return []
+        return {}
     from etcd_agent.render.host_keys import key_files  # `cryptography` takes 9 MiB.
 
-    return sorted({key.public.id for keys in key_files(folder).values() for key in keys})
+    return dict(sorted((key.public.id, key.replaces) for keys in key_files(folder).values() for key in keys))
 
 
 def sealed_keys(snapshot: Snapshot) -> list[str]:

@@ -1,4 +1,4 @@
-"""Decides whether sealed values may be written: each known host that reads one must be able to open it. Pure.
+"""What the hosts' reports say about key pairs: who lacks one, and which were replaced. Pure.
 
 An agent reports its key pairs with each resource. An older agent reports none, and would give the sealed text
 to its service. The reports of a stopped agent count too, because it will start again.
@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Protocol
 
-from etcd_client._tools.sealed_text import parse
-from etcd_client.types import to_bytes
 from etcd_common.display import printable
 
 KEY_PAIRS = "key_pairs"
 """The field of a resource's report with the IDs of the host's key pairs."""
+REPLACED_PAIRS = "replaced_pairs"
+"""The field with the ID of the successor of each pair that one of the host's pairs has replaced."""
 CURE = "run `etcd-py-agent secret add <KEY-FILE` there, after an upgrade if the agent lacks that command"
 _NAMED_HOSTS = 5
 
@@ -24,6 +24,9 @@ class Reports(Protocol):
 
     @property
     def name(self) -> str: ...
+
+    @property
+    def is_alive(self) -> bool: ...
 
     @property
     def resources(self) -> Mapping[str, Mapping[str, Any]]: ...
@@ -42,9 +45,12 @@ class Lack(NamedTuple):
         return printable(f"{self.key} cannot be opened without the key pair {self.key_pair} on {names}")
 
 
-def key_pairs_of(values: Mapping[str, bytes]) -> dict[str, str]:
-    """Return the key pair of each sealed value. Raises SealError for a value that opens nowhere."""
-    return {key: parse(to_bytes(key), value).key_pair for key, value in values.items()}
+def replacements(hosts: Iterable[Reports]) -> dict[str, str]:
+    """Return the successor of each key pair that a host knows to be replaced."""
+    fields = (report.get(REPLACED_PAIRS) for host in hosts for report in host.resources.values())
+    return {
+        old: printable(str(new)) for each in fields if isinstance(each, dict) for old, new in each.items()
+    }
 
 
 def lacks(key_pairs: Mapping[str, str], hosts: Iterable[Reports]) -> list[Lack]:

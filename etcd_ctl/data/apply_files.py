@@ -8,10 +8,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from etcd_client._tools.sealed_text import has_plain_private_key, has_sealed_text
-from etcd_client._tools.secrets import sealing_prefix
+from etcd_client._tools.sealed_text import has_plain_private_key
 from etcd_client.changeset import KeyChange, plan, stored
-from etcd_client.client import Client
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
@@ -19,7 +17,6 @@ from etcd_common.whole_files import has_pem_private_key
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.data.confirmation import show_plan
 from etcd_ctl.data.last_apply import LastApply, write_plan
-from etcd_ctl.data.public_keys import published
 from etcd_ctl.data.secrets import secrets_of
 from etcd_ctl.data.selection import Selection
 from etcd_ctl.data.value_diff import echo_diff
@@ -57,8 +54,10 @@ class FilesApply:
                 present = {key: kv for key, kv in present.items() if key in wanted or not kv.lease}
                 changes = plan(present, wanted)
                 last_apply = LastApply(client, prefix, is_kept=self.path.is_dir())
-            self._check_private_keys(client, changes)
-            _refuse_emptied_secrets(changes)
+            delivery.guard(
+                client, changes, lambda: {prefix: [key for key, kv in present.items() if not kv.lease]}
+            )
+            _warn_of_private_keys(changes)
             secrets = secrets_of(client, self.show_secrets or not changes)
             diffs = {
                 each.key: list(file_diff(each, secrets, shows_private_keys=self.show_secrets))
@@ -80,21 +79,6 @@ class FilesApply:
             delivery.after(client, (KeyChange(key, value) for key, value in wanted.items()))
             return False
 
-    def _check_private_keys(self, client: Client, changes: Iterable[KeyChange]) -> None:
-        """Refuse a plain private key where a key pair could seal it: even --check would store the key."""
-        plain = {
-            each.key: has_pem_private_key(each.value)
-            for each in changes
-            if each.value and has_plain_private_key(printable(each.key), each.value)
-        }
-        prefixes = published(client, is_pinned=True) if plain else {}
-        for key, is_certain in plain.items():
-            text = f"{printable(key)} {'has' if is_certain else 'may have'} a private key that is not sealed"
-            if is_certain and sealing_prefix(key, prefixes) and not self.delivery.is_forced:
-                cure = f"commit the output of `etcd-pyctl secret seal {printable(key)}`, or give --force"
-                raise Failure(f"{text}: {cure}; nothing was written", ARGUMENTS)
-            echo(f"Warning: {text}, so the store and its backups get it; see `etcd-pyctl secret`", err=True)
-
     def _read(self) -> tuple[dict[bytes, bytes], list[Path]]:
         """Return the values by key, and the skipped paths, which it names."""
         prefix = self.selection.prefix
@@ -113,9 +97,10 @@ class FilesApply:
         return {prefix + os.fsencode(name): value for name, value in wanted.items()}, list(skipped)
 
 
-def _refuse_emptied_secrets(changes: Iterable[KeyChange]) -> None:
-    """Raise Failure for an empty file in place of a sealed value, as a failed `secret seal >FILE` leaves."""
+def _warn_of_private_keys(changes: Iterable[KeyChange]) -> None:
+    """Name the private keys that the guard lets pass: those without a key pair, and the uncertain ones."""
     for change in changes:
-        if change.value == b"" and has_sealed_text(change.old_value or b""):
-            text = f"{printable(change.key)} is sealed, and would become empty"
-            raise Failure(f"{text}: seal it again, or delete its file; nothing was written", ARGUMENTS)
+        if change.value and has_plain_private_key(name := printable(change.key), change.value):
+            verb = "has" if has_pem_private_key(change.value) else "may have"
+            text = f"{name} {verb} a private key that is not sealed, so the store and its backups get it"
+            echo(f"Warning: {text}; see `etcd-pyctl secret`", err=True)

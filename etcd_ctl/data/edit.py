@@ -17,6 +17,7 @@ from etcd_client._tools.secrets import Secrets
 from etcd_client.errors import OutOfRange
 from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display.streams import echo
+from etcd_common.overrides import OF_VALUES, override_options
 from etcd_common.textfiles import MARK
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
@@ -39,6 +40,7 @@ _KEPT = re.compile(r"etcd-pyctl-(?P<key>[0-9a-f]{8})-rev(?P<revision>[0-9]{1,18}
 @SHOW_SECRETS
 @NOTE
 @PROPOSE
+@override_options(*OF_VALUES)
 @with_settings
 @with_delivery
 def edit(
@@ -78,6 +80,7 @@ def edit(
                 echo("not changed")
                 return
             change = changeset.KeyChange.of(to_bytes(key), content, before)
+            delivery.guard(client, [change])
             if not propose:
                 delivery.before(client, [change])
                 with suppress(changeset.KeysChanged):

@@ -9,7 +9,6 @@ from fnmatch import fnmatchcase
 import click
 
 from etcd_client import changeset, compare
-from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client._tools.secret_places import Place, whole
 from etcd_client._tools.secrets import MASK, Secrets
 from etcd_client.changeset import KeyChange
@@ -20,6 +19,7 @@ from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
+from etcd_common.overrides import OF_VALUES, Override, override_options
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import PATCH, plan_options, show_plan
@@ -133,6 +133,7 @@ def _value(keys: Keys, name: bytes) -> bytes | None:
 @SHOW_SECRETS
 @plan_options
 @PROPOSE
+@override_options(Override.DELETIONS, *OF_VALUES)
 @with_settings
 @with_delivery
 def copy(
@@ -187,7 +188,8 @@ def copy(
             )
             return
         _refuse_foreign_keys(changes, origin, destination)
-        _refuse_sealed(changes, origin, destination)
+        permanent = [kv.key for kv in present.values() if not kv.lease]
+        delivery.guard(client, changes, lambda: {destination.prefix: permanent})
         show_plan(changes)
         if patch:
             masks = Secrets() if show_secrets else secrets.for_people()
@@ -276,16 +278,6 @@ def _refuse_foreign_keys(changes: Sequence[KeyChange], origin: Selection, destin
     if keys := [each.key for each in changes if each.key.startswith(foreign)]:
         reason = "it is within the source, or an internal key; leave it out with --exclude"
         raise Failure(f"{printable(keys[0])} cannot be written: {reason}", ARGUMENTS)
-
-
-def _refuse_sealed(changes: Sequence[KeyChange], origin: Selection, destination: Selection) -> None:
-    """Refuse to copy sealed values. Without them, the target could get a new user and no new password."""
-    names = [each.key[len(destination.prefix) :] for each in changes if has_sealed_text(each.value or b"")]
-    if names:
-        raise Failure(
-            f"a sealed value opens only under its own name, so a copy would not: {some(names)} of "
-            f"{printable(origin.prefix)}; nothing was changed; give --exclude, and use `put --seal` there"
-        )
 
 
 def _check_secrets(copied: Mapping[bytes, KeyValue], secrets: Secrets, *, is_allowed: bool) -> None:

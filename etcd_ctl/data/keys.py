@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from base64 import b64decode
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from threading import Event
@@ -17,13 +18,16 @@ import click
 
 from etcd_client import ops
 from etcd_client.admin.gateway import call
+from etcd_client.client import Client
+from etcd_client.errors import PermissionDenied
 from etcd_client.types import Json, to_bytes
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, write_lines
+from etcd_common.overrides import OF_VALUES, Override, override_options, take_overrides
 from etcd_ctl.commandline import ARGUMENTS, FEATURE, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.proposing import PROPOSE, propose_deletion, propose_put
-from etcd_ctl.fleet.options import FORCE, PUBLIC_KEY, Delivery, with_delivery
+from etcd_ctl.fleet.options import PUBLIC_KEY, Delivery, with_delivery
 from etcd_ctl.formats import as_text, show, write
 from etcd_ctl.notes import NOTE, warn_of_lost_note
 from etcd_ctl.settings import Settings, with_settings
@@ -155,13 +159,15 @@ def range_request(
     "--seal", is_flag=True, help="Store it so that only the holders of the private key can open it."
 )
 @PUBLIC_KEY
-@FORCE
+@override_options(*OF_VALUES)
 @NOTE
 @PROPOSE
 @with_settings
 @with_delivery
 def put(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None:
     """Write KEY. Without VALUE the value is read from standard input.
+
+    It refuses a value that would leak or destroy a secret, such as plain text in place of a sealed value.
 
     \b
     Examples:
@@ -173,7 +179,7 @@ def put(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None:
     note = options.pop("note")
     if options["seal"]:
         delivery = replace(delivery, settings=settings.with_password())
-        options["value"] = _sealed(delivery.settings, **options)
+        options["value"] = _sealed(delivery, **options)
     elif options["public_key"] is not None:
         raise Failure("--public-key needs --seal", ARGUMENTS)
     if options["propose"]:
@@ -189,7 +195,7 @@ def put(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None:
 
 
 def _sealed(
-    settings: Settings, *, key: str, value: str | None, public_key: str | None, ignore_value: bool, **_: Any
+    delivery: Delivery, *, key: str, value: str | None, public_key: str | None, ignore_value: bool, **_: Any
 ) -> str:
     """Return the sealed line for `put --seal`. It asks for the value only if there is a public key."""
     from etcd_ctl.data.public_keys import pinned_key, public_key_for, published, read_secret
@@ -197,9 +203,20 @@ def _sealed(
     if ignore_value:
         raise Failure("--seal needs a value: it excludes --ignore-value", ARGUMENTS)
     pinned = pinned_key(public_key)
-    with settings.client() as client:
+    with delivery.settings.client() as client:
         public = public_key_for(to_bytes(key), published(client, is_pinned=pinned is not None), pinned)
-    return public.seal(key, read_secret(key, value)).decode()
+    return public.seal(key, read_secret(key, value, delivery.overrides)).decode()
+
+
+def _guard_put(delivery: Delivery, client: Client, request: Json) -> None:
+    from etcd_client.changeset import KeyChange
+
+    key, before = b64decode(request.get("key", "")), None
+    if request.get("ignore_value") or not key:
+        return
+    with suppress(PermissionDenied):  # The permission to write is enough for a put.
+        before = client.get(key)
+    delivery.guard(client, [KeyChange.of(key, b64decode(request.get("value", "")), before)])
 
 
 def _put_for_hosts(delivery: Delivery, request: Json, note: str) -> None:
@@ -207,8 +224,9 @@ def _put_for_hosts(delivery: Delivery, request: Json, note: str) -> None:
 
     changes = [KeyChange(b64decode(request.get("key", "")), b64decode(request.get("value", "")))]
     with delivery.settings.client(lasting=True) as client:
-        delivery.before(client, changes)
+        _guard_put(delivery, client, request)
         delivery = delivery.of_put(client, changes[0].key)
+        delivery.before(client, changes)
         response = call(client, "Put", request, note=note)
         warn_of_lost_note(client, note)
         show(delivery.settings, "Put", response)
@@ -216,10 +234,10 @@ def _put_for_hosts(delivery: Delivery, request: Json, note: str) -> None:
 
 
 def write_and_show(delivery: Delivery, method: str, request: Json, note: str) -> None:
-    """Send a Put, DeleteRange or Txn, and print the response. Only a sealed value needs earlier requests."""
+    """Send a Put, DeleteRange or Txn, and print the response. Only a Put is guarded."""
     with delivery.settings.client() as client, waiting("waiting for the server"):
-        for key, value in _puts(method, request):
-            delivery.check_sealed(client, {key: value})
+        if method == "Put":
+            _guard_put(delivery, client, request)
         response = call(client, method, request, note=note)
         warn_of_lost_note(client, note)
         writes = [request]
@@ -232,16 +250,6 @@ def write_and_show(delivery: Delivery, method: str, request: Json, note: str) ->
         if keys:
             delivery.warn_of_undone(client, keys, response["header"]["revision"] - 1)
     show(delivery.settings, method, response)
-
-
-def _puts(method: str, request: Json) -> list[tuple[str, bytes]]:
-    """Return the keys and values that a request may put."""
-    operations = [*request.get("success", ()), *request.get("failure", ())]
-    bodies = [request] if method == "Put" else [each.get("request_put", {}) for each in operations]
-    return [
-        (b64decode(body.get("key", "")).decode("utf-8", "surrogateescape"), b64decode(body.get("value", "")))
-        for body in bodies
-    ]
 
 
 def _refuse_in_proposal(options: dict[str, Any], *names: str) -> None:
@@ -276,17 +284,19 @@ def put_request(
 @click.command(name="set")
 @_KEY
 @click.argument("value")
+@override_options(*OF_VALUES)
 @with_settings
-def set_(settings: Settings, *, key: str, value: str) -> None:
+def set_(settings: Settings, /, *, key: str, value: str, **options: Any) -> None:
     """Write KEY and print VALUE, as etcdctl did before v3. With ETCDCTL_API=2 it writes a key of the v2 API.
 
     \b
     Example:
       etcd-pyctl set site www.example.com
     """
+    request = ops.put_body(key, to_bytes(value))
     with settings.client() as client:
-        Delivery(settings).check_sealed(client, {key: to_bytes(value)})
-        call(client, "Put", ops.put_body(key, to_bytes(value)))
+        _guard_put(Delivery(settings, overrides=take_overrides(options)), client, request)
+        call(client, "Put", request)
     write_lines(value)
 
 
@@ -299,10 +309,13 @@ def set_(settings: Settings, *, key: str, value: str) -> None:
 @click.option("--prev-kv", is_flag=True, help="Show what was deleted.")
 @NOTE
 @PROPOSE
+@override_options(Override.DELETIONS)
 @with_settings
 @with_delivery
 def delete(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None:
     """Delete KEY, the range from KEY to RANGE_END (exclusive), or a prefix; print the number of keys.
+
+    It deletes any number of keys. Only a proposal to delete most of a prefix needs --allow-deletions.
 
     \b
     Examples:

@@ -19,13 +19,14 @@ from etcd_client.proposals import NotOpen, Outdated, OwnProposal, Proposals, Rev
 from etcd_client.types import to_bytes
 from etcd_common.display import printable
 from etcd_common.display.streams import echo, styled
+from etcd_common.overrides import OF_VALUES, Override, override_options
 from etcd_common.times import local_time
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import show_plan
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.value_diff import difference, echo_diff
-from etcd_ctl.fleet.options import AGENTS_PREFIX, FORCE, Delivery, with_delivery
+from etcd_ctl.fleet.options import AGENTS_PREFIX, Delivery, with_delivery
 from etcd_ctl.formats import Unsupported
 from etcd_ctl.notes import NOTE, warn_of_lost_note
 from etcd_ctl.output import write_json, write_table
@@ -176,7 +177,7 @@ def _document(review: Review, secrets: Secrets | None = None) -> dict[str, Any]:
 @click.option("--unverified", is_flag=True, help="Although its proposer cannot be verified. The log says so.")
 @SHOW_SECRETS
 @NOTE
-@FORCE
+@override_options(Override.DELETIONS, *OF_VALUES)
 @with_settings
 @with_delivery
 def approve(
@@ -205,6 +206,7 @@ def approve(
             review = proposals.review(proposals.get(number))
             if digest not in (None, review.proposal.digest):
                 raise FailedPrecondition(f"proposal {number} has the digest {review.proposal.digest}")
+            delivery.guard(client, review.changes)
             if not (yes and settings.write_out == "json"):
                 _show(review, secrets_of(client, show_secrets))
             proposals.check_approval(review, own=self_approve, unverified=unverified)

@@ -47,6 +47,7 @@ def propose_put(delivery: Delivery, key: bytes, value: bytes, note: str) -> None
 
     with delivery.settings.client(lasting=True) as client:
         change = KeyChange.of(key, value, client.get(key))
+        delivery.guard(client, [change])
         if delivery.wait and change.old_value == value:  # A pipeline that is run again after the approval.
             delivery.after(client, [change])
         else:
@@ -66,4 +67,6 @@ def propose_deletion(delivery: Delivery, key: bytes, range_end: bytes | None, no
             raise Failure(f"{printable(key)}: there is no key to delete, so nothing was proposed")
         if found.more:
             raise Failure(f"{found.count} keys would be deleted: a proposal has at most {MAX_KEYS}")
-        submit(delivery, client, [KeyChange.of(kv.key, None, kv) for kv in found.kvs], note)
+        changes = [KeyChange.of(kv.key, None, kv) for kv in found.kvs]
+        delivery.guard(client, changes)
+        submit(delivery, client, changes, note)

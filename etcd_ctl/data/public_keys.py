@@ -5,20 +5,26 @@ The key of `/shop/` is `/_secrets/.public-keys/shop/`, where every user may read
 
 from __future__ import annotations
 
+import os
+import stat
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import click
 
+from etcd_client._tools.guard import Code, Stored, Write, refusals
 from etcd_client._tools.secrets import PUBLIC_KEYS, read_public_keys, sealing_prefix
+from etcd_client.changeset import KeyChange
 from etcd_client.client import Client
 from etcd_client.errors import InputError, PermissionDenied
 from etcd_client.sealing import PublicKey
 from etcd_client.types import to_bytes
 from etcd_common.display import printable
-from etcd_common.display.streams import echo
-from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_common.overrides import Override
+from etcd_ctl.commandline import ARGUMENTS, REJECTED, Failure
+from etcd_fleet.operator.guarding import Refused
 
 Published = Mapping[bytes, bytes]
 """The text of each public key, by its prefix."""
@@ -66,13 +72,28 @@ def pinned_key(text: str | None) -> PublicKey | None:
         ) from None
 
 
-def read_secret(key: str, value: str | None) -> bytes:
-    """Return the value to seal: the argument, standard input, or what a person types. Raises Failure."""
+def read_secret(key: str, value: str | None, overrides: Collection[Override] = ()) -> bytes:
+    """Return the value to seal: the argument, standard input, or what a person types. Raises Failure.
+
+    A single line from a pipe loses its line break, which `echo` adds.
+    """
     if value is None and sys.stdin.isatty():
         value = click.prompt(f"Value of {key}", hide_input=True, confirmation_prompt=True, err=True)
     secret = sys.stdin.buffer.read() if value is None else to_bytes(value)
+    if value is None and secret.endswith(b"\n") and secret.count(b"\n") == 1 and not _is_input_a_file():
+        secret = secret.removesuffix(b"\n").removesuffix(b"\r")
     if not secret:
         raise Failure("expected a value to seal, on standard input", ARGUMENTS)
-    if secret.endswith(b"\n") and secret.count(b"\n") == 1:
-        echo("Warning: the line break at its end is a part of the value; `printf %s` adds none", err=True)
+    # Once the value is sealed, the guard cannot see what it is.
+    found = refusals(Write([KeyChange(to_bytes(key), secret)], overrides), Stored())
+    if stand_ins := [each for each in found if each.code is Code.STAND_IN]:
+        raise Failure(str(Refused(stand_ins)), REJECTED)
     return secret
+
+
+def _is_input_a_file() -> bool:
+    """Whether standard input is a file with a name. Some shells pass `<<<` as a file without one."""
+    with suppress(OSError):
+        status = os.fstat(sys.stdin.fileno())
+        return stat.S_ISREG(status.st_mode) and status.st_nlink > 0
+    return False

@@ -17,6 +17,7 @@ from etcd_client.types import Event, EventKind, KeyValue
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
+from etcd_common.overrides import OF_VALUES, Override, override_options
 from etcd_common.times import local_time
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
@@ -25,7 +26,7 @@ from etcd_ctl.data.log import byline
 from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import SHOW_SECRETS
 from etcd_ctl.data.selection import EXACT, Selection, with_selection
-from etcd_ctl.fleet.options import FORCE, Delivery, with_delivery
+from etcd_ctl.fleet.options import Delivery, with_delivery
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import PastTime, revision_for
 from etcd_fleet.protocol.records import REVERT_NOTE
@@ -44,7 +45,7 @@ _NAMED = 20
 @plan_options
 @IN_PARTS
 @PROPOSE
-@FORCE
+@override_options(Override.DELETIONS, *OF_VALUES)
 @EXACT
 @with_selection
 @with_settings
@@ -70,6 +71,8 @@ def revert(
     Shows the plan first. Nothing is changed if a key was changed after --change, or after the plan. Keys with
     a lease stay as they are, and so do internal keys unless PREFIX names them. Up to 1,500 changes are made
     in one transaction. Changes that do not fit into one are refused, unless you give --in-parts.
+
+    With --change it may delete any number of keys, and restores every value that the hosts can still open.
 
     \b
     Examples:
@@ -111,6 +114,7 @@ def revert(
             echo("there is nothing to revert")
             delivery.after(client, (KeyChange(key, wanted.get(key)) for key in undone))
             return
+        delivery.guard(client, changes, lambda: selection.permanent_keys(client), is_restore=bool(change))
         show_plan(changes)
         _name_other_authors(client, spans, {each.key for each in changes}, (first, change or 0), settings)
         selection.warn_of_neighbours((each.key for each in changes), "--exact reverts only that one key")

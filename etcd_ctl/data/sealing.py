@@ -8,29 +8,34 @@ import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 import click
 
 from etcd_client import changeset
+from etcd_client._tools.guard import Code, Write
 from etcd_client._tools.sealed_text import has_sealed_text, parse
 from etcd_client._tools.secrets import PUBLIC_KEYS
 from etcd_client.changeset import KeyChange
 from etcd_client.client import Client
-from etcd_client.errors import PermissionDenied, SealError
+from etcd_client.errors import InputError, PermissionDenied, SealError
+from etcd_client.internal_keys import AGENTS
 from etcd_client.sealing import Keyring, PrivateKey, PublicKey
 from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display import printable
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo, write_lines
-from etcd_ctl.commandline import ARGUMENTS, NEEDS_OPERATOR, Failure, confirm
+from etcd_common.overrides import Override, override_options, take_overrides
+from etcd_ctl.commandline import ARGUMENTS, NEEDS_OPERATOR, REJECTED, Failure, confirm
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import carry_out, plan_options, show_plan
 from etcd_ctl.data.public_keys import pinned_key, public_key_for, published, read_secret
 from etcd_ctl.data.sealed_files import SealedFiles
 from etcd_ctl.data.secrets import secret
-from etcd_ctl.fleet.options import FORCE, PUBLIC_KEY, Delivery, with_delivery
+from etcd_ctl.fleet.options import PUBLIC_KEY, Delivery, with_delivery
 from etcd_ctl.fleet.unsettled import unsettled_keys
 from etcd_ctl.settings import Settings, with_settings
+from etcd_fleet.operator.guarding import Refused, guard
 
 
 @secret.command(short_help="Create the key pair of a prefix.")
@@ -50,11 +55,12 @@ def keygen(settings: Settings, *, prefix: str, replaces: bool) -> None:
         raise Failure(f"expected a prefix such as /shop/, not {prefix!r}", ARGUMENTS)
     if sys.stdout.isatty():
         raise Failure("the private key would be on the screen: add >KEY-FILE", ARGUMENTS)
-    prefix, private = f"{prefix.rstrip('/')}/", PrivateKey()
+    prefix = f"{prefix.rstrip('/')}/"
     record = PUBLIC_KEYS + to_bytes(prefix)
     with settings.client() as client:
         try:
             present = client.get(record)
+            private = PrivateKey(replaces=_id_of(present))
             change = KeyChange.of(record, str(private.public).encode(), present)
             changeset.check(client, [change])
         except PermissionDenied:
@@ -66,6 +72,13 @@ def keygen(settings: Settings, *, prefix: str, replaces: bool) -> None:
     echo(f"{prefix} has the key pair {private.public.id}, with the public key {private.public}", err=True)
     then = "; then `etcd-pyctl secret reseal` with the old file" if present else ""
     echo(f"Next, on each host that reads it: `etcd-py-agent secret add <KEY-FILE`{then}", err=True)
+
+
+def _id_of(record: KeyValue | None) -> str:
+    """Return the ID of a stored public key; "" if there is none, or it is damaged."""
+    with suppress(InputError):
+        return PublicKey.parse(record.value, "").id if record else ""
+    return ""
 
 
 def _print_private(text: str) -> None:
@@ -86,11 +99,13 @@ def _print_private(text: str) -> None:
 @secret.command(short_help="Print a sealed value, for a file in git.")
 @click.argument("key", shell_complete=complete_key)
 @PUBLIC_KEY
+@override_options(Override.CIPHERTEXT)
 @with_settings
-def seal(settings: Settings, *, key: str, public_key: str | None) -> None:
+def seal(settings: Settings, /, *, key: str, public_key: str | None, **options: Any) -> None:
     """Ask for a value, or read standard input, and print it as one line that opens only as KEY.
 
-    It writes nothing. With --public-key it needs no store.
+    It writes nothing. With --public-key it needs no store. A single line from a pipe loses its line break;
+    a file keeps every byte.
 
     \b
     Example:
@@ -99,7 +114,20 @@ def seal(settings: Settings, *, key: str, public_key: str | None) -> None:
     if (public := pinned_key(public_key)) is None:
         with settings.client() as client:
             public = public_key_for(to_bytes(key), published(client))
-    write_lines(public.seal(key, read_secret(key, None)).decode())
+            _refuse_replaced(client, key, public)
+    write_lines(public.seal(key, read_secret(key, None, take_overrides(options))).decode())
+
+
+def _refuse_replaced(client: Client, key: str, public: PublicKey) -> None:
+    """Raise Failure if the hosts know a newer pair. In git, the line would leak before `apply` refuses it."""
+    try:
+        guard(client, f"{AGENTS}/status", Write([KeyChange(to_bytes(key), public.seal(key, ""))]))
+    except Refused as error:
+        for each in error.refusals:
+            if each.code is Code.REPLACED_PAIR:
+                raise Failure(
+                    f"{each.cause}; nothing was sealed. If you mean it, give --public-key", REJECTED
+                ) from None
 
 
 @secret.command(short_help="Seal values anew, for the present key pair.")
@@ -110,7 +138,7 @@ def seal(settings: Settings, *, key: str, public_key: str | None) -> None:
     help="Change the lines in this file or folder, and not the store.",
 )  # fmt: skip
 @PUBLIC_KEY
-@FORCE
+@override_options(Override.FORCE)
 @plan_options
 @with_settings
 @with_delivery
@@ -162,6 +190,7 @@ def reseal(
             planned = (KeyChange.of(kv.key, sealer.line(kv.key, kv.value), kv) for kv in sealed)
             changes = [each for each in planned if each.value != each.old_value]
             if has_changes := bool(changes):
+                delivery.guard(client, changes)
                 show_plan(changes)
                 with _ending_with(sealer):
                     carry_out(

@@ -69,6 +69,13 @@ class Selection:
         left_out = tuple(self.left_out)
         return replace(found, kvs=tuple(kv for kv in found.kvs if not kv.key.startswith(left_out)))
 
+    def permanent_keys(
+        self, client: Client, is_excluded: Callable[[bytes], bool] = lambda key: False
+    ) -> dict[bytes, list[bytes]]:
+        """Read the keys without a lease, for the guard, which compares their number with the deletions."""
+        kvs = self.values(client).kvs
+        return {self.prefix: [kv.key for kv in kvs if not kv.lease and not is_excluded(kv.key)]}
+
     def readable_spans(self, settings: Settings, client: Client, consequence: str = "") -> list[Span]:
         """The parts of the selection that the user may read, for commands that show what they can.
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -24,6 +23,7 @@ from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
+from etcd_common.overrides import OF_VALUES, Override, override_options
 from etcd_common.textfiles import TextError
 from etcd_ctl.commandline import ARGUMENTS, DIFFERENT, Failure
 from etcd_ctl.completion import complete_key
@@ -43,7 +43,7 @@ from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked, secrets_of, split_secrets
 from etcd_ctl.data.selection import Selection, with_selection
 from etcd_ctl.data.whole_files import write_files
-from etcd_ctl.fleet.options import FORCE, Delivery, with_delivery
+from etcd_ctl.fleet.options import Delivery, with_delivery
 from etcd_ctl.formats import write
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import AT, chosen
@@ -61,7 +61,6 @@ _NESTED_FORMS = {
     "properties": "properties",
 }
 """By the suffix of the file."""
-_OF_SOPS = re.compile(rb"ENC\[AES256_GCM,data:")
 
 
 @click.command()
@@ -181,7 +180,7 @@ def _export_files(prefix: bytes, keys: Mapping[bytes, bytes], folder: Path) -> N
 @plan_options
 @IN_PARTS
 @PROPOSE
-@FORCE
+@override_options(Override.DELETIONS, *OF_VALUES)
 @with_selection
 @with_settings
 @with_delivery
@@ -300,8 +299,6 @@ def apply(
     for file, keys in files.items():
         if not keys:
             warn(f"{file}: has no keys")
-        if any(map(_OF_SOPS.match, keys.values())):
-            warn(f"{file}: SOPS has encrypted it, and its ciphertext would be stored; decrypt it first")
     with settings.client() as client:
         with waiting("comparing the keys"):
             wanted = whole_keys(files, selection.prefix, kind, _lookup(client), warn, folders)
@@ -322,6 +319,7 @@ def apply(
             # With --include-internal, the next run could prune the record itself.
             keeps_record = path.is_dir() and bool(prefix) and not selection.include_internal
             last_apply = LastApply(client, selection.prefix, is_kept=keeps_record)
+        delivery.guard(client, changes, lambda: selection.permanent_keys(client, is_excluded))
         if kept:
             warn(f"--prune keeps the keys of files and subfolders that are not read: {some(sorted(kept))}")
         _warn_of_leases(leased.values(), "--prune keeps them")

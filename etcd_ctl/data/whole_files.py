@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from etcd_client._tools.sealed_text import KEY_FILE_MARK, has_plain_private_key
+from etcd_client._tools.sealed_text import has_plain_private_key
 from etcd_client._tools.secrets import Secrets
 from etcd_client.changeset import KeyChange
 from etcd_client.errors import InputError
@@ -29,12 +29,7 @@ def read_files(path: Path, is_excluded: Callable[[str], bool]) -> Files:
         for name in files.empty_folders
         if _is_submodule(path / name)
     }
-    key_files = {
-        name: "it is the private half of a key pair, which no member may get"
-        for name, value in files.values.items()
-        if value.startswith(KEY_FILE_MARK.encode())
-    }
-    for name, reason in (files.unusable | absent | key_files).items():
+    for name, reason in (files.unusable | absent).items():
         if not is_excluded(name):
             place = printable(os.fsencode(path / name if path.is_dir() else path))
             raise InputError(f"{place}: {printable(reason)}; mend that, or leave it out with --exclude")

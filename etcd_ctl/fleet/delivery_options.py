@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from etcd_client.internal_keys import AGENTS
+from etcd_common.overrides import Override
 from etcd_ctl.settings import Settings
 
 if TYPE_CHECKING:
@@ -29,5 +30,4 @@ class DeliveryOptions:
     files_before: dict[tuple[str, str], object] = field(default_factory=dict)
     """The hashes of the hosts' files before the write. `Delivery.before` fills it in."""
     exclusion: Exclusion | None = None
-    is_forced: bool = False
-    """Sealed values are written even if a host cannot open them."""
+    overrides: frozenset[Override] = frozenset()

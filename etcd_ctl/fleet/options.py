@@ -1,4 +1,4 @@
-"""The options `--check` and `--wait`, and the warning of undone values, for the commands that write keys.
+"""What the commands that write keys share: the guard, `--check`, `--wait`, and warnings of undone values.
 
 `put` loads this module at each start, so it imports the fleet's code only when that is used.
 """
@@ -7,25 +7,25 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client.client import Client
 from etcd_client.internal_keys import AGENTS
-from etcd_common.display import printable
 from etcd_common.display.streams import echo
-from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_common.overrides import take_overrides
+from etcd_ctl.commandline import ARGUMENTS, REJECTED, Failure
 from etcd_ctl.fleet.delivery_options import DeliveryOptions
 from etcd_ctl.settings import Duration, Settings
 
 if TYPE_CHECKING:
     from etcd_client._tools.proposal_format import Proposal
     from etcd_client.changeset import KeyChange
+    from etcd_fleet.operator.guarding import Prefixes
 
 AGENTS_PREFIX = click.option(
     "--agents-prefix",
@@ -34,8 +34,6 @@ AGENTS_PREFIX = click.option(
     callback=lambda context, option, prefix: prefix.rstrip("/"),
     help=f"Above the agents' status/, rollout/ and plan/.  [default: {AGENTS}]",
 )
-FORCE = click.option("--force", is_flag=True, help="Write a sealed value even if a host cannot open it.")
-"""For a command with `with_delivery`, which takes its value."""
 PUBLIC_KEY = click.option(
     "--public-key", metavar="KEY|FILE", help="Seal only with this public key, as `secret list` prints it."
 )
@@ -56,9 +54,7 @@ class Delivery(DeliveryOptions):
 
     def before(self, client: Client, changes: Iterable[KeyChange], proposal: Proposal | None = None) -> None:
         """Warn of undone values, and refuse the changes if the hosts do, or if they could not be followed."""
-        values = _values(changes := list(changes))
-        self.check_sealed(client, values)
-        _warn_of_unsealed(changes)
+        values = _values(changes)
         self.warn_of_undone(client, values)
         self._warn_of_failed(client, values)
         if self.wait:
@@ -90,12 +86,26 @@ class Delivery(DeliveryOptions):
             self._warn_of_held(client, values, told=outcome.reason)
             waiter.end(outcome)
 
-    def check_sealed(self, client: Client, values: Mapping[str, bytes | None]) -> None:
-        """Refuse sealed values that a known host could not open. Plain values cost no request."""
-        if sealed := {key: value for key, value in values.items() if value and has_sealed_text(value)}:
-            from etcd_ctl.fleet.sealed import check_sealed
+    def guard(
+        self,
+        client: Client,
+        changes: Sequence[KeyChange],
+        read_prefixes: Callable[[], Prefixes] | None = None,
+        commits: Mapping[bytes, Sequence[str]] | None = None,
+        **about: Any,
+    ) -> None:
+        """Refuse changes that would lose or leak something. Call it before they are shown or sent anywhere.
 
-            check_sealed(client, self.agents_prefix, sealed, is_forced=self.is_forced)
+        about: further fields of the guard's `Write`.
+        """
+        from etcd_client._tools.guard import Write
+        from etcd_fleet.operator.guarding import Refused, guard
+
+        write = Write(changes, self.overrides, **about)
+        try:
+            guard(client, f"{self.agents_prefix}/status", write, read_prefixes=read_prefixes, commits=commits)
+        except Refused as error:
+            raise Failure(str(error), REJECTED) from None
 
     def warn_of_undone(self, client: Client, keys: Collection[str], revision: int = 0) -> None:
         """Name the held writes beside these keys; with --wait, after that. revision: the one before."""
@@ -127,18 +137,12 @@ class Delivery(DeliveryOptions):
         return None
 
 
-def _warn_of_unsealed(changes: Iterable[KeyChange]) -> None:
-    for change in changes:
-        if change.value and has_sealed_text(change.old_value or b"") and not has_sealed_text(change.value):
-            echo(f"Warning: {printable(change.key)} is sealed, and its new value is not", err=True)
-
-
 def _values(changes: Iterable[KeyChange]) -> Mapping[str, bytes | None]:
     return {change.key.decode("utf-8", "surrogateescape"): change.value for change in changes}
 
 
 def with_delivery(function: Callable[..., None]) -> Callable[..., None]:
-    """Add the options to a command below `with_settings`, and pass them on as `delivery`."""
+    """Add the options to a command below `with_settings`. It gets them and its overrides as `delivery`."""
 
     @click.option(
         "--check", is_flag=True, help="Write nothing if a host would refuse it, or does not answer."
@@ -179,7 +183,7 @@ def with_delivery(function: Callable[..., None]) -> Callable[..., None]:
                 timeout_s or math.inf,
                 agents_prefix,
                 allows_stopped=bool(allow_stopped),
-                is_forced=options.pop("force", False),
+                overrides=take_overrides(options),
             ),
             **options,
         )

@@ -478,7 +478,7 @@ def rollout_force(
     "--to", type=click.IntRange(1), metavar="N", help="go back to the state after rollout N of the history"
 )
 @click.option("--keys/--no-keys", default=None, help="put the last good keys back; by default it asks")
-@click.option("--force", is_flag=True, help="go back although the old values fail their probes")
+@click.option("--force", is_flag=True, help="go back although old values fail their probes, or do not open")
 @click.option("--yes", is_flag=True, help="do not ask which change is meant, or whose it is")
 def rollout_undo(
     caller: Caller,

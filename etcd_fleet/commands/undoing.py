@@ -8,15 +8,18 @@ from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 
 from etcd_client import Client, PermissionDenied
+from etcd_client._tools.guard import Write
 from etcd_client.changeset import KeyChange
 from etcd_common.display.questions import is_confirmed, is_interactive
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
+from etcd_common.overrides import Override
 from etcd_fleet.commands.caller import Caller
 from etcd_fleet.commands.held import held_changes, name_held
 from etcd_fleet.commands.reviewing import changes_to_review, check_number, review
 from etcd_fleet.operator.actions import check_is_latest
-from etcd_fleet.operator.errors import NotApplicable
+from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
+from etcd_fleet.operator.guarding import Refused, guard
 from etcd_fleet.operator.held import (
     held_by,
     latest_stops,
@@ -103,7 +106,7 @@ class Undo:
         for rollout in (each for each in rollouts_of_scripts(group) if each.is_open and not is_open):
             changes = changes or plan_deferred_restore(self.client, group, rollout)
         if changes:
-            if not (self._wants_keys and put_back(self.client, group, {}, changes, is_sure=bool(self.keys))):
+            if not (self._wants_keys and self._put_back(group, {}, changes)):
                 raise NotApplicable(
                     f"no rollout carries the latest change, so it goes back only with its key "
                     f"{key_text(changes[0].key)}: {self._command(self.resource, None, '--keys')}"
@@ -161,7 +164,7 @@ class Undo:
         review(self.caller, held_changes(group, resource, number), "Undo", is_sure=self.yes)
         if self._wants_keys:
             changes = plan_held_restore(self.client, group, resource, number)
-            if put_back(self.client, group, {resource: number - 1}, changes, is_sure=bool(self.keys)):
+            if self._put_back(group, {resource: number - 1}, changes):
                 return
         command = self._command(resource, number, "--keys")
         echo(
@@ -235,11 +238,27 @@ class Undo:
         """Restore the keys of the undone rollouts. Returns False if the operator declines."""
         try:
             changes = plan_restore(self.client, group, targets)
-            return put_back(self.client, group, targets, changes, is_sure=bool(self.keys))
+            return self._put_back(group, targets, changes)
         except PermissionDenied as error:
             raise NotApplicable(
                 f"the hosts go back, but no key was put back: {error}. Repeat it with another --user"
             ) from None
+
+    def _put_back(self, group: Group, targets: UndoTargets, changes: Sequence[KeyChange]) -> bool:
+        """Show the keys of an undo and restore them. Returns False if the operator declines."""
+        if not changes:
+            echo("no key without a lease differs from the last good state")
+            return True
+        write = Write(changes, [Override.FORCE] * self.is_forced, is_restore=True)
+        try:
+            guard(self.client, self.caller.report_prefix, write)
+        except Refused as error:
+            raise KeysNotRestored(f"the keys were not put back: {error}") from None
+        confirm = partial(_confirm_keys, changes, is_sure=bool(self.keys))
+        if (revision := restore_keys(self.client, group, targets, changes, confirm)) is None:
+            return False
+        echo(f"{counted(len(changes), 'key')} put back at revision {revision}")
+        return True
 
 
 def _recency(rollout: Progress) -> tuple[int, float]:
@@ -275,20 +294,6 @@ def _refuse_bad_return(
     raise NotApplicable(
         f"this undo would return to {objection}, so nothing was done. If you mean it: {' && '.join(commands)}"
     )
-
-
-def put_back(
-    client: Client, group: Group, targets: UndoTargets, changes: Sequence[KeyChange], *, is_sure: bool
-) -> bool:
-    """Show the keys of an undo and restore them. Returns False if the operator declines."""
-    if not changes:
-        echo("no key without a lease differs from the last good state")
-        return True
-    revision = restore_keys(client, group, targets, changes, partial(_confirm_keys, changes, is_sure=is_sure))
-    if revision is None:
-        return False
-    echo(f"{counted(len(changes), 'key')} put back at revision {revision}")
-    return True
 
 
 def _confirm_keys(changes: Sequence[KeyChange], *, is_sure: bool) -> bool:

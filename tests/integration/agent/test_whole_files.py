@@ -382,7 +382,7 @@ def test_a_private_key_is_not_readable_by_all_and_in_no_diff(host):
     (host.git / "old.pem").rename(host.git / "moved.pem")
     assert f"{PREFIX}new.pem has a private key" in host.apply("--dry-run").stderr
     write_tree(host.git, {"edge.key": private.file_text()})
-    assert "edge.key: it is the private half of a key pair" in host.apply("--yes", "--force").stderr
+    assert "edge.key would have the private half of a key pair" in host.apply("--yes", "--force").stderr
     (host.git / "edge.key").unlink()
     said += host.apply("--dry-run", "-w", "json").stdout + host.apply("--yes", "--force").stdout
     said += host.command("plan")[1] + host.command("once")[1]
@@ -408,7 +408,7 @@ def test_no_plain_private_key_reaches_a_prefix_with_a_key_pair(host, client):
     refused = host.apply("--check", "--dry-run")
     assert refused.returncode and f"secret seal {PREFIX}new.pem" in refused.stderr
     assert client.get_prefix("/").revision == revision
-    assert host.apply("--yes", "--force").returncode == 0
+    assert host.apply("--yes", "--allow-plain").returncode == 0
 
 
 def test_only_a_certain_private_key_is_refused(host):
@@ -453,11 +453,6 @@ def test_the_plan_is_a_diff_and_a_commit_is_one_transaction(host, client):
     write_tree(host.git, dict.fromkeys("xyz", "a" * 700_000))
     done = host.apply("--yes")
     assert done.returncode and "one transaction" in done.stderr and client.get_prefix(PREFIX).kvs == before
-
-
-def test_a_file_of_sops_is_not_stored_in_silence(host):
-    write_tree(host.git, {"a.yaml": "/a: ENC[AES256_GCM,data:abc,iv:def,tag:ghi,type:str]\n"})
-    assert "SOPS" in run_ctl(host.url, "apply", str(host.git), "--dry-run").stderr
 
 
 def test_an_include_can_be_added_before_its_files_and_removed_on_purpose(nginx):

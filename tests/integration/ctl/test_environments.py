@@ -240,7 +240,7 @@ def test_a_proposal_writes_when_it_is_approved(store, line):
 
 def test_a_nested_file_stays_within_its_folder(store):
     Path("app.yml").write_text("hosts: [a, b]\nprod: {x: 007}\n")
-    store.run("apply app.yml --nested --prefix /prod --prune --yes")
+    store.run("apply app.yml --nested --prefix /prod --prune --yes --allow-deletions")
     assert store.keys("/prod") == {
         "/prod/hosts/0": "a", "/prod/hosts/1": "b", "/prod/prod/x": "007", "/production/other": "a neighbour",
     }  # fmt: skip

@@ -61,7 +61,7 @@ def test_internal_keys_are_left_alone_unless_named(store: Store, tmp_path) -> No
 
     store.ctl("revert", "/_secrets/", "--to", start, "--yes")
     assert "/_secrets/x" not in internal() and len(internal()) == 6
-    store.ctl("revert", "/", "--to", start, "--yes", "--include-internal")
+    store.ctl("revert", "/", "--to", start, "--yes", "--include-internal", "--allow-deletions")
     assert not internal()
 
 

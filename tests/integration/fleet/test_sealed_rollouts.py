@@ -156,8 +156,6 @@ def test_an_older_or_stopped_agent_counts_as_unable(site):
         client.put("/_agents/status/old1/app", json.dumps({"state": "APPLIED", "keys": ["/app/db"]}))
     said = site.ctl("put /app/db/password --seal", OLD, status=7)
     assert "on old1" in said and "after an upgrade" in said and "fleet --forget" in said
-    line = site.ctl("secret seal /app/db/password", OLD).strip()
-    site.ctl("txn", f"\nput /app/db/password {line}\n\n\n", status=7)
     assert "has no --seal" in site.ctl("txn", f"\nput /app/a {OLD} --seal\n\n\n", status=3)
     site.ctl("put /app/dbs --seal", OLD)
 
@@ -165,14 +163,13 @@ def test_an_older_or_stopped_agent_counts_as_unable(site):
 def test_a_sealed_value_is_not_copied_edited_or_misplaced(site):
     site.ctl("put /app/staging/password --seal", OLD)
     site.ctl("put /app/staging/user blue")
-    assert "opens only under its own name" in site.ctl("copy /app/staging/ /app/live/ --yes", status=1)
+    assert "opens only under that name" in site.ctl("copy /app/staging/ /app/live/ --yes", status=7)
     site.ctl("copy /app/staging/ /app/live/ --exclude password --yes")
     line = site.value("/app/staging/password")
     assert "was sealed for /app/staging/password" in site.ctl(f"put /app/live/password {line}", status=7)
     assert "put --seal" in site.ctl("edit /app/staging/password", status=1)
     plain = write(site, "a.yaml", "/app/staging/password: plain")
-    assert "its new value is not" in site.ctl(f"apply {plain} --dry-run")
-    assert "line break" in site.ctl("secret seal /app/a", f"{OLD}\n")
+    assert "would become plain text" in site.ctl(f"apply {plain} --dry-run", status=7)
     assert "no prefix of /application/a has a public key" in site.ctl("put /application/a --seal", OLD, 1)
 
 

@@ -1,0 +1,196 @@
+"""The guard of writes: `refusals` tells whether a change would lose or leak something. Pure.
+
+Every command that writes keys for a person asks it, before it shows a diff or sends a value anywhere.
+`etcd_fleet.operator.guarding` reads what it needs from the store. A refusal never quotes a value.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import NamedTuple
+
+from etcd_client._tools.sealed_text import KEY_FILE_MARK, has_sealed_text, parse
+from etcd_client._tools.sealed_writes import CURE, Reports, lacks, replacements
+from etcd_client._tools.secrets import sealing_prefix
+from etcd_client.changeset import KeyChange
+from etcd_client.errors import SealError
+from etcd_common.display import printable
+from etcd_common.overrides import Override
+from etcd_common.whole_files import has_pem_private_key, link_target
+
+FEW_DELETIONS = 3
+"""So many keys may always be deleted."""
+_NAMED_KEYS = 3
+_STAND_INS = {
+    "ciphertext of SOPS: decrypt its file first": re.compile(
+        rb"ENC\[AES256_GCM,data:[\w+/=]*+,iv:[\w+/=]++,tag:"
+    ),
+    "ciphertext of ansible-vault: decrypt it first": re.compile(
+        rb"\$ANSIBLE_VAULT;[0-9]\.[0-9];AES256(?:;[\w.-]{1,100}+)?(?:(?:\s|\\n)++[0-9a-f]{16}|\s*+\Z)"
+    ),
+    "ciphertext of git-crypt: run `git-crypt unlock` first": re.compile(rb"\A\0GITCRYPT\0"),
+    # Read as a .properties file, a pointer has the URL as the value of `version`.
+    "a pointer of Git LFS: run `git lfs pull` first": re.compile(
+        rb"\A(?:version )?https://git-lfs\.github\.com/spec/v1(?:\Z|\r?\n(?:oid|ext-))"
+    ),
+}
+
+
+class Code(StrEnum):
+    """The rule that refuses a change."""
+
+    MASS_DELETION = "mass-deletion"
+    UNREAD_FILE = "unread-file"
+    OLDER_COMMIT = "older-commit"
+    UNSEALED = "unsealed"
+    PRIVATE_KEY = "private-key"
+    STAND_IN = "stand-in"
+    BAD_SEAL = "bad-seal"
+    REPLACED_PAIR = "replaced-pair"
+    MISSING_PAIR = "missing-pair"
+
+
+OVERRIDES = {
+    Code.MASS_DELETION: Override.DELETIONS,
+    Code.UNREAD_FILE: Override.DELETIONS,
+    Code.OLDER_COMMIT: Override.OLDER_COMMIT,
+    Code.UNSEALED: Override.PLAIN,
+    Code.PRIVATE_KEY: Override.PLAIN,
+    Code.STAND_IN: Override.CIPHERTEXT,
+    Code.BAD_SEAL: Override.FORCE,
+    Code.REPLACED_PAIR: Override.FORCE,
+    Code.MISSING_PAIR: Override.FORCE,
+}
+_OF_RESTORES = frozenset({Code.BAD_SEAL, Code.MISSING_PAIR})
+
+
+class Refusal(NamedTuple):
+    """One reason against a write. `cause` is a clause for a person, which names the key or the prefix."""
+
+    code: Code
+    key: bytes
+    cause: str
+
+
+@dataclass(frozen=True, slots=True)
+class Write:
+    """A change set, with what its author has said about it. The changes have their `old_value`."""
+
+    changes: Sequence[KeyChange]
+    overrides: Collection[Override] = ()
+    is_restore: bool = False
+    """It takes one change back. Only a value that a host cannot open is refused then."""
+    commit: str = ""
+    """The commit of git that is applied."""
+    unread: Mapping[bytes, str] = field(default_factory=dict)
+    """For a deleted key, the path that may still have it, but is no longer read."""
+
+
+@dataclass(frozen=True, slots=True)
+class Stored:
+    """What the store holds beside the changed keys. Whatever the caller may not read is left empty."""
+
+    prefixes: Mapping[bytes, Collection[bytes]] = field(default_factory=dict)
+    """The keys without a lease of each prefix in which the change deletes."""
+    key_pairs: Mapping[bytes, str] = field(default_factory=dict)
+    """The ID of the public key of each prefix that has one."""
+    hosts: Sequence[Reports] = ()
+    commits: Mapping[bytes, Sequence[str]] = field(default_factory=dict)
+    """For the prefix of an apply, the commit that was applied last, followed by its known ancestors."""
+
+
+def refusals(write: Write, stored: Stored) -> list[Refusal]:
+    """Return the reasons against a write that its overrides leave. Only keys that change are judged."""
+    deleted = {each.key for each in write.changes if each.value is None}
+    puts = [each for each in write.changes if each.value not in (None, each.old_value)]
+    sealed = {each.key: each.value for each in puts if each.value and has_sealed_text(each.value)}
+    found = (
+        *_of_commit(write.commit, stored),
+        *_of_deletions(deleted, write.unread, stored),
+        *(refusal for each in puts if each.key not in sealed for refusal in _of_plain_value(each, stored)),
+        *_of_sealed_values(sealed, stored),
+    )
+    return [
+        each
+        for each in found
+        if OVERRIDES[each.code] not in write.overrides and (each.code in _OF_RESTORES or not write.is_restore)
+    ]
+
+
+def _of_commit(commit: str, stored: Stored) -> Iterator[Refusal]:
+    for prefix, commits in stored.commits.items():
+        if commit in commits[1:]:
+            cause = f"{printable(prefix)} has the commit {commits[0]} already, which is later than {commit}"
+            yield Refusal(Code.OLDER_COMMIT, prefix, cause)
+
+
+def _of_deletions(deleted: set[bytes], unread: Mapping[bytes, str], stored: Stored) -> Iterator[Refusal]:
+    for prefix, keys in stored.prefixes.items():
+        lost = sorted(deleted.intersection(keys))
+        if len(lost) > max(FEW_DELETIONS, len(keys) // 2):
+            names = ", ".join(map(printable, lost[:_NAMED_KEYS]))
+            cause = f"{len(lost)} of the {len(keys)} keys of {printable(prefix)} would be deleted"
+            yield Refusal(Code.MASS_DELETION, prefix, f"{cause}, such as {names}")
+    for key in sorted(deleted.intersection(unread)):
+        cause = f"{printable(key)} would be deleted, but may be in {unread[key]}, which is not read"
+        yield Refusal(Code.UNREAD_FILE, key, cause)
+
+
+def _of_plain_value(change: KeyChange, stored: Stored) -> Iterator[Refusal]:
+    key, name, value, old = change.key, printable(change.key), change.value or b"", change.old_value or b""
+    cure = f"seal it with `etcd-pyctl put --seal`, or for a file with `etcd-pyctl secret seal {name}`"
+    if has_sealed_text(old) and link_target(value) is None:
+        fate = "plain text" if value.strip() else "empty"
+        yield Refusal(Code.UNSEALED, key, f"{name} is sealed, and would become {fate}: {cure}")
+    elif has_pem_private_key(value) and KEY_FILE_MARK.encode() in value:
+        cause = f"{name} would have the private half of a key pair, which no member may get"
+        yield Refusal(Code.PRIVATE_KEY, key, cause)
+    elif has_pem_private_key(value) and sealing_prefix(key, stored.key_pairs):
+        yield Refusal(Code.PRIVATE_KEY, key, f"{name} has a private key that is not sealed: {cure}")
+    for what, pattern in _STAND_INS.items():
+        # A key that has such text already has it on purpose. A .properties file makes a name of a header.
+        if (pattern.search(value) or pattern.search(key)) and not pattern.search(old):
+            yield Refusal(Code.STAND_IN, key, f"{name} would be {what}")
+
+
+def _of_sealed_values(values: Mapping[bytes, bytes], stored: Stored) -> Iterator[Refusal]:
+    successors = replacements(stored.hosts)
+    pairs = {}
+    for key, value in values.items():
+        try:
+            pair = pairs[key.decode("utf-8", "surrogateescape")] = parse(key, value).key_pair
+        except SealError as error:
+            yield Refusal(Code.BAD_SEAL, key, str(error))
+            continue
+        if reason := _why_outdated(key, pair, stored.key_pairs, successors):
+            cause = f"{printable(key)} is sealed for the key pair {pair}, {reason}"
+            yield Refusal(Code.REPLACED_PAIR, key, cause)
+    for lack in lacks(pairs, stored.hosts):
+        stopped = [host.name for host in stored.hosts if not host.is_alive and host.name in lack.hosts]
+        gone = f"; {stopped[0]} is stopped: start it, or `etcd-pyctl fleet --forget` it" if stopped else ""
+        yield Refusal(Code.MISSING_PAIR, lack.key.encode("utf-8", "surrogateescape"), f"{lack}: {CURE}{gone}")
+
+
+def _why_outdated(
+    key: bytes, pair: str, published: Mapping[bytes, str], successors: Mapping[str, str]
+) -> str:
+    """Return why a key must no longer be sealed for this pair, or "".
+
+    A restore can bring a replaced public key back, so what the hosts know counts more than the store.
+    """
+    present = {each for prefix, each in published.items() if key.startswith(prefix)}
+    prefix = sealing_prefix(key, published)
+    if pair in successors:
+        cure = "seal it again"
+        if prefix and published[prefix] in successors:
+            command = f"etcd-pyctl secret keygen {printable(prefix)} --replace"
+            cure = f"the store has an old public key, as after a restore, so run `{command}`"
+        return f"which {successors[pair]} has replaced: {cure}"
+    for _ in successors:
+        present |= {successors[each] for each in present if each in successors}
+    if prefix is None or pair in present:
+        return ""
+    return f"but {printable(prefix)} has {published[prefix]} now: seal it again"

@@ -1,0 +1,57 @@
+"""The options that override the guard of writes (`etcd_client._tools.guard`). Both programs offer them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import StrEnum
+from typing import Any, TypeVar
+
+import click
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+TRAILER = "Etcd-Override"
+"""Begins the line of a commit message that gives such options to `apply`."""
+
+
+class Override(StrEnum):
+    """Each option accepts one kind of harm, so that it leaves the other rules in force."""
+
+    DELETIONS = "--allow-deletions"
+    OLDER_COMMIT = "--allow-older-commit"
+    OVERWRITE = "--allow-overwrite"
+    PLAIN = "--allow-plain"
+    CIPHERTEXT = "--allow-ciphertext"
+    FORCE = "--force"
+
+    @property
+    def parameter(self) -> str:
+        return self.removeprefix("--").replace("-", "_")
+
+
+_HELP = {
+    Override.DELETIONS: "Delete keys even if they are most of their prefix.",
+    Override.OLDER_COMMIT: "Apply this commit even if a later one was applied.",
+    Override.OVERWRITE: "Also take back what others have changed since the last apply.",
+    Override.PLAIN: "Store a private key, or replace a sealed value, without sealing it.",
+    Override.CIPHERTEXT: "Take ciphertext of SOPS, ansible-vault or git-crypt, or a pointer of Git LFS.",
+    Override.FORCE: "Write a sealed value even if a host cannot open it, or its key pair was replaced.",
+}
+OF_VALUES = (Override.PLAIN, Override.CIPHERTEXT, Override.FORCE)
+"""The overrides of every command that writes values."""
+
+
+def override_options(*overrides: Override) -> Callable[[F], F]:
+    """Add these options to a command, which gets them from `take_overrides`."""
+
+    def decorate(command: F) -> F:
+        for each in reversed(overrides):
+            command = click.option(each.value, is_flag=True, help=_HELP[each])(command)
+        return command
+
+    return decorate
+
+
+def take_overrides(options: dict[str, Any]) -> frozenset[Override]:
+    """Remove the overrides from a command's options, and return those that were given."""
+    return frozenset(each for each in Override if options.pop(each.parameter, False))

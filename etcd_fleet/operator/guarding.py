@@ -1,0 +1,116 @@
+"""Reads what the guard of writes needs from the store, and raises its refusals.
+
+Most writes need no request here. A rule whose keys the caller may not read is skipped.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from etcd_client import Client, PermissionDenied, internal_keys
+from etcd_client._tools.guard import FEW_DELETIONS, OVERRIDES, Code, Refusal, Stored, Write, refusals
+from etcd_client._tools.proposal_format import folder_of
+from etcd_client._tools.sealed_text import has_sealed_text
+from etcd_client._tools.secrets import read_public_keys
+from etcd_client.errors import InputError
+from etcd_common.display.sizes import counted
+from etcd_common.overrides import TRAILER, Override
+from etcd_common.whole_files import has_pem_private_key
+from etcd_fleet.operator.errors import FleetError
+from etcd_fleet.operator.queries import read_hosts
+from etcd_fleet.protocol.reports import HostReports
+
+Prefixes = Mapping[bytes, Collection[bytes]]
+
+_REPORT_S = 1.0
+"""An agent that has just got its key needs a moment to report that."""
+
+
+class Refused(FleetError):
+    """The guard has refused a write. The text has the first refusal of each rule, and the overrides."""
+
+    def __init__(self, found: Sequence[Refusal], *, is_of_commit: bool = False) -> None:
+        self.refusals = found
+        by_code: dict[Code, list[Refusal]] = {}
+        for each in found:
+            by_code.setdefault(each.code, []).append(each)
+        causes = [
+            first.cause + (f" (and {counted(len(others), 'other key')})" if others else "")
+            for first, *others in by_code.values()
+        ]
+        overrides = dict.fromkeys(OVERRIDES[code] for code in by_code)
+        advice = f"If you mean it, give {' '.join(overrides)}"
+        if is_of_commit and Override.OLDER_COMMIT not in overrides:
+            advice += f", or commit with the line `{TRAILER}: {' '.join(overrides)}` in the message"
+        super().__init__(f"{'; '.join(causes)}; nothing was written. {advice}")
+
+
+def guard(
+    client: Client,
+    report_prefix: str,
+    write: Write,
+    *,
+    read_prefixes: Callable[[], Prefixes] | None = None,
+    commits: Mapping[bytes, Sequence[str]] | None = None,
+) -> None:
+    """Raise Refused unless the guard accepts the write, or EtcdError.
+
+    read_prefixes: returns `Stored.prefixes`, for a command that works on a prefix. commits: as in `Stored`.
+    """
+    deleted = [each.key for each in write.changes if each.value is None]
+    values = [each.value for each in write.changes if each.value and each.value != each.old_value]
+    stored = Stored(commits=commits or {})
+    if len(deleted) > FEW_DELETIONS and not write.is_restore:
+        with suppress(PermissionDenied):
+            prefixes = read_prefixes() if read_prefixes else _top_folders(client, deleted)
+            stored = replace(stored, prefixes=prefixes)
+    has_sealed = any(map(has_sealed_text, values))
+    if has_sealed or any(map(has_pem_private_key, values)):
+        stored = replace(stored, key_pairs=_key_pairs(client))
+    if has_sealed:
+        stored = replace(stored, hosts=_hosts(client, report_prefix))
+    found = refusals(write, stored)
+    if any(each.code is Code.MISSING_PAIR for each in found):
+        time.sleep(_REPORT_S)
+        found = refusals(write, replace(stored, hosts=_hosts(client, report_prefix)))
+    if found:
+        raise Refused(found, is_of_commit=bool(write.commit))
+
+
+def _top_folders(client: Client, deleted: Iterable[bytes]) -> Prefixes:
+    """Read the widest folders around these keys that the caller may read, such as /shop/.
+
+    They stand for the prefix of a change that names none. The narrowest would refuse each removed subfolder.
+    """
+    by_top: dict[bytes, list[bytes]] = {}
+    for key in deleted:
+        if not key.startswith(internal_keys.RECORDS):
+            by_top.setdefault(key[: key.find(b"/", 1) + 1], []).append(key)
+    found = {}
+    for keys in (each for top, each in by_top.items() if top and len(each) > FEW_DELETIONS):
+        narrowest = folder_of(keys)
+        for folder in (narrowest[: at + 1] for at in range(1, len(narrowest)) if narrowest[at] == ord("/")):
+            with suppress(PermissionDenied):
+                found[folder] = [kv.key for kv in client.get_prefix(folder).kvs if not kv.lease]
+                break
+    return found
+
+
+def _key_pairs(client: Client) -> dict[bytes, str]:
+    from etcd_client.sealing import PublicKey  # `cryptography` is slow to load.
+
+    found = {}
+    with suppress(PermissionDenied):
+        for prefix, text in read_public_keys(client).items():
+            with suppress(InputError):  # Sealing reports a damaged key.
+                found[prefix] = PublicKey.parse(text, "").id
+    return found
+
+
+def _hosts(client: Client, report_prefix: str) -> Sequence[HostReports]:
+    with suppress(PermissionDenied):
+        return read_hosts(client, report_prefix)
+    return ()
