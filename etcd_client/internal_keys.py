@@ -11,6 +11,8 @@ from etcd_common import prefixes
 
 AGENTS = "/_agents"
 """Reports, plans and rollouts."""
+APPLIED = f"{AGENTS}/applied"
+"""The record of the last `apply` to each prefix."""
 LAST_GOOD = "/_last_good"
 """Copies of the keys that rollouts can return to."""
 PROPOSALS = prefixes.PROPOSALS

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from pathlib import PurePath
 from typing import NamedTuple
 
+from etcd_client._tools.key_prefix import below, covers
 from etcd_client._tools.keyfiles import PARSERS
 from etcd_client.errors import InputError
 from etcd_common import textfiles
@@ -60,14 +61,14 @@ def whole_keys(
     for file, keys in files.items():
         # `export` cuts the prefix from the names of variables, and from no other keys.
         is_relative = kind == "relative" or form_of(file) == "env"
-        is_whole = not is_relative and (kind == "whole" or _are_whole(file, keys, prefix, store, warn))
+        is_whole = not is_relative and (kind == "whole" or _are_whole(file, keys, prefix, store))
         if kind is None and not is_whole and (doubt := _two_slashes(keys, prefix)):
             warn(f"{file}: {doubt}")
-        if kind is None and not is_whole and (doubt := _no_slash(file, keys, prefix, store)):
-            warn(f"{file}: {doubt}")
         for key, value in keys.items():
-            name = key if is_whole else prefix + (folders or {}).get(file, b"") + key
-            if not name.startswith(prefix):
+            relative = (folders or {}).get(file, b"") + key
+            start = prefix if relative[:1] in (b"", b"/") else below(prefix)
+            name = key if is_whole else start + relative
+            if not covers(prefix, name):
                 raise InputError(f"{file}: {printable(key)} is not below {printable(prefix)}")
             if not name:
                 raise InputError(f"{file}: a key is empty")
@@ -91,26 +92,7 @@ def _two_slashes(keys: Mapping[bytes, bytes], prefix: bytes) -> str | None:
     )
 
 
-def _no_slash(file: str, keys: Mapping[bytes, bytes], prefix: bytes, store: Lookup) -> str | None:
-    """The message for keys that would follow the prefix without a slash, or None.
-
-    That happens when the last slash of the prefix is forgotten.
-    """
-    key = next((key for key in keys if key[:1].isalnum() or not key[:1].isascii()), None)
-    if key is None or not (prefix.startswith(b"/") and (prefix[-1:].isalnum() or not prefix[-1:].isascii())):
-        return None
-    # `export --as env /app` writes /appNAME as NAME.
-    if form_of(file) == "env" and not store.has_prefix(prefix + b"/"):
-        return None
-    return (
-        f"{printable(key)} becomes {printable(prefix + key)}, without a slash; "
-        "end --prefix with one, or give --keys relative if that is meant"
-    )
-
-
-def _are_whole(
-    file: str, keys: Mapping[bytes, bytes], prefix: bytes, store: Lookup, warn: Callable[[str], object]
-) -> bool:
+def _are_whole(file: str, keys: Mapping[bytes, bytes], prefix: bytes, store: Lookup) -> bool:
     """Whether the keys of a file have the prefix, as those of `export` do. Raises InputError if unclear."""
     inside = [key for key in keys if key.startswith(prefix)]
     if not prefix or not inside:
@@ -121,12 +103,8 @@ def _are_whole(
         as_whole = store.has_any(inside)
         is_directory = any(key == prefix or key.startswith(prefix + b"/") for key in inside)
         if prefix.startswith(b"/") and not is_directory:
-            # An export of /web can consist of /web1 and /web2, but it would have the keys below /web/ too.
-            has_directory = store.has_prefix(prefix + b"/")
-            if not (has_directory or as_whole or is_mixed):
-                becomes = f"{printable(inside[0])} becomes {printable(prefix + inside[0])}"
-                warn(f"{file}: {becomes}; for a file of `export` give --keys whole")
-            return as_whole and not (has_directory or is_mixed)
+            # Stored keys such as /web1 beside /web are meant as they are, and so are refused as not below it.
+            return as_whole and not (is_mixed or store.has_prefix(prefix + b"/"))
         as_relative = store.has_any([prefix + key for key in inside if prefix + key not in keys])
         if not as_whole and (as_relative or is_mixed):
             return False

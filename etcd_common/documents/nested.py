@@ -8,7 +8,7 @@ and is written back without quotes. A string that looks like a literal needs a c
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -24,6 +24,8 @@ EMPTY = ("{}", "[]")
 RUBY_SYMBOL = re.compile(r":[A-Za-z_]\w*[?!]?")
 _NAMED_LINES = 10
 _INDEX = re.compile(rb"0|[1-9][0-9]{0,5}")
+_ITEM_IN_BRACKETS = re.compile(rb"\[0\]")
+_END_OF_NAME = re.compile(rb"/|\[[0-9]+\]|\Z")
 # Escaping only what looks like an escape keeps other percent signs as they are, and is still reversible.
 _SLASH = re.compile(r"/|%((?:25)*2F)")
 _ESCAPED_SLASH = re.compile(r"%2F|%25((?:25)*2F)")
@@ -220,6 +222,29 @@ def refuse_foreign_quotes(entries: Iterable[Entry], values: Quotes, names: Quote
     for path, value, _ in entries:
         if values.is_foreign(value) or any(map(names.is_foreign, path)):
             raise ForeignQuotesError(shown(path))
+
+
+def lists_of(keys: Mapping[bytes, bytes]) -> set[bytes]:
+    """Return the names of the lists among the keys of a document, with the empty ones.
+
+    The items of `hosts` are hosts/0, hosts/1 and so on, or in a .properties file hosts[0], hosts[1].
+    """
+    children: dict[bytes, set[str]] = {}
+    for key in keys:
+        while b"/" in key:
+            key, _, name = key.rpartition(b"/")
+            children.setdefault(key, set()).add(name.decode(errors="replace"))
+    return {
+        *(key for key, value in keys.items() if value == b"[]"),
+        *(folder for folder, names in children.items() if _is_list(dict.fromkeys(names))),
+        *(key[: found.start()] for key in keys for found in _ITEM_IN_BRACKETS.finditer(key)),
+    }
+
+
+def list_around(key: bytes, lists: Container[bytes]) -> bytes | None:
+    """Return the outermost of the lists that the key is or lies in."""
+    names = (key[: found.start()] for found in _END_OF_NAME.finditer(key))
+    return next((name for name in names if name in lists), None)
 
 
 def lists_with_gaps(keys: Iterable[bytes]) -> list[bytes]:

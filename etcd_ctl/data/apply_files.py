@@ -15,8 +15,7 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
 from etcd_common.whole_files import has_pem_private_key
 from etcd_ctl.commandline import ARGUMENTS, Failure
-from etcd_ctl.data.confirmation import show_plan
-from etcd_ctl.data.last_apply import LastApply, write_plan
+from etcd_ctl.data.last_apply import LastApply
 from etcd_ctl.data.secrets import secrets_of
 from etcd_ctl.data.selection import Selection
 from etcd_ctl.data.value_diff import echo_diff
@@ -37,6 +36,7 @@ class FilesApply:
     prune: bool
     dry_run: bool
     show_secrets: bool
+    note: str
     carry_out: Callable[..., None]
 
     def run(self) -> bool:
@@ -45,6 +45,7 @@ class FilesApply:
         wanted, skipped = self._read()
         delivery = self.delivery.covering([*wanted, prefix] if self.prune else wanted)
         with settings.client() as client:
+            last_apply = LastApply(client, self.selection, self.path, delivery)
             with waiting("comparing the keys"):
                 if self.prune:
                     kvs = self.selection.values(client).kvs
@@ -52,11 +53,9 @@ class FilesApply:
                 else:
                     present = stored(client, wanted)
                 present = {key: kv for key, kv in present.items() if key in wanted or not kv.lease}
-                changes = plan(present, wanted)
-                last_apply = LastApply(client, prefix, is_kept=self.path.is_dir())
-            delivery.guard(
-                client, changes, lambda: {prefix: [key for key, kv in present.items() if not kv.lease]}
-            )
+                changes = last_apply.spare_others(plan(present, wanted))
+            permanent = {prefix: [key for key, kv in present.items() if not kv.lease]}
+            last_apply.guard(changes, lambda: permanent, {}, dry_run=self.dry_run)
             _warn_of_private_keys(changes)
             secrets = secrets_of(client, self.show_secrets or not changes)
             diffs = {
@@ -64,20 +63,26 @@ class FilesApply:
                 for each in changes
             }
             if self.dry_run and settings.write_out == "json":
-                write_plan(changes, last_apply, diffs, skipped, ())
-            elif changes:
-                show_plan(changes, {each.key for each in changes if last_apply.has_changed(each)})
-                echo_diff(line for lines in diffs.values() for line in lines)
+                last_apply.write_plan(changes, diffs, skipped, ())
             else:
-                echo("the keys are as in the files")
+                last_apply.show(changes)
+                if changes:
+                    echo_diff(line for lines in diffs.values() for line in lines)
+            save = partial(last_apply.save, wanted, present, changes, ())
             if changes:
-                on_made = partial(last_apply.save, wanted)
-                self.carry_out(client, changes, delivery=delivery, on_made=on_made, is_atomic=True)
-                return True
-            if not self.dry_run:
-                last_apply.save(wanted, max((kv.mod_revision for kv in present.values()), default=0))
-            delivery.after(client, (KeyChange(key, value) for key, value in wanted.items()))
-            return False
+                self.carry_out(
+                    client,
+                    changes,
+                    delivery=delivery,
+                    note=last_apply.note(self.note),
+                    on_made=save,
+                    conditions=last_apply.conditions,
+                    is_atomic=True,
+                )
+            elif not self.dry_run:
+                save()
+                delivery.after(client, last_apply.in_force(wanted))
+            return bool(changes or last_apply.staying)
 
     def _read(self) -> tuple[dict[bytes, bytes], list[Path]]:
         """Return the values by key, and the skipped paths, which it names."""

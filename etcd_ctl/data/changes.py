@@ -12,6 +12,7 @@ from etcd_client import changeset
 from etcd_client.admin import gateway
 from etcd_client.changeset import KeyChange, KeysChanged
 from etcd_client.client import Client
+from etcd_client.compare import Compare
 from etcd_client.copies.mirror import portions
 from etcd_client.errors import EtcdError, InvalidArgument, OutcomeUnknown, PermissionDenied
 from etcd_common.display import printable
@@ -42,13 +43,15 @@ def transactions(
     return checked
 
 
-def make(client: Client, parts: Sequence[Sequence[KeyChange]], note: str = "") -> int:
+def make(
+    client: Client, parts: Sequence[Sequence[KeyChange]], note: str = "", conditions: Sequence[Compare] = ()
+) -> int:
     """Make the `transactions`, and return the last revision. Raises Failure, which says what was made."""
     made, revision, total = 0, 0, sum(map(len, parts))
     for each in parts:
         so_far = f"{made} of {total} changes were made"
         try:
-            revision = changeset.write(client, each, note=note)
+            revision = changeset.write(client, each, note=note, conditions=conditions)
         except KeysChanged as error:
             raise Failure(f"{error}; {so_far}; run the command again") from None
         except EtcdError as error:

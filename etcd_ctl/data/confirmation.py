@@ -9,6 +9,7 @@ import click
 
 from etcd_client.changeset import MAX_CHANGES, KeyChange
 from etcd_client.client import Client
+from etcd_client.compare import Compare
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
 from etcd_ctl.commandline import Failure, confirm
@@ -78,10 +79,11 @@ def carry_out(
     propose: bool,
     delivery: Delivery,
     on_made: Callable[[int], object] = lambda revision: None,
+    conditions: Sequence[Compare] = (),
     is_atomic: bool = False,
     in_parts: bool = False,
 ) -> None:
-    """Check the changes, ask, and make or propose them. on_made: gets the revision of the write.
+    """Check the changes, ask, and make or propose them. on_made: gets the revision; 0 for a proposal.
 
     Raises Failure. Reviewers often may only read, so in a dry run that is no failure.
 
@@ -89,7 +91,7 @@ def carry_out(
     without in_parts. is_atomic: the command has no such option.
     """
     if propose:
-        submit(delivery, client, changes, note, dry_run=dry_run)
+        submit(delivery, client, changes, note, dry_run=dry_run, on_proposed=lambda: on_made(0))
         return
     denials: list[bool] = []
     with waiting(f"checking {len(changes)} changes"):
@@ -115,7 +117,7 @@ def carry_out(
     if not dry_run:
         confirm(f"Make these {len(changes)} changes?", yes=yes)
         with waiting(f"making {len(changes)} changes"):
-            revision = make(client, parts, note)
+            revision = make(client, parts, note, conditions)
         echo(f"{len(changes)} changes made")
         on_made(revision)
         warn_of_lost_note(client, note)

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from etcd_client.errors import InputError
+from etcd_ctl.data.apply_record import hash_of
+
+_PLACEHOLDER = re.compile(r"(?i)\.(git)?keep|\.gitignore|readme(\.\w+)?")
 
 
 @dataclass(slots=True)
@@ -19,6 +23,10 @@ class Listing:
     skipped: dict[Path, str] = field(default_factory=dict)
     unread_folders: list[Path] = field(default_factory=list)
     """The subfolders of which no file is read, such as a submodule that is not checked out."""
+
+    def name_hash(self, path: Path) -> str:
+        """Return what stands for a path in the record of the apply."""
+        return hash_of(os.fsencode(path.relative_to(self.top)))
 
     def key_folder(self, folder: Path) -> bytes:
         """Return what a subfolder adds to the prefix of its keys."""
@@ -59,6 +67,12 @@ def _add_folder(listing: Listing, folder: Path, suffixes: Collection[str], *, re
         # A broken link may have led to a folder.
         if (is_folder or not path.exists()) and len(listing.files) == files_before:
             listing.unread_folders.append(path)
+
+
+def is_emptied(folder: Path) -> bool:
+    """Whether a folder has only what keeps it in git. A submodule that is not checked out has nothing."""
+    names = [path.name for path in _files_below(folder)]
+    return bool(names) and all(_PLACEHOLDER.fullmatch(name) for name in names)
 
 
 def _files_below(folder: Path) -> Iterator[Path]:

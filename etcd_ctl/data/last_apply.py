@@ -1,92 +1,226 @@
-"""The record of the last `apply` of a folder, by which a plan recognises other people's changes.
+"""What `apply` does with its record: it spares other people's changes, and refuses a late job.
 
-etcd records no authors, and a compaction removes its history, so the record is a key. It has a revision, and
-hashes of the names of the applied keys, but nothing about their values.
+etcd records no authors, and a compaction removes its history, so the record is a key.
 """
 
 from __future__ import annotations
 
-import json
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from hashlib import sha256
+from dataclasses import replace
 from pathlib import Path
 
+from etcd_client import changelog, compare
+from etcd_client._tools.key_prefix import below
+from etcd_client.calls import MAX_NOTE_BYTES
 from etcd_client.changeset import KeyChange
 from etcd_client.client import Client
+from etcd_client.compare import Compare
 from etcd_client.errors import EtcdError, PermissionDenied
-from etcd_client.internal_keys import AGENTS
+from etcd_client.internal_keys import APPLIED
+from etcd_client.ops import put
+from etcd_client.types import KeyValue
 from etcd_common.display import printable
-from etcd_common.display.streams import echo
+from etcd_common.display.streams import echo, styled
+from etcd_common.overrides import Override
+from etcd_ctl.data.apply_record import Record, fingerprints, hash_of
+from etcd_ctl.data.confirmation import show_plan
+from etcd_ctl.data.git_commit import MOST_COMMITS, commit_of
+from etcd_ctl.data.selection import Selection
+from etcd_ctl.fleet.options import Delivery
 from etcd_ctl.output import write_json
+from etcd_fleet.operator.guarding import Prefixes
 
 
 class LastApply:
-    """The record for one prefix. A missing, forbidden or damaged record marks no key."""
+    """The record of a prefix, during one run of `apply`. A missing, forbidden or damaged one spares no key.
 
-    def __init__(self, client: Client, prefix: bytes, *, is_kept: bool) -> None:
-        """Read the record. is_kept: this command keeps the record up to date."""
-        self._client = client
-        self._key = f"{AGENTS}/applied/".encode() + prefix.removeprefix(b"/")
-        self._is_kept = is_kept
-        self._revision = 0
-        self._hashes: set[str] = set()
+    A folder keeps the record, and so does a file of git unless a folder does. Any other file is a repair by
+    hand: it overwrites what it finds, and counts as somebody else's change afterwards.
+    """
+
+    def __init__(self, client: Client, selection: Selection, path: Path, delivery: Delivery) -> None:
+        self._client, self._selection, self._is_of_file = client, selection, not path.is_dir()
+        self._key = record_key(selection.prefix)
+        self._commit = commit_of(path)
+        # With --include-internal, the next run could prune the record itself.
+        may_keep = not selection.include_internal and bool(self._commit or not self._is_of_file)
+        self.record, self._mod_revision, self._read_revision = Record(), 0, 0
         try:
-            stored = client.get(self._key) if prefix else None
+            if selection.prefix:
+                found = client.range(self._key)
+                self._read_revision = found.revision
+                for kv in found.kvs:
+                    self.record, self._mod_revision = Record.parse(kv.value), kv.mod_revision
         except PermissionDenied:
-            stored, self._is_kept = None, False
-            if is_kept:
+            if may_keep:
                 self._warn("this user may not read it")
-        with suppress(ValueError):
-            match stored and json.loads(stored.value):
-                case {"revision": int(revision), "keys": str(hashes)}:
-                    self._revision, self._hashes = revision, set(hashes.split())
+        is_repair = self._is_of_file and bool(self.record.revision) and not self.record.is_of_file
+        self._is_kept = may_keep and bool(self._read_revision) and not is_repair
+        given = self._commit.overrides(self.record.commits) if self._commit else frozenset()
+        for each in sorted(given - delivery.overrides):
+            echo(f"A commit message gives {each}", err=True)
+        self.delivery = replace(delivery, overrides=delivery.overrides | given)
+        """The command's, with the overrides of the commits."""
+        self.staying: Sequence[KeyChange] = ()
+        """The changes that are not made, because they would only take back somebody else's."""
 
-    def has_changed(self, change: KeyChange) -> bool | None:
-        """Whether the key was written or deleted since the last apply; None without a record."""
-        if not self._revision:
-            return None
-        if change.mod_revision:
-            return change.mod_revision > self._revision
-        return _hash(change.key) in self._hashes
+    def spare_others(
+        self, planned: Sequence[KeyChange], list_of: Callable[[bytes], bytes | None] = lambda key: None
+    ) -> list[KeyChange]:
+        """Return the changes to make, and set `staying`. list_of: returns the list that a key is in."""
+        staying = [each for each in planned if self._is_kept and self.record.takes_back_others(each)]
+        if not staying or Override.OVERWRITE in self.delivery.overrides or self._is_emptied(staying):
+            return list(planned)
+        keys = {each.key for each in staying}
+        # An item that somebody has appended would follow a gap once the files shorten that list.
+        shortened = {list_of(each.key) for each in planned if each.value is None and each.key not in keys} - {
+            None
+        }
+        keys -= {each.key for each in staying if each.value is None and list_of(each.key) in shortened}
+        self.staying = [each for each in staying if each.key in keys]
+        return [each for each in planned if each.key not in keys]
 
-    def save(self, keys: Iterable[bytes], revision: int) -> None:
-        """Record that the keys were as in the files at this revision. A failure is only a warning."""
-        hashes = set(map(_hash, keys))
-        if not self._is_kept or (revision <= self._revision and hashes == self._hashes):
+    def _is_emptied(self, staying: Sequence[KeyChange]) -> bool:
+        """Whether all keys of the prefix were deleted. The files are then the way to get them back."""
+        with suppress(PermissionDenied):
+            return not any(each.mod_revision for each in staying) and not self._permanent_keys()
+        return False
+
+    def _permanent_keys(self) -> list[bytes]:
+        return self._selection.permanent_keys(self._client)[self._selection.prefix]
+
+    def guard(
+        self,
+        changes: Sequence[KeyChange],
+        read_prefixes: Callable[[], Prefixes],
+        unread: Mapping[bytes, str],
+        *,
+        dry_run: bool,
+    ) -> None:
+        """Ask the guard. A dry run may compare any commit with the store. Raises Failure."""
+        commits = {self._selection.prefix: self.record.commits} if self._is_kept and not dry_run else {}
+        commit = self._commit.id if self._commit else ""
+        self.delivery.guard(self._client, changes, read_prefixes, commits, commit=commit, unread=unread)
+
+    def show(self, changes: Sequence[KeyChange]) -> None:
+        """Print the plan, with the keys that stay."""
+        for each in self.staying:
+            text = f"! {printable(each.key)}  (changed by someone else since the last apply; it stays)"
+            echo(styled(text, bold=True))
+        show_plan(changes, {each.key for each in changes if self.record.is_changed_by_others(each)})
+        if self.staying:
+            echo(f"Commit what stays, or take it back with {Override.OVERWRITE}", err=True)
+        if not changes:
+            echo(f"the {'other ' * bool(self.staying)}keys are as in the files")
+
+    def write_plan(
+        self,
+        changes: Sequence[KeyChange],
+        diffs: Mapping[bytes, Sequence[str]],
+        skipped: Iterable[Path],
+        kept: Iterable[bytes],
+    ) -> None:
+        """Print the plan of a dry run as JSON."""
+        entries = [
+            {
+                "key": printable(change.key),
+                "action": {"+": "create", "~": "update", "-": "delete"}[change.sign],
+                "changed_since_apply": self.record.is_changed_by_others(change),
+                **({"diff": "\n".join(diffs[change.key])} if diffs else {}),
+            }
+            for change in changes
+        ]
+        write_json(
+            {
+                "changes": entries,
+                "staying": [printable(each.key) for each in self.staying],
+                "skipped": [printable(os.fsencode(path)) for path in skipped],
+                "kept": sorted(map(printable, kept)),
+            }
+        )
+
+    def in_force(self, wanted: Mapping[bytes, bytes]) -> list[KeyChange]:
+        """Return the values of the files that --wait expects on the hosts."""
+        staying = {each.key for each in self.staying}
+        return [KeyChange(key, value) for key, value in wanted.items() if key not in staying]
+
+    def note(self, given: str) -> str:
+        """Return the note of the write: the given one and the commit, if the store keeps notes."""
+        if self._commit is None or not changelog.records_authors(self._client):
+            return given
+        note = f"{given} ({self._commit.title})" if given else self._commit.title
+        return note if len(note.encode("utf-8", "replace")) <= MAX_NOTE_BYTES else given
+
+    @property
+    def conditions(self) -> list[Compare]:
+        """What makes the write fail if the job of another commit has run since the plan."""
+        return (
+            [compare.mod_revision(self._key) == self._mod_revision] if self._is_kept and self._commit else []
+        )
+
+    def save(
+        self,
+        wanted: Mapping[bytes, bytes],
+        present: Mapping[bytes, KeyValue],
+        changes: Sequence[KeyChange],
+        unread: Collection[str],
+        revision: int = 0,
+    ) -> None:
+        """Record what the files say. revision: of the changes; 0 if they were proposed, or there are none.
+
+        A failure is only a warning.
+        """
+        if not self._is_kept:
             return
-        record = {"revision": max(revision, self._revision), "keys": " ".join(sorted(hashes))}
+        files: dict[bytes, bytes | None] = {each.key: None for each in self.staying} | dict(wanted)
+        values = fingerprints(files, () if revision else changes)
+        newest = max((kv.mod_revision for kv in present.values()), default=1)
         try:
-            self._client.put(self._key, json.dumps(record))
+            record = Record(
+                max(revision, newest, self.record.revision),
+                self._read_revision,
+                self._values_of_other_files(values.keys() | {hash_of(each.key) for each in changes}) | values,
+                self.record.lineage_after(self._commit.lineage if self._commit else (), MOST_COMMITS),
+                frozenset(unread),
+                self._is_of_file,
+                self._commit.title if self._commit and revision else "",
+            )
+            if record != self.record:
+                saving = [put(self._key, record.text())]
+                if not self._client.txn(self.conditions, saving).succeeded:
+                    self._warn("another job has written it meanwhile")
         except EtcdError as error:
             self._warn(error.text)
 
+    def _values_of_other_files(self, own: Collection[str]) -> dict[str, str]:
+        """Return the recorded values of the keys that remain beside ours. Several jobs may share a prefix."""
+        others = {name: value for name, value in self.record.values.items() if name not in own}
+        with suppress(PermissionDenied):
+            remaining = set(map(hash_of, self._permanent_keys())) if others else set()
+            return {name: value for name, value in others.items() if name in remaining}
+        return {}
+
     def _warn(self, reason: str) -> None:
-        text = f"plans need the key {printable(self._key)} to mark other people's changes"
+        text = (
+            f"apply needs the key {printable(self._key)} to spare other people's changes and refuse late jobs"
+        )
         echo(f"Warning: {text}: {reason}", err=True)
 
 
-def write_plan(
-    changes: Sequence[KeyChange],
-    last_apply: LastApply,
-    diffs: Mapping[bytes, Sequence[str]],
-    skipped: Iterable[Path],
-    kept: Iterable[bytes],
-) -> None:
-    """Print the plan of a dry run as JSON."""
-    entries = [
-        {
-            "key": printable(change.key),
-            "action": {"+": "create", "~": "update", "-": "delete"}[change.sign],
-            "changed_since_apply": last_apply.has_changed(change),
-            **({"diff": "\n".join(diffs[change.key])} if diffs else {}),
-        }
-        for change in changes
-    ]
-    paths = [printable(os.fsencode(path)) for path in skipped]
-    write_json({"changes": entries, "skipped": paths, "kept": sorted(map(printable, kept))})
+def commits_by_revision(client: Client, prefix: bytes) -> dict[int, str]:
+    """Return the commit of each write of `apply`, from the history of the records.
+
+    A user who may not read all records gets those of this prefix, or none.
+    """
+    for start in (record_key(b""), record_key(prefix)):
+        with suppress(PermissionDenied):
+            changes = changelog.log(client, start) if client.get_prefix(start, count_only=True).count else ()
+            records = (Record.parse(event.kv.value) for change in changes for event in change.events)
+            return {each.revision: each.note for each in records if each.note}
+    return {}
 
 
-def _hash(key: bytes) -> str:
-    return sha256(key).hexdigest()[:10]
+def record_key(prefix: bytes) -> bytes:
+    return f"{APPLIED}/".encode() + below(prefix).removeprefix(b"/")

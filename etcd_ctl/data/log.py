@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from itertools import islice
 from typing import Any
@@ -25,6 +26,7 @@ from etcd_ctl.chronology import Period
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import COLOURS, PATCH
+from etcd_ctl.data.last_apply import commits_by_revision
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.selection import EXACT, Selection, with_selection
 from etcd_ctl.data.value_diff import difference, echo_diff
@@ -58,8 +60,9 @@ def log(
 ) -> None:
     """Show the changes below PREFIX since the last compaction, the newest first.
 
-    Each has its revision, time, user, note and keys: + is a new key, ~ a put, - a deletion. Keys that you may
-    not read are left out, and internal keys unless PREFIX names them. With -w json each change is one line.
+    Each has its revision, time, user, note and keys: + is a new key, ~ a put, - a deletion. The note of an
+    `apply` names its commit of git. Keys that you may not read are left out, and internal keys unless PREFIX
+    names them. With -w json each change is one line.
 
     \b
     Examples:
@@ -74,7 +77,9 @@ def log(
         spans = selection.readable_spans(settings, client)
         secrets = secrets_of(client, show_secrets or not patch, for_program=settings.write_out == "json")
         period, first, last = Period(since, until, _warn), 0, 0
+        commits: dict[int, str] = {}
         if not changelog.records_authors(client):
+            commits = commits_by_revision(client, selection.prefix)
             if author:
                 raise Failure("--author: this server records no users")
             _warn("this server records no time, user or note")
@@ -88,7 +93,8 @@ def log(
         )
         changes = islice((each for each in period.select(changes) if author in (None, each.user)), limit)
         count = 0
-        for change in _with_values(client, spans, changes) if patch and not has_values else changes:
+        for found in _with_values(client, spans, changes) if patch and not has_values else changes:
+            change = replace(found, note=found.note or commits.get(found.revision, ""))
             count += 1
             if settings.write_out == "json":
                 write_json(_document(change, secrets if patch else None))

@@ -295,13 +295,17 @@ def roles(
     """Print the commands that create the roles for the folder PREFIX.
 
     A reader, such as an agent, reads the keys and their proposals. A proposer also writes proposals. Only an
-    approver writes the keys, and steers rollouts. With -w json the roles are in the form of `auth export`.
+    approver writes the keys, and steers rollouts; that is also the role of a pipeline that runs `apply`. With
+    -w json the roles are in the form of `auth export`.
 
     \b
     Example:
       etcd-pyctl proposal roles /shop/ | ETCDCTL_USER=root:PASSWORD sh -e
     """
     from etcd_client.admin.access import Access, written
+    from etcd_client.admin.permissions import Permission, Span
+    from etcd_client.ops import prefix_of
+    from etcd_ctl.data.last_apply import record_key
     from etcd_fleet.operator.roles import to_follow, to_steer
 
     name = name or "-".join(re.findall(r"\w+", prefix)) or "all"
@@ -309,6 +313,7 @@ def roles(
         raise Failure("expected printable names, and no dash at the start of --name", ARGUMENTS)
     found = {f"{name}-{role}": each for role, each in library.roles(to_bytes(prefix)).items()}
     found[f"{name}-approver"] += to_steer(agents_prefix, groups)
+    found[f"{name}-approver"].append(Permission("readwrite", Span(*prefix_of(record_key(to_bytes(prefix))))))
     if pipeline:
         found[f"{name}-proposer"] += to_follow(agents_prefix)
     if settings.write_out == "json":

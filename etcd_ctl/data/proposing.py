@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -24,7 +24,13 @@ PROPOSE = click.option("--propose", is_flag=True, help="Only propose it: see `et
 
 
 def submit(
-    delivery: Delivery, client: Client, changes: Sequence[KeyChange], note: str, *, dry_run: bool = False
+    delivery: Delivery,
+    client: Client,
+    changes: Sequence[KeyChange],
+    note: str,
+    *,
+    dry_run: bool = False,
+    on_proposed: Callable[[], object] = lambda: None,
 ) -> None:
     """Make the proposal and print its number. A dry run only checks its keys and its size."""
     from etcd_client import proposals
@@ -35,6 +41,7 @@ def submit(
     if dry_run:
         return
     number = proposals.Proposals(client, settings.user_name()).propose(changes, note=note, reuse=True)
+    on_proposed()
     if settings.write_out == "json":
         write_json({"number": number, "state": "open"})
     else:

@@ -117,7 +117,6 @@ def revert(
         delivery.guard(client, changes, lambda: selection.permanent_keys(client), is_restore=bool(change))
         show_plan(changes)
         _name_other_authors(client, spans, {each.key for each in changes}, (first, change or 0), settings)
-        selection.warn_of_neighbours((each.key for each in changes), "--exact reverts only that one key")
         if patch:
             show_values(client, changes, f"revision {first - 1}", show_secrets=show_secrets)
         if not note and changelog.records_authors(client):

@@ -141,7 +141,7 @@ def _doubt(settings: Settings, client: Client, pattern: str, fields: list[str]) 
 def _pages(settings: Settings, client: Client, prefix: str) -> Iterator[KeyValue]:
     """The keys with a prefix that the user may read; none if there is no permission for any."""
     with suppress(PermissionDenied):
-        for span in Selection(to_bytes(prefix)).readable_spans(settings, client):
+        for span in Selection(to_bytes(prefix), is_raw=True).readable_spans(settings, client):
             start, has_more = span.key, True
             while has_more:
                 page = client.range(start, span.range_end, limit=_PAGE_KEYS)

@@ -11,20 +11,19 @@ from typing import Any
 import click
 
 from etcd_client import internal_keys
+from etcd_client._tools.key_prefix import below
 from etcd_client.admin.permissions import OPEN_END, Span
 from etcd_client.admin.users import Users
 from etcd_client.client import Client
 from etcd_client.errors import PermissionDenied
 from etcd_client.ops import prefix_of
-from etcd_client.types import RangeResult, prefix_range_end, to_bytes
+from etcd_client.types import KeyValue, RangeResult, prefix_range_end, to_bytes
 from etcd_common.display import printable
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.settings import Settings
 
-_NAMED = 5
-
-EXACT = click.option("--exact", is_flag=True, help="PREFIX is one key: not those that begin with it.")
+EXACT = click.option("--exact", is_flag=True, help="PREFIX is one key: not those below it.")
 _INCLUDE = click.option(
     "--include-internal", is_flag=True, help="Also the keys of etcd-py itself, such as those below /_agents/."
 )
@@ -37,6 +36,7 @@ _INTERNAL_PREFIX = click.option(
 class Selection:
     """The keys that a command works on.
 
+    The prefix /shop is that key and those below /shop/. is_raw: it is all keys that begin with the prefix.
     exact: the prefix is the only key. internal_prefixes: those that agents use instead of the defaults.
     """
 
@@ -45,11 +45,17 @@ class Selection:
     include_internal: bool = False
     internal_prefixes: tuple[bytes, ...] = ()
     include_declarations: bool = False
+    is_raw: bool = False
 
     @property
-    def span(self) -> Span:
-        """The whole range, with the internal keys."""
-        return Span(self.prefix) if self.exact else Span(*prefix_of(self.prefix))
+    def _start(self) -> bytes:
+        """What the keys below the prefix begin with."""
+        return self.prefix if self.is_raw or self.exact else below(self.prefix)
+
+    @property
+    def _folder(self) -> Span:
+        """The keys below the prefix, with the internal keys; with `exact`, the one key."""
+        return Span(self.prefix) if self.exact else Span(*prefix_of(self._start))
 
     @property
     def left_out(self) -> list[bytes]:
@@ -57,17 +63,21 @@ class Selection:
         if self.exact or self.include_internal:
             return []
         known = internal_keys.RECORDS if self.include_declarations else internal_keys.PREFIXES
-        return internal_keys.left_out(self.prefix, (*known, *self.internal_prefixes))
+        return internal_keys.left_out(self._start, (*known, *self.internal_prefixes))
 
     @property
     def spans(self) -> list[Span]:
-        return without([self.span], self.left_out)
+        own = [Span(self.prefix)] if self._start != self.prefix else []
+        return without([*own, self._folder], self.left_out)
 
     def values(self, client: Client, revision: int = 0) -> RangeResult:
         """The keys at one revision; 0 is now."""
-        found = client.range(self.span.key, self.span.range_end or None, revision=revision)
-        left_out = tuple(self.left_out)
-        return replace(found, kvs=tuple(kv for kv in found.kvs if not kv.key.startswith(left_out)))
+        found = client.range(self._folder.key, self._folder.range_end or None, revision=revision)
+        left_out, own = tuple(self.left_out), tuple[KeyValue, ...]()
+        if self._start != self.prefix:
+            with suppress(PermissionDenied):  # A role for /shop/ is enough for /shop.
+                own = tuple(client.range(self.prefix, revision=revision or found.revision).kvs)
+        return replace(found, kvs=(*own, *(kv for kv in found.kvs if not kv.key.startswith(left_out))))
 
     def permanent_keys(
         self, client: Client, is_excluded: Callable[[bytes], bool] = lambda key: False
@@ -83,9 +93,11 @@ class Selection:
 
         consequence: the end of the line that tells of a part.
         """
-        wanted, name = self.span, settings.user_name()
-        granted = Users(client).readable(name, wanted)
-        if granted != [wanted]:
+        name = settings.user_name()
+        granted = Users(client).readable(name, Span(self.prefix or self._folder.key, self._folder.range_end))
+        if self._start != self.prefix:  # The neighbours lie between the key and its folder.
+            granted = [part for span in granted for part in _around(span, self.prefix + b"\0", self._start)]
+        if self._folder not in granted:
             echo(f"Only what {name} may read: {', '.join(map(str, granted))}{consequence}", err=True)
         return without(granted, self.left_out)
 
@@ -98,20 +110,6 @@ class Selection:
                     names.append(printable(each))
         if names:
             echo(f"Left out: the internal keys below {', '.join(names)}; --include-internal {verb}", err=True)
-
-    def neighbours(self, keys: Iterable[bytes]) -> list[bytes]:
-        """Keys such as /shop/db_password, where /shop/db may have been meant as a whole name."""
-        if not self.prefix or self.prefix.endswith(b"/"):
-            return []
-        return [key for key in keys if key != self.prefix and not key.startswith(self.prefix + b"/")]
-
-    def warn_of_neighbours(self, keys: Iterable[bytes], advice: str) -> None:
-        if found := self.neighbours(keys):
-            more = f" and {len(found) - _NAMED} more" if len(found) > _NAMED else ""
-            names = ", ".join(map(printable, found[:_NAMED])) + more
-            echo(
-                f"Warning: {printable(self.prefix)} is a prefix, so this includes {names}; {advice}", err=True
-            )
 
 
 def with_selection(command: Callable[..., None]) -> Callable[..., None]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
@@ -13,9 +13,10 @@ from pathlib import Path
 
 import click
 
+from etcd_client._tools.key_prefix import below
 from etcd_client._tools.keyfiles import PARSERS, WRITERS
 from etcd_client._tools.keyimport import Lookup, form_of, keys_of, whole_keys
-from etcd_client.changeset import KeyChange, plan, stored
+from etcd_client.changeset import plan, stored
 from etcd_client.client import Client
 from etcd_client.errors import InputError, PermissionDenied
 from etcd_client.types import KeyValue
@@ -23,7 +24,8 @@ from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
-from etcd_common.overrides import OF_VALUES, Override, override_options
+from etcd_common.documents.nested import list_around, lists_of
+from etcd_common.overrides import Override, override_options
 from etcd_common.textfiles import TextError
 from etcd_ctl.commandline import ARGUMENTS, DIFFERENT, Failure
 from etcd_ctl.completion import complete_key
@@ -33,12 +35,11 @@ from etcd_ctl.data.confirmation import (
     PATCH,
     carry_out,
     plan_options,
-    show_plan,
     show_values,
     value_diffs,
 )
-from etcd_ctl.data.key_folders import Listing, list_files
-from etcd_ctl.data.last_apply import LastApply, write_plan
+from etcd_ctl.data.key_folders import Listing, is_emptied, list_files
+from etcd_ctl.data.last_apply import LastApply
 from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked, secrets_of, split_secrets
 from etcd_ctl.data.selection import Selection, with_selection
@@ -117,7 +118,8 @@ def export(
     if nested or as_files:
         selection = replace(selection, prefix=_as_folder_of(selection.prefix, as_files=as_files))
     else:  # A copy of the keys needs their schemas, and must keep their secrets masked.
-        selection = replace(selection, include_declarations=True)
+        prefix = below(selection.prefix) if form == "env" else selection.prefix
+        selection = replace(selection, prefix=prefix, include_declarations=True)
     with settings.client() as client:
         with waiting("reading the keys"):
             found = selection.values(client, chosen(client, revision, moment, selection.spans))
@@ -180,7 +182,7 @@ def _export_files(prefix: bytes, keys: Mapping[bytes, bytes], folder: Path) -> N
 @plan_options
 @IN_PARTS
 @PROPOSE
-@override_options(Override.DELETIONS, *OF_VALUES)
+@override_options(*Override)
 @with_selection
 @with_settings
 @with_delivery
@@ -214,9 +216,12 @@ def apply(
     be repeated. Up to 1,500 changes are made in one transaction, so that nobody sees a part of them.
     Changes that do not fit into one are refused, unless you give --in-parts.
 
-    Each skipped file of a folder is named, and --prune keeps the keys of skipped files and subfolders, and
-    keys with a lease. Once a folder was applied to a --prefix, plans mark the keys that
-    others have changed since. With `-w json`, a dry run prints its plan as JSON.
+    Each skipped file of a folder is named. --prune keeps keys with a lease, and those that only a skipped
+    file or subfolder has ever had. With `-w json`, a dry run prints its plan as JSON.
+
+    A folder, or a file of git, leaves a record for its --prefix. What others change afterwards stays, and is
+    named, until the files change that key. The job of a commit that precedes the recorded one is refused. A
+    line such as `Etcd-Override: --allow-deletions` in a commit message gives that option for one commit.
 
     Values are text, and stay as they are written; bytes are `!!binary` in YAML, and
     `{"base64": "..."}` in JSON. A *.env file has lines
@@ -225,6 +230,7 @@ def apply(
 
     With --prefix, the keys of a file are taken as they are if all begin with it, and get it if none does. If
     that is not clear, the command asks for --keys. Keys that are in no file stay, except with --prune.
+    A list in a nested file replaces the stored list.
 
     With --files, nothing in a file is interpreted, and subfolders are read. The plan is a diff, and changes
     that do not fit into one transaction are refused. Hidden files, READMEs and backups are skipped.
@@ -262,7 +268,8 @@ def apply(
             prune=prune,
             dry_run=dry_run,
             show_secrets=show_secrets,
-            carry_out=partial(carry_out, dry_run=dry_run, yes=yes, note=note, propose=propose),
+            note=note,
+            carry_out=partial(carry_out, dry_run=dry_run, yes=yes, propose=propose),
         ).run()
         raise click.exceptions.Exit(DIFFERENT if differs and exit_code else 0)
     if nested:
@@ -281,10 +288,13 @@ def apply(
     listing = list_files(path, [*_NESTED_FORMS, "env"] if nested else PARSERS, recursive=recursive)
     for skipped, reason in listing.skipped.items():
         warn(f"{printable(os.fsencode(skipped))} is not read: {reason}")
-    files = {}
+    files, lists = {}, set[bytes]()
     for source in listing.files:
         is_flat = not nested or (source != path and form_of(source.name) == "env")
         files[str(source)] = read(source) if is_flat else _read_nested(source, quotes, profiles, warn)
+        if not is_flat:
+            start = selection.prefix + listing.key_folder(source.parent)
+            lists |= {start + name for name in lists_of(files[str(source)])}
     folders = {str(source): listing.key_folder(source.parent) for source in listing.files if prefix}
     exclusion = Exclusion(key_text(selection.prefix), tuple(excluded))
     delivery = replace(delivery, exclusion=exclusion if excluded else None)
@@ -300,6 +310,7 @@ def apply(
         if not keys:
             warn(f"{file}: has no keys")
     with settings.client() as client:
+        last_apply = LastApply(client, selection, path, delivery)
         with waiting("comparing the keys"):
             wanted = whole_keys(files, selection.prefix, kind, _lookup(client), warn, folders)
             wanted = {key: value for key, value in wanted.items() if not is_excluded(key)}
@@ -308,82 +319,100 @@ def apply(
                 present = {kv.key: kv for kv in selection.values(client).kvs if not is_excluded(kv.key)}
                 present |= stored(client, (key for key in wanted if key.startswith(left_out)))
             else:
-                present = stored(client, wanted)
-            kept = _unread_keys(
-                listing, selection.prefix, present.keys() - wanted.keys(), recursive=recursive
-            )
+                items = _stored_lists(client, selection, lists)
+                present = {kv.key: kv for kv in items if not is_excluded(kv.key)} | stored(client, wanted)
             leased = {key: kv for key, kv in present.items() if kv.lease and key not in wanted}
-            changes = [
+            absent = {
+                key for key in present.keys() - wanted.keys() - leased.keys() if not list_around(key, lists)
+            }
+            sources = _unread_sources(listing, selection.prefix, absent, recursive=recursive)
+            kept = {key for key in sources if not last_apply.record.has_applied(key)}
+            planned = [
                 each for each in plan(present, wanted) if each.key not in kept and each.key not in leased
             ]
-            # With --include-internal, the next run could prune the record itself.
-            keeps_record = path.is_dir() and bool(prefix) and not selection.include_internal
-            last_apply = LastApply(client, selection.prefix, is_kept=keeps_record)
-        delivery.guard(client, changes, lambda: selection.permanent_keys(client, is_excluded))
+            changes = last_apply.spare_others(planned, partial(list_around, lists=lists))
+        # A path that the last apply has skipped too, such as an example, was not the source of its keys.
+        newly_unread = {
+            key: printable(os.fsencode(source))
+            for key in sources.keys() - kept
+            for source in sources[key]
+            if listing.name_hash(source) not in last_apply.record.unread and not is_emptied(source)
+        }
+        read_prefixes = partial(selection.permanent_keys, client, is_excluded)
+        last_apply.guard(changes, read_prefixes, newly_unread, dry_run=dry_run)
         if kept:
             warn(f"--prune keeps the keys of files and subfolders that are not read: {some(sorted(kept))}")
-        _warn_of_leases(leased.values(), "--prune keeps them")
+        _warn_of_leases(leased.values(), "--prune keeps them" if prune else "they stay")
         if prune:
             selection.tell_left_out(client, "deletes those that are in no file")
         elif nested:
-            _warn_of_remaining(client, selection, lambda key: key in wanted or is_excluded(key))
-        delivery = delivery.covering([*wanted, selection.prefix] if prune else wanted)
-        if not changes:
-            if as_json:
-                write_plan([], last_apply, {}, listing.skipped, kept)
-            else:
-                echo("the keys are as in the files")
-            if not dry_run:
-                last_apply.save(wanted, max((kv.mod_revision for kv in present.values()), default=0))
-            delivery.after(client, (KeyChange(key, value) for key, value in wanted.items()))
-            return
-        if nested:
+            _warn_of_remaining(
+                client, selection, lambda key: key in wanted or key in present or is_excluded(key)
+            )
+        delivery = delivery.covering([*wanted, selection.prefix] if prune else [*wanted, *lists])
+        if nested and changes:
             written = {each.key for each in changes}
             exposed = [key for key in split_secrets(wanted, secrets_of(client, False)) if key in written]
             text = f"{some(exposed)} would not be masked, because the name of the secret is in another key"
             refuse_unmasked(exposed, text, is_allowed=allow_unmasked)
         if as_json:
             diffs = {}
-            if patch:
+            if patch and changes:
                 diffs = value_diffs(client, changes, "file", show_secrets=show_secrets, for_program=True)
-            write_plan(changes, last_apply, diffs, listing.skipped, kept)
+            last_apply.write_plan(changes, diffs, listing.skipped, kept)
         else:
-            show_plan(changes, {change.key for change in changes if last_apply.has_changed(change)})
-        # Files that have such keys mean the prefix as it is, unless it is a directory in the store.
-        is_directory = any(key.startswith(selection.prefix + b"/") for key in present.keys() - wanted.keys())
-        if is_directory or not selection.neighbours(wanted):
-            deleted = (each.key for each in changes if each.value is None)
-            selection.warn_of_neighbours(deleted, "to keep them, end --prefix with a slash")
-        if patch and not as_json:
-            show_values(client, changes, "file", show_secrets=show_secrets)
-        carry_out(
-            client,
-            changes,
-            dry_run=dry_run,
-            yes=yes,
-            note=note,
-            propose=propose,
-            delivery=delivery,
-            on_made=partial(last_apply.save, wanted),
-            in_parts=in_parts,
-        )
-    if exit_code:
+            last_apply.show(changes)
+            if patch and changes:
+                show_values(client, changes, "file", show_secrets=show_secrets)
+        unread = list(map(listing.name_hash, (*listing.skipped, *listing.unread_folders)))
+        save = partial(last_apply.save, wanted, present, changes, unread)
+        if changes:
+            carry_out(
+                client,
+                changes,
+                dry_run=dry_run,
+                yes=yes,
+                note=last_apply.note(note),
+                propose=propose,
+                delivery=delivery,
+                on_made=save,
+                conditions=last_apply.conditions,
+                in_parts=in_parts,
+            )
+        elif not dry_run:
+            save()
+            delivery.after(client, last_apply.in_force(wanted))
+    if exit_code and (changes or last_apply.staying):
         raise click.exceptions.Exit(DIFFERENT)
 
 
-def _unread_keys(listing: Listing, prefix: bytes, keys: set[bytes], *, recursive: bool) -> set[bytes]:
-    """Return those of the keys that lie in an unread subfolder, or that a skipped file names."""
-    if not keys:
-        return set()
-    top = as_folder(prefix)
-    folders = tuple(top + listing.key_folder(folder) for folder in listing.unread_folders)
-    named = {
-        start + key
-        for file in listing.skipped
-        for key in _keys_named(file) or (_keys_in_any_format(file) if recursive else ())
-        for start in (b"", prefix, top + listing.key_folder(file.parent))
-    }
-    return {key for key in keys if key in named or key.startswith(folders)}
+def _stored_lists(client: Client, selection: Selection, lists: Collection[bytes]) -> list[KeyValue]:
+    """Read the keys of these lists, as far as the user may."""
+    found: list[KeyValue] = []
+    try:
+        found += selection.values(client).kvs if lists else ()
+    except PermissionDenied:
+        for name in lists:
+            with suppress(PermissionDenied):
+                found += Selection(name + b"/").values(client).kvs
+    return [kv for kv in found if list_around(kv.key, lists)]
+
+
+def _unread_sources(
+    listing: Listing, prefix: bytes, keys: set[bytes], *, recursive: bool
+) -> dict[bytes, list[Path]]:
+    """Return, for each of the keys that has any, the unread subfolders and skipped files that may hold it."""
+    top, found = as_folder(prefix), dict[bytes, list[Path]]()
+    for folder in listing.unread_folders:
+        start = top + listing.key_folder(folder)
+        for key in (each for each in keys if each.startswith(start)):
+            found.setdefault(key, []).append(folder)
+    for file in listing.skipped if keys else ():
+        starts = (b"", prefix, below(prefix), top + listing.key_folder(file.parent))
+        names = _keys_named(file) or (_keys_in_any_format(file) if recursive else ())
+        for key in keys.intersection(start + name for name in names for start in starts):
+            found.setdefault(key, []).append(file)
+    return found
 
 
 def _keys_in_any_format(file: Path) -> Iterator[bytes]:
@@ -464,9 +493,7 @@ def _nested_text(form: str, keys: Mapping[bytes, bytes], prefix: bytes, quotes: 
 
 
 def _warn_of_remaining(client: Client, selection: Selection, is_known: Callable[[bytes], bool]) -> None:
-    """Warn of keys that the file lacks, such as the last item of a list that has become shorter: it would
-    still be in the list.
-    """
+    """Warn of keys that the file lacks: an export would still have them."""
     with suppress(PermissionDenied):  # the user needs no more than the keys of the file
         if keys := [kv.key for kv in selection.values(client).kvs if not is_known(kv.key) and not kv.lease]:
             warn(f"these keys are not in the file, and stay: {some(keys)}; --prune deletes them")

@@ -44,10 +44,10 @@ def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 @pytest.mark.parametrize("prefix", ["/app/", "/app", "app/", "/"])
 @pytest.mark.parametrize("form", ["yaml", "json", "env"])
 def test_an_export_restores_its_keys(store: Store, form: str, prefix: str) -> None:
-    top = prefix.encode() if form == "env" else prefix.rstrip("/").encode() + b"/"
+    top = prefix.rstrip("/").encode() + b"/"
     keys = {top + b"db": b"!one\r\n", top + b"port": b"080", b"other": b"stays"}
     if form != "env":
-        keys |= {top + b"\xff": b"\xfe", prefix.encode() + top + b"db": b"the prefix twice"}
+        keys |= {top + b"\xff": b"\xfe", top + top.lstrip(b"/") + b"db": b"the prefix twice"}
     store.holds(keys)
     text = run_ctl(store.url, "export", prefix, "--as", form).stdout
     for changed in ({**keys, top + b"db": b"two", top + b"extra": b""}, {b"other": b"stays"}):
@@ -64,13 +64,13 @@ def test_an_export_restores_its_keys(store: Store, form: str, prefix: str) -> No
         ([], ["/products", "/db"], "--prefix /prod", ["/prod/db", "/prod/products"]),
         (["/prod/products"], ["/products"], "--prefix /prod", ["/prod/products"]),
         (["/app/app/x"], ["/app/x"], "--prefix /app", ["/app/app/x"]),
-        (["/web1"], ["/web1", "/web2"], "--prefix /web", ["/web1", "/web2"]),
+        (["/web1"], ["/web1", "/web2"], "--prefix /web", "is not below"),
         ([], ["/products"], "--prefix /prod", ["/prod/products"]),
         (["/prod/db"], ["/products/limit"], "--prefix /prod", ["/prod/products/limit"]),
-        (["/prod/db", "/products"], ["/products"], "--prefix /prod", ["/prod/products"]),
-        (["/products"], ["/products", "/db"], "--prefix /prod", ["/prod/db", "/prod/products"]),
+        (["/prod/db", "/products"], ["/products"], "--prefix /prod", ["/prod/products", "/products"]),
+        (["/products"], ["/products", "/db"], "--prefix /prod", ["/prod/db", "/prod/products", "/products"]),
         (["/app/x", "/app/app/x"], ["/app/x"], "--prefix /app", "may or may not"),
-        ([], ["/products"], "--prefix /prod --keys whole", ["/products"]),
+        ([], ["/products"], "--prefix /prod --keys whole", "is not below"),
         ([], ["/products"], "--prefix /prod --keys relative", ["/prod/products"]),
         (["/app/a"], ["/app/a", "/other"], "--prefix /app/", "but /other does not"),
         (["/app/a"], ["/app/a", "/other"], "--prefix /app", "but /other does not"),
@@ -86,7 +86,7 @@ def test_whether_keys_have_the_prefix(
         assert done.returncode == 1 and expected in done.stderr
         assert store.keys() == {name.encode(): b"old" for name in present}
     else:
-        assert store.keys() == {name.encode(): b"new" for name in expected}
+        assert store.keys() == {name.encode(): b"old" if name == "/products" else b"new" for name in expected}
 
 
 @pytest.mark.parametrize("size_bytes", [110_000, 3_000_000])
@@ -170,11 +170,6 @@ def test_files_that_are_not_read_are_named(store: Store, tmp_path: Path) -> None
         (tmp_path / name).write_text(text)
     told = run_ctl(store.url, "apply", str(tmp_path), "--prefix", "/d/", "--prune", "--dry-run").stderr
     assert all(f"{tmp_path}/{name} is not read" in told for name in (".env", "sub/c.yaml", ".github"))
-
-
-def test_a_prefix_without_its_slash_is_pointed_out(store: Store) -> None:
-    store.holds({b"/d/a": b"1", b"/d2/x": b"1"})
-    assert "includes /d2/x" in store.apply('{"a": "1"}', "--prefix", "/d", "--prune", "--dry-run").stderr
 
 
 def test_keys_with_a_lease_are_neither_exported_nor_pruned(store: Store) -> None:

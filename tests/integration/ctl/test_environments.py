@@ -246,7 +246,7 @@ def test_a_nested_file_stays_within_its_folder(store):
     }  # fmt: skip
     assert store.run("export /prod --nested").stdout == "hosts:\n- a\n- b\nprod:\n  x: 007\n"
     Path("app.yml").write_text("hosts: [a]\nprod: {x: 007}\n")
-    assert "stay: /prod/hosts/1" in store.run("apply app.yml --nested --prefix /prod --yes").stderr
+    assert "- /prod/hosts/1" in store.run("apply app.yml --nested --prefix /prod --yes").stdout
 
 
 @pytest.mark.parametrize(

@@ -68,16 +68,14 @@ def test_internal_keys_are_left_alone_unless_named(store: Store, tmp_path) -> No
 def test_one_key_and_its_neighbours(store: Store, tmp_path) -> None:
     start = store.write(db="1", db_password="1", **{"db/port": "1"})
     store.write(db="2", db_password="2", **{"db/port": "2"})
-    warning = store.ctl("revert", "~/db", "--to", start, "--dry-run").stderr
-    assert "includes ~/db_password; --exact" in warning
-    assert not store.ctl("revert", "~/", "--to", start, "--dry-run").stderr
+    assert store.ctl("revert", "~/db", "--to", start, "--dry-run").stdout == "~ ~/db\n~ ~/db/port\n"
     for command in (["log"], ["diff", "--rev", start]):
         assert set(re.findall(r"~/\S+", store.ctl(*command, "~/db", "--exact").stdout)) == {"~/db"}
     assert not store.ctl("revert", "~/db", "--exact", "--to", start, "--yes").stderr
     assert store.values() == {"db": "1", "db_password": "2", "db/port": "2"}
     (file := tmp_path / "keys.yaml").write_text("/port: 3")
     done = store.ctl("apply", file, "--prefix", "~/db", "--prune", "-p", "--dry-run")
-    assert "includes ~/db_password;" in done.stderr and "-2\n+3\n" in done.stdout
+    assert "db_password" not in done.stdout and "-2\n+3\n" in done.stdout
 
 
 def test_the_reach_is_told_whenever_the_answer_may_be_cut(store: Store) -> None:

@@ -125,7 +125,7 @@ def test_excluded_keys_are_neither_written_nor_deleted(client, pattern):
 
 def test_a_plan_marks_only_the_changes_of_others(client):
     def plan(status):
-        text = apply(client, "--dry-run --exit-code -p -w json", status).stdout
+        text = apply(client, "--dry-run --exit-code -p -w json --allow-overwrite", status).stdout
         assert "hunter2" not in text
         changes = json.loads(text)["changes"]
         return {each["key"][6:]: (each["action"], each["changed_since_apply"]) for each in changes}
@@ -229,7 +229,7 @@ def test_a_refusal_names_the_host_that_fails_without_the_change(client, url, tmp
 
 
 def test_the_pipeline_of_the_page(client, url, tmp_path):
-    options, export, review, merge, nightly, mark, revert = (
+    options, export, review, merge, nightly, mark, revert, *_ = (
         block.text for block in blocks(read("docs/how-to/git.md"))
     )
 
@@ -245,8 +245,8 @@ def test_the_pipeline_of_the_page(client, url, tmp_path):
                 return done.stdout
         return ""
 
-    def commit(pool):
-        write({"app.yaml": f"pool: {pool}", "db/main.yaml": f"host: db1\npassword: {sealed}"})
+    def commit(pool, comment=""):
+        write({"app.yaml": f"pool: {pool} {comment}", "db/main.yaml": f"host: db1\npassword: {sealed}"})
         run("git add production\ngit commit -m pool")
 
     client.put("/shop/pool", "1")
@@ -267,7 +267,9 @@ def test_the_pipeline_of_the_page(client, url, tmp_path):
         assert fleet.content("h00") == "10"
         run(nightly)
         run("etcd-pyctl put /shop/pool 20 --wait")
-        assert run(nightly, 11).strip() == mark.strip()
+        assert run(nightly, 11).startswith(mark.strip())
+        commit(10, "# another line")
+        assert "it stays" in run(merge) and fleet.content("h00") == "20"
         commit(20)
         run(merge)
         commit("BAD")

@@ -11,12 +11,7 @@ from etcd_client._tools.keyimport import Lookup, keys_of, whole_keys
         ("a.env", b'A={"a":"b"}', b"/d/", "quotes within the value are dropped"),
         ("a.env", b"A=['h1','h2']", b"/d/", "quotes within the value are dropped"),
         ("a.env", b"A='{\"a\":\"b\"}'\nB=[1]\nC='it'\"'\"'s'", b"/d/", ""),
-        ("a.yaml", b"a: 1", b"/d", "a becomes /da, without a slash"),
-        ("a.yaml", "键: 1".encode(), "/库".encode(), "without a slash"),
-        ("a.yaml", b"/a: 1", b"/d", ""),
-        ("a.yaml", b"a: 1", b"/d.", ""),
-        ("a.env", b"A=1", b"/d", "A becomes /dA, without a slash"),
-        ("a.env", b"A=1", b"/other", ""),
+        ("a.yaml", b"/a: 1", b"/d/", "with two slashes"),
     ],
 )
 def test_warnings(name: str, content: bytes, prefix: bytes, warning: str) -> None:
@@ -24,3 +19,20 @@ def test_warnings(name: str, content: bytes, prefix: bytes, warning: str) -> Non
     store = Lookup(has_any=lambda keys: False, has_prefix=lambda prefix: prefix == b"/d/")
     whole_keys({name: keys_of(name, content, warnings.append)}, prefix, None, store, warnings.append)
     assert [warning in each for each in warnings] == [True] * bool(warning)
+
+
+@pytest.mark.parametrize(
+    ("name", "key", "prefix", "whole"),
+    [
+        ("a.yaml", "a", "/d", "/d/a"),
+        ("a.yaml", "键", "/库", "/库/键"),
+        ("a.yaml", "/a", "/d", "/d/a"),
+        ("a.yaml", "a", "/d.", "/d.a"),
+        ("a.env", "A", "/d", "/d/A"),
+        ("a.env", "A", "APP_", "APP_A"),
+    ],
+)
+def test_a_relative_key_lies_below_its_prefix(name, key, prefix, whole):
+    store = Lookup(has_any=lambda keys: False, has_prefix=lambda prefix: False)
+    found = whole_keys({name: {key.encode(): b"1"}}, prefix.encode(), None, store, pytest.fail)
+    assert list(found) == [whole.encode()]

@@ -1,0 +1,120 @@
+"""The record of the last `apply` to a prefix, and what follows from it for the next one. Pure.
+
+It has a hash of each key's name, and 16 bits of a hash of the value that the files gave it. That shows
+whether the files or somebody else have changed a key, and is too little to find a secret with.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from hashlib import sha256
+
+from etcd_client.changeset import KeyChange
+
+_ABSENT = "-"
+_UNKNOWN = "?"
+"""Records of 0.7.0 and earlier have no values."""
+
+
+def hash_of(name: bytes) -> str:
+    return sha256(name).hexdigest()[:10]
+
+
+def _fingerprint(key: bytes, value: bytes | None) -> str:
+    return _ABSENT if value is None else sha256(b"%b\0%b" % (key, value)).hexdigest()[:4]
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """What was applied. Without a revision, nothing is known."""
+
+    revision: int = 0
+    """That of the apply's write, or else of the newest key that it has found."""
+    read_revision: int = field(default=0, compare=False)
+    """The apply has seen all keys up to this revision."""
+    values: Mapping[str, str] = field(default_factory=dict)
+    """By the hash of a key, the fingerprint of its value in the files; "OLD>NEW" if that was proposed."""
+    commits: Sequence[str] = ()
+    """The commit of git, followed by its known ancestors."""
+    unread: Collection[str] = frozenset()
+    """The hashes of the paths that were skipped."""
+    is_of_file: bool = False
+    note: str = field(default="", compare=False)
+    """The commit that was written at `revision`, for the log of a store that keeps no notes."""
+
+    @classmethod
+    def parse(cls, text: bytes) -> Record:
+        """Return a stored record; an empty one if it is damaged."""
+        with suppress(ValueError, RecursionError):
+            match document := json.loads(text):
+                case {"revision": int(revision), "keys": str(keys)}:
+                    hashes = keys.split()
+                    values = str(document.get("values", "")).split() or [_UNKNOWN] * len(hashes)
+                    return cls(
+                        revision,
+                        int(str(document.get("read_revision", revision))),
+                        dict(zip(hashes, values, strict=True)),
+                        tuple(str(document.get("commits", "")).split()),
+                        frozenset(str(document.get("unread", "")).split()),
+                        bool(document.get("is_of_file")),
+                        str(document.get("note", "")),
+                    )
+        return cls()
+
+    def text(self) -> str:
+        hashes = sorted(self.values)
+        return json.dumps(
+            {
+                "revision": self.revision,
+                "read_revision": self.read_revision,
+                "note": self.note,
+                "is_of_file": self.is_of_file,
+                "commits": " ".join(self.commits),
+                "unread": " ".join(sorted(self.unread)),
+                "keys": " ".join(hashes),
+                "values": " ".join(self.values[each] for each in hashes),
+            }
+        )
+
+    def has_applied(self, key: bytes) -> bool:
+        """Whether the key came from the files."""
+        return self.values.get(hash_of(key), _ABSENT) != _ABSENT
+
+    def is_changed_by_others(self, change: KeyChange) -> bool | None:
+        """Whether the key was written or deleted since the last apply; None without a record."""
+        if not self.revision:
+            return None
+        recorded = self.values.get(hash_of(change.key))
+        if recorded is None:
+            return change.mod_revision > self.read_revision
+        is_newer = change.mod_revision > self.revision and ">" not in recorded
+        if recorded == _UNKNOWN:
+            return is_newer or not change.mod_revision
+        return is_newer or _fingerprint(change.key, change.old_value) not in recorded.split(">")
+
+    def takes_back_others(self, change: KeyChange) -> bool:
+        """Whether the change only takes back what somebody else did: the files have not changed that key."""
+        recorded = self.values.get(hash_of(change.key), _ABSENT).rpartition(">")[2]
+        if recorded == _UNKNOWN:
+            is_same_in_files = change.value is not None
+        else:
+            is_same_in_files = recorded == _fingerprint(change.key, change.value)
+        return is_same_in_files and bool(self.is_changed_by_others(change))
+
+    def lineage_after(self, lineage: Sequence[str], most: int) -> tuple[str, ...]:
+        """Return a commit's lineage with the recorded ancestors, which a shallow clone lacks."""
+        earlier = self.commits if not lineage or (self.commits and self.commits[0] in lineage) else ()
+        return tuple(dict.fromkeys((*lineage, *earlier)))[:most]
+
+
+def fingerprints(files: Mapping[bytes, bytes | None], proposed: Iterable[KeyChange] = ()) -> dict[str, str]:
+    """Return `Record.values` for what the files say about these keys. A proposal may never be approved."""
+    values = {hash_of(key): _fingerprint(key, value) for key, value in files.items()}
+    for each in proposed:
+        values[hash_of(each.key)] = ">".join(
+            _fingerprint(each.key, it) for it in (each.old_value, each.value)
+        )
+    return values

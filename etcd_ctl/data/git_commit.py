@@ -1,0 +1,107 @@
+"""Asks git which commit a file or folder is from, and which overrides the commits give."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from etcd_common.display import printable
+from etcd_common.display.streams import echo
+from etcd_common.overrides import TRAILER, Override
+
+MOST_COMMITS = 500
+"""So many commits are recorded. The job of an even older one is not recognised."""
+_ID_LENGTH = 12
+_SUBJECT_LENGTH = 72
+_GIT_S = 60
+# A squashed merge indents the messages of its commits, so git's own reading of trailers would miss them.
+_TRAILER_LINE = re.compile(rf"(?im)^[ \t]*{TRAILER}:(.*)$")
+
+
+class _GitError(Exception):
+    """git is missing, or has failed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Commit:
+    """The commit that is checked out. lineage: its ID, and those of the ancestors that the clone knows."""
+
+    folder: Path
+    lineage: tuple[str, ...]
+    title: str
+
+    @property
+    def id(self) -> str:
+        return self.lineage[0]
+
+    def overrides(self, applied: Sequence[str]) -> frozenset[Override]:
+        """Return the overrides in the messages of the commits that are new since the applied lineage.
+
+        If the clone cannot tell which those are, they are this commit and what it merges.
+        """
+        base = applied[0] if applied and applied[0] in self.lineage[1:] else "HEAD^"
+        try:
+            messages = _git(self.folder, "log", "--ignore-missing", "--format=%B", "HEAD", f"^{base}", "--")
+        except _GitError as error:
+            _warn(self.folder, error)
+            return frozenset()
+        words = {word for line in _TRAILER_LINE.findall(messages) for word in re.findall(r"[\w-]+", line)}
+        # A commit cannot know that it is old. A repeated job must not take back a later emergency change.
+        spent = {Override.OLDER_COMMIT, *[Override.OVERWRITE] * (self.id in applied)}
+        return frozenset(each for each in Override if each in words and each not in spent)
+
+
+def commit_of(path: Path) -> Commit | None:
+    """Return the commit of a folder in a checkout, or of a tracked file. It warns if git cannot tell."""
+    path = path.resolve()
+    folder, name = (path, ".") if path.is_dir() else (path.parent, path.name)
+    if not any(os.path.lexists(each / ".git") for each in (folder, *folder.parents)):
+        return None
+    try:
+        ids = _git(
+            folder, "rev-list", "--ignore-missing", f"--max-count={MOST_COMMITS}", "HEAD", "--"
+        ).split()
+        if not ids or not (path.is_dir() or _git(folder, "ls-files", "--", name)):
+            return None
+        # The commit itself names its parents, also in a shallow clone.
+        header, _, message = _git(folder, "cat-file", "commit", ids[0]).partition("\n\n")
+        is_edited = bool(_git(folder, "status", "--porcelain", "--", name))
+    except _GitError as error:
+        _warn(folder, error)
+        return None
+    ids += re.findall(r"(?m)^parent (\w+)$", header)
+    lineage = tuple(dict.fromkeys(each[:_ID_LENGTH] for each in ids))
+    subject = printable(message.partition("\n")[0][:_SUBJECT_LENGTH])
+    return Commit(folder, lineage, f"commit {lineage[0]}{' with local changes' * is_edited}: {subject}")
+
+
+def _git(folder: Path, *words: str) -> str:
+    command = ["git", "--no-optional-locks", "--literal-pathspecs", *words]
+    # Hooks get these variables relative to another folder.
+    variables = {
+        name: value for name, value in os.environ.items() if name not in ("GIT_DIR", "GIT_INDEX_FILE")
+    }
+    try:
+        done = subprocess.run(
+            command,
+            cwd=folder,
+            env=variables,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=_GIT_S,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise _GitError(str(error)) from None
+    if done.returncode:
+        raise _GitError(done.stderr.decode(errors="replace").partition("\n")[0])
+    return done.stdout.decode(errors="replace")
+
+
+def _warn(folder: Path, error: _GitError) -> None:
+    text = f"git cannot tell the commit of {folder}, so late jobs and overrides are not recognised: {error}"
+    echo(f"Warning: {printable(text)}", err=True)

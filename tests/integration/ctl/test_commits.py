@@ -1,0 +1,344 @@
+"""`apply` as the job of a repository: other people's changes, late jobs, overrides, lists, skipped files."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import subprocess
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+
+from etcd_client import Client
+from tests.ctl import run_ctl
+from tests.markdown import blocks, read
+from tests.servers import start_server
+from tests.waiting import WAIT_S
+
+JOBS = {"keys": "production -R --nested", "files": "production --files"}
+RECORD = "/_agents/applied/shop/"
+
+
+def git(line):
+    command = ["git", "-c", "user.name=Ann", "-c", "user.email=ann@example.com", *shlex.split(line)]
+    variables = {"PATH": os.environ["PATH"]}
+    done = subprocess.run(command, check=True, capture_output=True, text=True, timeout=WAIT_S, env=variables)
+    return done.stdout.strip()
+
+
+def write(name, text):
+    path = Path("production", name)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+
+
+class Repository:
+    """A checkout whose job applies a file of keys, or a file for each key."""
+
+    def __init__(self, client, kind="keys"):
+        self.client, self.kind = client, kind
+
+    def commit(self, message="a change", **values):
+        for path in Path("production").glob("*" if self.kind == "files" else "app.yaml"):
+            path.unlink()
+        for name, text in (values if self.kind == "files" else {"app.yaml": json.dumps(values)}).items():
+            write(name, str(text))
+        git("add -A")
+        git(f"commit --allow-empty -m {shlex.quote(message)}")
+        return git("rev-parse HEAD")[:12]
+
+    def ctl(self, line, status=0):
+        done = run_ctl(self.client.endpoints[0], *shlex.split(line))
+        assert done.returncode == status, done
+        return done.stdout + done.stderr
+
+    def job(self, options="--prune", status=0, clone="."):
+        return self.ctl(f"apply {clone}/{JOBS[self.kind]} --prefix /shop/ --yes {options}", status)
+
+    def merge(self, message="a change", **values):
+        self.commit(message, **values)
+        return self.job()
+
+    def keys(self):
+        return {kv.key.decode()[6:]: kv.value.decode() for kv in self.client.get_prefix("/shop/").kvs}
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory):
+    with start_server("etcd-py", tmp_path_factory.mktemp("store")) as server:
+        yield server.url
+
+
+@pytest.fixture(autouse=True)
+def checkout(tmp_path, monkeypatch):
+    (tmp_path / "checkout").mkdir()
+    monkeypatch.chdir(tmp_path / "checkout")
+    git("init -b main")
+
+
+@pytest.fixture
+def repository(url):
+    with Client(url) as client:
+        client.delete_prefix("")
+        yield Repository(client)
+
+
+@pytest.fixture(params=JOBS)
+def either(request, repository):
+    repository.kind = request.param
+    return repository
+
+
+def test_an_emergency_change_stays_until_a_commit_changes_its_key(either):
+    either.merge(db="primary", cache="up", rate=1)
+    either.client.put("/shop/db", "standby")
+    either.client.put("/shop/maintenance", "up")
+    either.client.compact(either.client.delete("/shop/cache").revision)
+    for rate in (2, 3):
+        told = either.merge(db="primary", cache="up", rate=rate)
+        assert either.keys() == {"db": "standby", "maintenance": "up", "rate": str(rate)}
+        assert all(
+            f"! /shop/{name}  (changed by someone else" in told for name in ("db", "cache", "maintenance")
+        )
+    plan = json.JSONDecoder().raw_decode(either.job("--prune --dry-run --exit-code -w json", 11))[0]
+    assert (plan["changes"], len(plan["staying"])) == ([], 3)
+    either.merge(db="new", maintenance="up", rate=3)
+    either.merge(db="new", cache="up", rate=3)
+    assert either.keys() == {"db": "new", "cache": "up", "rate": "3"}
+    either.job("--prune --dry-run --exit-code")
+
+
+def test_a_commit_can_take_an_emergency_change_back_once(either):
+    either.merge(db="primary")
+    either.client.put("/shop/db", "standby")
+    either.merge("Go back\n\nEtcd-Override: --allow-overwrite", db="primary")
+    assert either.keys() == {"db": "primary"}
+    either.client.put("/shop/db", "standby")
+    either.job()
+    assert either.keys() == {"db": "standby"}
+    either.job("--allow-overwrite")
+    either.client.delete_prefix("/shop/")
+    either.job()
+    assert either.keys() == {"db": "primary"}
+
+
+def test_a_single_file_is_a_repair_beside_a_folder_and_a_job_without_one(repository):
+    single = "apply production/app.yaml --nested --prefix /shop/ --yes"
+    repository.commit(db="primary")
+    repository.ctl(single)
+    repository.client.put("/shop/db", "standby")
+    assert "it stays" in repository.ctl(single)
+    repository.job("--allow-overwrite")
+    write("app.yaml", "db: repaired")
+    repository.ctl(single)
+    repository.merge(db="primary", rate=1)
+    assert repository.keys() == {"db": "repaired", "rate": "1"}
+
+
+def test_jobs_that_share_a_prefix_keep_each_others_records(repository):
+    for name in "ab":
+        write(f"{name}/app.yaml", f"{name}: 1")
+        repository.ctl(f"apply production/{name} --prefix /shop/ --yes")
+    repository.client.put("/shop/a", "2")
+    for name in "ba":
+        repository.ctl(f"apply production/{name} --prefix /shop/ --yes")
+    assert repository.keys() == {"a": "2", "b": "1"}
+
+
+def test_proposed_commits_are_nobody_elses_change(repository):
+    repository.merge(db="primary", rate=1)
+    repository.client.put("/shop/db", "standby")
+    for values in ({"rate": 2, "new": 1}, {"rate": 1}):
+        repository.commit(db="primary", **values)
+        first, again = (repository.job("--prune --propose -w json").splitlines() for _ in range(2))
+        assert first == again
+        (number,) = (kv.mod_revision for kv in repository.client.get_prefix("/_proposals/").kvs)
+        repository.ctl(f"proposal approve {number} --yes")
+        assert repository.keys() == {"db": "standby", **{name: str(value) for name, value in values.items()}}
+
+
+def test_the_record_of_an_earlier_release_spares_an_emergency_change(repository):
+    revision = max(repository.client.put(f"/shop/{name}", "1").revision for name in "ab")
+    hashes = " ".join(sha256(key).hexdigest()[:10] for key in (b"/shop/a", b"/shop/b"))
+    repository.client.put(RECORD, json.dumps({"revision": revision, "keys": hashes}))
+    repository.client.put("/shop/a", "standby")
+    repository.merge(a=1, b=2)
+    assert repository.keys() == {"a": "standby", "b": "2"}
+
+
+@pytest.mark.parametrize("depth", ["", "--depth 1"])
+def test_a_late_job_is_refused(either, depth):
+    commits = []
+    for number in range(3):
+        commits.append(either.commit(f"Set {number}", rate=number))
+        git(f"clone {depth} file://{Path.cwd()} ../{number}")
+    for number in (0, 1, 2, 2):
+        either.job(clone=f"../{number}")
+    assert f"commit {commits[2]}: Set 2\n" in either.ctl("log /shop/")
+    for number in (0, 1):
+        told = either.job(status=7, clone=f"../{number}")
+        assert commits[number] in told and commits[2] in told and "give --allow-older-commit" in told
+        either.job("--dry-run", clone=f"../{number}")
+    assert either.keys() == {"rate": "2"}
+    either.job("--allow-older-commit -m why", clone="../0")
+    assert either.keys() == {"rate": "0"} and f"why (commit {commits[0]}" in either.ctl("log /shop/ -n 1")
+    either.job(clone="../0")
+    either.job(clone="../1")
+    assert either.keys() == {"rate": "1"}
+
+
+def test_a_job_fails_if_another_has_run_since_its_plan(repository, monkeypatch):
+    repository.merge(rate=1)
+    repository.commit(rate=2)
+    monkeypatch.setattr(
+        "etcd_ctl.data.confirmation.confirm", lambda *_, yes: repository.client.put(RECORD, "")
+    )
+    assert "run the command again" in repository.job(status=1)
+    assert repository.keys() == {"rate": "1"}
+
+
+def test_a_commit_message_overrides_for_that_commit_alone(either):
+    many = dict.fromkeys("abcde", 1)
+    either.merge(**many)
+    git("checkout -b cleanup")
+    either.commit(a=1)
+    assert "`Etcd-Override: --allow-deletions`" in either.job("--prune --dry-run", 7)
+    either.commit("Clean up\n\nEtcd-Override: --allow-deletions", a=1)
+    either.job("--prune --dry-run")
+    git("checkout main")
+    git("merge --no-ff --no-edit cleanup")
+    either.merge(a=2)
+    assert either.keys() == {"a": "2"}
+    either.merge(**many)
+    either.commit(a=1)
+    either.job(status=7)
+
+
+@pytest.mark.parametrize(
+    ("file", "before", "after", "left"),
+    [
+        ("a.yaml", "x: [a, b, c]", "x: [a, b]", {"x/0": "a", "x/1": "b"}),
+        ("a.yaml", "x: [a]", "x: []", {"x": "[]"}),
+        ("a.yaml", "x: []", "x: [a]", {"x/0": "a"}),
+        ("a.yaml", "x: [{a: 1, b: 1}, {a: 2}]", "x: [{a: 1}]", {"x/0/a": "1"}),
+        (
+            "a.yaml",
+            "{x: [a], x2: [a], y: {a: 1, b: 1}}",
+            "{x: [a], y: {a: 1}}",
+            {"x/0": "a", "x2/0": "a", "y/a": "1", "y/b": "1"},
+        ),
+        ("db/a.toml", "x = [1, 2]", "x = [1]", {"db/x/0": "1"}),
+        ("a.properties", "x[0]=a\nx[1].b=b", "x[0]=a", {"x[0]": "a"}),
+    ],
+)
+def test_a_list_replaces_the_stored_list_without_prune(repository, file, before, after, left):
+    for text in (before, after):
+        write(file, text)
+        repository.job("")
+    assert repository.keys() == left
+
+
+def test_a_list_keeps_leased_items_and_gets_no_gap(repository):
+    repository.merge(x=["a", "b"])
+    repository.client.put("/shop/x/2", "appended")
+    repository.client.put("/shop/x/own", "up", lease=repository.client.lease(600))
+    repository.commit(x=["A", "b"])
+    repository.job("")
+    assert repository.keys() == {"x/0": "A", "x/1": "b", "x/2": "appended", "x/own": "up"}
+    repository.commit(x=["A"])
+    repository.job("")
+    assert repository.keys() == {"x/0": "A", "x/own": "up"}
+
+
+@pytest.mark.parametrize("example", ["app.yaml.example", ".examples/app.yaml", ".old.yaml"])
+def test_a_removed_key_goes_although_an_example_names_it(repository, example):
+    write(example, "ann: 1\nbob: 1")
+    repository.merge(ann=1, bob=1)
+    repository.merge(ann=1)
+    assert repository.keys() == {"ann": "1"}
+
+
+@pytest.mark.parametrize(
+    ("name", "status"), [("main.yam", 7), (".git", 7), ("README.md", 0), (".gitkeep", 0)]
+)
+def test_the_job_fails_if_the_file_of_a_key_is_no_longer_read(repository, name, status):
+    write("db/main.yaml", "host: db1")
+    repository.merge(rate=1)
+    Path("production/db/main.yaml").unlink()
+    write(f"db/{name}", "host: db1" * (name == "main.yam"))
+    told = repository.job(status=status)
+    if status:
+        assert "/shop/db/host would be deleted, but may be in" in told and repository.keys()["db/host"]
+        repository.job("--prune --allow-deletions")
+    assert repository.keys() == {"rate": "1"}
+
+
+def test_a_prefix_is_a_key_and_its_folder(repository):
+    for key in ("/shop", "/shop/old", "/shop-staging/a", "/shop.a", "/shop2"):
+        start = repository.client.put(key, "old").revision
+    Path("a.yaml").write_text("a: new")
+    assert "/shop-staging" not in repository.ctl("export /shop") + repository.ctl("grep old /shop")
+    repository.ctl("apply a.yaml --prefix /shop --prune --yes")
+    repository.client.put("/shop2", "new")
+
+    def names():
+        return [kv.key.decode() for kv in repository.client.get_prefix("/shop").kvs]
+
+    assert names() == ["/shop-staging/a", "/shop.a", "/shop/a", "/shop2"]
+    assert "/shop2" not in repository.ctl("log /shop -n 2") + repository.ctl(f"diff /shop --rev {start}")
+    repository.ctl(f"revert /shop --to {start} --yes")
+    assert names()[0] == "/shop" and repository.client.get("/shop2").value == b"new"
+
+
+MONTH = (
+    {"currency": "EUR", "rate": 1, "admins": ["ann", "bob"], "host": "db1", "pool": 1, "ttl": 1},
+    {"rate": 2}, {"admins": ["ann", "bob", "eve"]}, {"search": "new"}, {"admins": ["bob"]},
+    {"ttl": None, "ttl_s": 1}, "put", {"rate": 3}, {"host": "standby"}, {"pool": 99}, "revert",
+    {"search": None}, {},
+)  # fmt: skip
+
+
+@pytest.mark.parametrize(("kind", "server"), [("keys", "3.5"), ("files", "etcd-py")])
+def test_a_month_of_commits_with_the_user_and_the_jobs_of_the_pages(tmp_path, kind, server):
+    """No host runs here, so the jobs lack --check and --wait. The tests of the pages have hosts."""
+    page = [block.text for block in blocks(read("docs/how-to/git.md"))]
+    recipe, jobs = page[-1], [each.replace("$KEYS", page[0].split('"')[1]) for each in page[2:5]]
+    if kind == "files":
+        jobs = [each.text for each in blocks(read("docs/how-to/whole-files.md"))[-2:]]
+        jobs = [each.replace("/edge/", "/shop/").replace("edge/", "production") for each in jobs]
+    with start_server(server, tmp_path, flags=["--bcrypt-cost", "4"]) as store, Client(store.url) as client:
+
+        def run(line, login=""):
+            for option in ("etcd-pyctl", "--check", "--wait", "--timeout 30m"):
+                line = line.replace(option, "")
+            done = run_ctl(store.url, *shlex.split(f"{line} {login}"))
+            assert done.returncode == 0 and not (login and "Warning" in done.stderr), done
+            return done.stdout
+
+        for line in recipe.replace("user add ci", "user add ci:pw").splitlines():
+            printed = run(line.removesuffix("| sh -e"))
+            for command in printed.splitlines() if line.endswith("| sh -e") else ():
+                run(command)
+        run("user add root:pw")
+        run("auth enable")
+        repository, values = Repository(client, kind), {}
+        for step in MONTH:
+            if step == "put":
+                run("put /shop/host standby", "--user root:pw")
+                continue
+            if step == "revert":
+                git("revert --no-edit HEAD")
+                values["pool"] = 1
+            else:
+                values = {name: value for name, value in (values | step).items() if value is not None}
+                repository.commit(**values)
+            for job in jobs[: 2 if step == {"rate": 3} else None]:
+                run(job, "--user ci:pw")
+        assert run("get /shop/host --print-value-only", "--user ci:pw") == "standby\n"
+        assert run(f"{jobs[0]} --exit-code", "--user ci:pw") == "the keys are as in the files\n"
+        assert (
+            f"commit {git('rev-parse HEAD^')[:12]}"
+            in run_ctl(store.url, "log", "/shop/", "--user=root:pw").stdout
+        )
