@@ -116,6 +116,7 @@ def check(client: Client, changes: Sequence[KeyChange]) -> None:
         ranges = _ranges([each.key for each in changes], (), _RANGES)
         never = [compare.mod_revision(*each) == _NEVER for each in ranges]
         _send(client, changes, never, _newer(ranges, 1 << 62))
+        _check_permissions(client, changes)
     elif changes:
         _send(client, changes, [compare.mod_revision(each.key) == _NEVER for each in changes])
 
@@ -136,8 +137,10 @@ def write(
     """
     changes = _in_order(changes)
     guards = [compare.mod_revision(each.key) == each.mod_revision for each in changes if guarded]
-    if len(changes) > MAX_TXN_OPS and guarded:
-        return _write_by_ranges(client, changes, note, conditions)
+    if len(changes) > MAX_TXN_OPS:
+        _check_permissions(client, changes)
+        if guarded:
+            return _write_by_ranges(client, changes, note, conditions)
     room = _RANGES if len(changes) > MAX_TXN_OPS else MAX_TXN_OPS - len(guards)
     _test(client, conditions[room:])
     done = _send(client, changes, [*guards, *conditions[:room]], note=note)
@@ -206,6 +209,16 @@ def _send(
             raise
         text = error.text if limit in error.text else f"{error.text}; the limit is the server's {limit}"
         raise TooLarge(text, code=error.code, endpoint=error.endpoint) from error
+
+
+def _check_permissions(client: Client, changes: Sequence[KeyChange]) -> None:
+    """Raise PermissionDenied unless the user may write the keys of all changes. It changes nothing.
+
+    etcd before 3.4.42, 3.5.28 and 3.6.9 checks no permissions in nested transactions. It does check the
+    branch of a plain one that is not taken, and a transaction without comparisons never fails.
+    """
+    for start in range(0, len(changes), _RANGES):
+        _send(client, (), (), [ops.delete(each.key) for each in changes[start : start + _RANGES]])
 
 
 def _test(client: Client, conditions: Sequence[Compare]) -> None:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from itertools import count
 from random import Random
 
 import pytest
 
-from etcd_client import Client, changeset, compare, ops
+from etcd_client import Client, PermissionDenied, changeset, compare, ops
+from etcd_client.admin import gateway
 from etcd_client.changeset import MAX_CHANGES, MAX_TXN_OPS, KeyChange, KeysChanged, TooLarge
+from etcd_client.types import base64_text
 from tests.servers import available_servers, start_server
 
 SIZES = [1, 60, 61, 100, 101, MAX_TXN_OPS, MAX_TXN_OPS + 1, 161, MAX_CHANGES - 1, MAX_CHANGES]
@@ -135,3 +138,35 @@ def test_an_unguarded_write_overwrites(client: Client, top: bytes, size: int) ->
         client, [KeyChange(top + b"%d" % number, b"ours") for number in range(size)], guarded=False
     )
     assert list(values_of(client, top).values()) == [b"ours"] * size
+
+
+@pytest.mark.parametrize("kind", available_servers())
+def test_a_large_change_needs_the_permission_for_each_key(kind: str, tmp_path) -> None:
+    with start_server(kind, tmp_path) as server, Client(server.url) as anyone:
+        for method, body in [
+            ("UserAdd", {"name": "root", "password": "r"}),
+            ("UserGrantRole", {"user": "root", "role": "root"}),
+            ("UserAdd", {"name": "team", "password": "t"}),
+            ("RoleAdd", {"name": "team"}),
+            ("UserGrantRole", {"user": "team", "role": "team"}),
+            ("RoleGrantPermission", {"name": "team", "perm": permission("READ", "/")}),
+            ("RoleGrantPermission", {"name": "team", "perm": permission("READWRITE", "/web/")}),
+            ("AuthEnable", {}),
+        ]:
+            gateway.call(anyone, method, body)
+        with Client(server.url, user="team", password="t") as team:
+            own = [KeyChange(b"/web/%d" % number, b"x") for number in range(200)]
+            with_another = [*own, KeyChange(b"/zone", b"x")]
+            for attempt in (changeset.check, changeset.write, partial(changeset.write, guarded=False)):
+                with pytest.raises(PermissionDenied):
+                    attempt(team, with_another)
+            assert values_of(team, b"/") == {}
+            revision = team.range("/").revision
+            changeset.check(team, own)
+            assert changeset.write(team, own) == revision + 1
+            assert len(values_of(team, b"/")) == 200
+
+
+def permission(kind: str, prefix: str) -> dict[str, str]:
+    key, end = map(base64_text, ops.prefix_of(prefix))
+    return {"permType": kind, "key": key, "range_end": end}
