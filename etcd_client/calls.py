@@ -12,7 +12,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, BinaryIO, ClassVar, Generic, Self, TypeVar, Unpack
 from weakref import WeakSet
 
-from etcd_client import ops
+from etcd_client import _large_reads, ops
 from etcd_client._fork import ProcessLock
 from etcd_client.arguments import check, check_given
 from etcd_client.compare import Compare
@@ -22,7 +22,7 @@ from etcd_client.connection.session import BaseSession, parse_endpoints, parsed
 from etcd_client.connection.srv import Srv
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import AsyncTransport, Transport
-from etcd_client.errors import InputError, NotFound
+from etcd_client.errors import InputError, MessageTooLarge, NotFound
 from etcd_client.ops import Operation, RangeOptions, prefix_of
 from etcd_client.types import (
     BytesLike,
@@ -436,15 +436,16 @@ class BaseClient(Scope, Generic[W]):
         if note != "":
             check_note(note)
         before = self._session.history.position
-        answer = await self._session.call_async(
-            path,
-            body,
-            repeatable=repeatable,
-            endpoint=endpoint,
-            stream=stream,
-            timeout_s=timeout_s,
-            note=note,
+        call = partial(
+            self._session.call_async, repeatable=repeatable, endpoint=endpoint, timeout_s=timeout_s
         )
+        try:
+            answer = await call(path, body, stream=stream, note=note)
+        except MessageTooLarge:
+            if not (ranges := _large_reads.ranges_of(path, body)):
+                raise
+            ask = partial(call, _large_reads.RANGE, repeatable=True)
+            answer = await _large_reads.answer_in_pages(ask, path, ranges)
         answered_by = endpoint or await self._session.preferred_async()
         if linearizable:
             header = parsed(Header.from_json, answer, answered_by)

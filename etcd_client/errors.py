@@ -19,6 +19,7 @@
     │   │   └── TimedOut           a recipe has waited for its `timeout_s`
     │   ├── Conflict               a key that a transaction has read was changed before its commit
     │   ├── TooManyRequests
+    │   │   └── MessageTooLarge    gRPC passes no request or answer of this size; it has the same code
     │   └── NoSpace                the space quota or the disk is full; writes are refused until there is room
     ├── OutcomeUnknown             a write may or may not have been done: read before deciding; never repeated
     ├── ServerError                the server's bug or damage
@@ -156,6 +157,10 @@ class TooManyRequests(NotNow):
     """The server is overloaded and refused the request before doing anything."""
 
 
+class MessageTooLarge(TooManyRequests):
+    """The request or its answer is larger than gRPC passes."""
+
+
 class NoSpace(NotNow):
     """The server's space quota, or its disk, is used up; it refuses writes until there is room."""
 
@@ -220,6 +225,7 @@ _BY_TEXT: tuple[tuple[str, type[EtcdError]], ...] = (
     ("required revision is a future revision", FutureRevision),
     ("database space exceeded", NoSpace),
     ("no space left on device", NoSpace),
+    ("message larger than max", MessageTooLarge),
     ("rpc not supported for learner", AtLearner),
     # etcd gives these the code InvalidArgument; what is wrong is who asks.
     ("invalid user ID or password", Unauthenticated),
