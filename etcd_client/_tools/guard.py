@@ -29,7 +29,7 @@ _STAND_INS = {
         rb"ENC\[AES256_GCM,data:[\w+/=]*+,iv:[\w+/=]++,tag:"
     ),
     "ciphertext of ansible-vault: decrypt it first": re.compile(
-        rb"\$ANSIBLE_VAULT;[0-9]\.[0-9];AES256(?:;[\w.-]{1,100}+)?(?:(?:\s|\\n)++[0-9a-f]{16}|\s*+\Z)"
+        rb"\$ANSIBLE_VAULT;[0-9][./][0-9];AES256(?:;[\w.-]{1,100}+)?(?:(?:\s|\\n)++[0-9a-f]{16}|\s*+\Z)"
     ),
     "ciphertext of git-crypt: run `git-crypt unlock` first": re.compile(rb"\A\0GITCRYPT\0"),
     # Read as a .properties file, a pointer has the URL as the value of `version`.

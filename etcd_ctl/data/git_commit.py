@@ -43,9 +43,10 @@ class Commit:
 
         If the clone cannot tell which those are, they are this commit and what it merges.
         """
-        base = applied[0] if applied and applied[0] in self.lineage[1:] else "HEAD^"
+        known = set(applied).intersection(self.lineage) if self.id not in applied else ()
+        old = [f"^{each}" for each in known or ["HEAD^"]]
         try:
-            messages = _git(self.folder, "log", "--ignore-missing", "--format=%B", "HEAD", f"^{base}", "--")
+            messages = _git(self.folder, "log", "--ignore-missing", "--format=%B", "HEAD", *old, "--")
         except _GitError as error:
             _warn(self.folder, error)
             return frozenset()

@@ -24,6 +24,7 @@ from etcd_common.times import local_time
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import show_plan
+from etcd_ctl.data.revert import is_revert_of_one_change
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.value_diff import difference, echo_diff
 from etcd_ctl.fleet.options import AGENTS_PREFIX, Delivery, with_delivery
@@ -206,7 +207,9 @@ def approve(
             review = proposals.review(proposals.get(number))
             if digest not in (None, review.proposal.digest):
                 raise FailedPrecondition(f"proposal {number} has the digest {review.proposal.digest}")
-            delivery.guard(client, review.changes)
+            delivery.guard(
+                client, review.changes, is_restore=is_revert_of_one_change(client, review.proposal)
+            )
             if not (yes and settings.write_out == "json"):
                 _show(review, secrets_of(client, show_secrets))
             proposals.check_approval(review, own=self_approve, unverified=unverified)

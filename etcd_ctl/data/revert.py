@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence, Set
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 
 import click
 
 from etcd_client import changelog
+from etcd_client._tools.proposal_format import Proposal
 from etcd_client.admin.permissions import Span
 from etcd_client.changeset import KeyChange, plan, stored
 from etcd_client.client import Client
-from etcd_client.errors import Compacted
+from etcd_client.errors import Compacted, OutOfRange
 from etcd_client.types import Event, EventKind, KeyValue
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
@@ -31,6 +33,7 @@ from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import PastTime, revision_for
 from etcd_fleet.protocol.records import REVERT_NOTE
 
+_OF_CHANGE = "of revision "
 _NAMED = 20
 """Of the keys that are left as they are."""
 
@@ -119,8 +122,8 @@ def revert(
         _name_other_authors(client, spans, {each.key for each in changes}, (first, change or 0), settings)
         if patch:
             show_values(client, changes, f"revision {first - 1}", show_secrets=show_secrets)
-        if not note and changelog.records_authors(client):
-            note = REVERT_NOTE + (f"of revision {change}" if change else f"to revision {first - 1}")
+        if not note and (propose or changelog.records_authors(client)):
+            note = REVERT_NOTE + (f"{_OF_CHANGE}{change}" if change else f"to revision {first - 1}")
         carry_out(
             client,
             changes,
@@ -131,6 +134,21 @@ def revert(
             delivery=delivery,
             in_parts=in_parts,
         )
+
+
+def is_revert_of_one_change(client: Client, proposal: Proposal) -> bool:
+    """Whether `revert --change` has made a proposal. Its note names the change, and the history proves it."""
+    number = proposal.note.removeprefix(REVERT_NOTE + _OF_CHANGE)
+    if number == proposal.note or not number.isdecimal() or not 1 < int(number) < proposal.number:
+        return False
+    keys = [each.key for each in proposal.changes]
+    with suppress(OutOfRange):  # The history is compacted.
+        before, after = (stored(client, keys, revision=int(number) - back) for back in (1, 0))
+        undoing = plan(after, {key: kv.value for key, kv in before.items()})
+        return {(each.key, each.value) for each in undoing} == {
+            (each.key, each.value) for each in proposal.changes
+        }
+    return False
 
 
 def _name_other_authors(

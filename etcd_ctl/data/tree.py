@@ -9,7 +9,9 @@ from typing import TypeAlias
 import click
 
 from etcd_client import ops
+from etcd_client._tools.key_prefix import covers
 from etcd_client.admin.permissions import Span
+from etcd_client.types import to_bytes
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
@@ -42,7 +44,7 @@ def tree(settings: Settings, *, prefix: str, depth: int, revision: int, moment: 
     with settings.client() as client, waiting("reading the keys"):
         revision = chosen(client, revision, moment, [Span(*ops.prefix_of(prefix))])
         found = client.get_prefix(prefix, keys_only=True, revision=revision)
-    names = [printable(kv.key) for kv in found.kvs]
+    names = [printable(kv.key) for kv in found.kvs if covers(to_bytes(prefix), kv.key)]
     echo(prefix or "(all keys)")
     for line in lines(
         folders(name[len(printable(prefix.encode("utf-8", "surrogateescape"))) :] for name in names), depth

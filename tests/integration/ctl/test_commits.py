@@ -175,7 +175,7 @@ def test_a_late_job_is_refused(either, depth):
         commits.append(either.commit(f"Set {number}", rate=number))
         git(f"clone {depth} file://{Path.cwd()} ../{number}")
     for number in (0, 1, 2, 2):
-        either.job(clone=f"../{number}")
+        assert "Warning" not in either.job(clone=f"../{number}")
     assert f"commit {commits[2]}: Set 2\n" in either.ctl("log /shop/")
     for number in (0, 1):
         told = either.job(status=7, clone=f"../{number}")
@@ -206,6 +206,7 @@ def test_a_commit_message_overrides_for_that_commit_alone(either):
     either.commit(a=1)
     assert "`Etcd-Override: --allow-deletions`" in either.job("--prune --dry-run", 7)
     either.commit("Clean up\n\nEtcd-Override: --allow-deletions", a=1)
+    either.commit("Say more", a=1, note=1)
     either.job("--prune --dry-run")
     git("checkout main")
     git("merge --no-ff --no-edit cleanup")
@@ -275,11 +276,29 @@ def test_the_job_fails_if_the_file_of_a_key_is_no_longer_read(repository, name, 
     assert repository.keys() == {"rate": "1"}
 
 
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("a.yaml", "a: !vault |\n  $ANSIBLE_VAULT;1.1;AES256\n  6231336539666234306139\n"),
+        ("a.yaml", "$ANSIBLE_VAULT;1.1;AES256\n6231336539666234306139\n"),
+        ("a.properties", "$ANSIBLE_VAULT;1.2;AES256;prod\n6231336539666234306139\n"),
+        ("a.properties", "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 1\n"),
+        ("a.properties", "\0GITCRYPT\0abc"),
+        ("a.env", "\0GITCRYPT\0abc"),
+        ("a.env", "A=ENC[AES256_GCM,data:YQ==,iv:YQ==,tag:YQ==,type:str]"),
+    ],
+)
+def test_a_file_that_is_not_the_real_one_writes_no_key(repository, name, text):
+    write(name, text)
+    done = run_ctl(repository.client.endpoints[0], *f"apply {JOBS['keys']} --prefix /shop/ --yes".split())
+    assert done.returncode in (1, 7) and not repository.keys()
+
+
 def test_a_prefix_is_a_key_and_its_folder(repository):
     for key in ("/shop", "/shop/old", "/shop-staging/a", "/shop.a", "/shop2"):
         start = repository.client.put(key, "old").revision
     Path("a.yaml").write_text("a: new")
-    assert "/shop-staging" not in repository.ctl("export /shop") + repository.ctl("grep old /shop")
+    assert not any("staging" in repository.ctl(f"{each} /shop") for each in ("export", "grep old", "tree"))
     repository.ctl("apply a.yaml --prefix /shop --prune --yes")
     repository.client.put("/shop2", "new")
 

@@ -155,6 +155,10 @@ class Shop:
     def revert_change(self, change):
         return ["revert", "--change", str(self._earlier(change) + 1), "--yes"]
 
+    def approve_revert(self, change):
+        assert self.run([*self.revert_change(change), "--propose", "--force"])[0] == 0
+        return ["proposal", "approve", str(self.client.get_prefix("").revision), "--yes"]
+
     def propose_put(self, change):
         return [*self.put(change), "--propose"]
 
@@ -186,7 +190,7 @@ class Shop:
 OF_ONE_KEY = ("put", "put_and_check", "set", "edit", "propose_put")
 WRITERS = (
     *OF_ONE_KEY, "apply", "apply_files", "copy", "revert_to", "revert_change", "propose_apply", "approve",
-    "agent_put", "adopt",
+    "approve_revert", "agent_put", "adopt",
 )  # fmt: skip
 
 
@@ -228,7 +232,7 @@ def test_each_rule_through_each_writer(shop, writer, name):
     shop.write(case.before)
     wanted, command = shop.after(case.change), getattr(shop, writer)(case.change)
     revision = shop.client.get_prefix("").revision
-    if case.cause and not (writer == "revert_change" and case.is_restorable):
+    if case.cause and not (writer in ("revert_change", "approve_revert") and case.is_restorable):
         status, output, errors = shop.run(command)
         assert (status, output) == (7, ""), errors
         assert case.cause in errors and f"give {case.override}" in errors and "/shop/" in errors

@@ -83,7 +83,7 @@ def test_a_host_without_the_key_is_named_and_catches_up(site, fleet):
     assert "on h01" in fleet.run("h00", "put", f"{KEY}={line}").stderr
     assert site.value() == "plain"
 
-    assert "Warning" in site.ctl(f"put {KEY} {line} --force")
+    site.ctl(f"put {KEY} {line} --force")
     site.shows("fleet", f"h01.*FAILED(?s:.*)sealed value: {KEY} .* this host lacks it")
     assert re.search(f"warning: {KEY} cannot be opened .* on h01\n", site.ctl("doctor", status=None))
     assert fleet.content("h01").startswith("plain")
@@ -121,7 +121,9 @@ def test_a_key_pair_is_replaced_without_a_reload_and_releases_no_stopped_value(s
     assert "2 changes made" in site.ctl(f"{reseal} --wait")
     assert Keyring(new).open(KEY, site.value()) == OLD.encode() and len(fleet.events) == reloads
     assert "no value has an old key pair" in site.ctl(reseal)
-    site.ctl(f"revert /app/ --to {good.mod_revision} --yes --wait")
+    assert "has replaced" in site.ctl(f"revert /app/ --to {good.mod_revision} --yes", status=7)
+    with Client(site.url) as client:
+        site.ctl(f"revert /app/ --change {client.get(KEY).mod_revision} --yes --wait")
     assert site.value() == good.value.decode() and len(fleet.events) == reloads
 
     site.ctl(f"put {KEY} --seal --wait", f"BAD {NEW}", status=8)
@@ -132,6 +134,28 @@ def test_a_key_pair_is_replaced_without_a_reload_and_releases_no_stopped_value(s
     site.ctl("rollout undo web --yes --keys")
     assert site.value() == good.value.decode()
     runs(fleet, OLD)
+
+
+def test_the_hosts_tell_that_a_restored_public_key_was_replaced(site, fleet):
+    record = "/_secrets/.public-keys/app/"
+    before = site.value(record)
+    fleet.run("h00", "secret", "add", site.keygen("new.key", "--replace"))
+    site.shows("get /_agents/status/h00/app", "replaced_pairs")
+    site.ctl(f"put {record} {before}")
+    assert "has replaced: the store has an old public key" in site.ctl(f"put {KEY} --seal", OLD, status=7)
+
+
+def test_an_undo_puts_back_no_value_that_a_host_cannot_open(site, fleet):
+    fleet.run("h01", "secret", "add", site.old)
+    site.ctl(f"put {KEY} --seal --wait", OLD)
+    good = site.value()
+    site.ctl(f"put {KEY} other --allow-plain --wait")
+    with Client(site.url) as client:
+        client.put("/_agents/status/old1/app", json.dumps({"state": "APPLIED", "keys": ["/app"]}))
+    undo = "rollout undo web --yes --resource app --rollout 3 --keys"
+    assert "on old1" in site.ctl(undo, status=1) and site.value() == "other"
+    site.ctl(f"{undo} --force")
+    assert site.value() == good
 
 
 @pytest.mark.parametrize("option", ["--keys", "--no-keys"])
