@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import os
 import re
-import stat
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-MOST_FILE_BYTES = 32 << 20
+from etcd_common import limits
+
 _MOST_NAME_BYTES = 240
 """The agent writes each file under a longer name first."""
 _LINK = b"etcd-py-link: "
@@ -67,33 +68,41 @@ class Files:
     values: dict[str, bytes] = field(default_factory=dict)
     skipped: dict[str, str] = field(default_factory=dict)
     unusable: dict[str, str] = field(default_factory=dict)
+    excluded: list[str] = field(default_factory=list)
     empty_folders: list[str] = field(default_factory=list)
 
 
-def read_files(path: Path) -> Files:
-    """Read a folder with its subfolders, or a single file. Raises OSError."""
-    files, links = Files(), dict[str, Path]()
-    if not path.is_dir():
-        _add_file(files, path.name, path)
-        return files
-    folders = [("", path)]
-    while folders:
-        above, folder = folders.pop()
-        entries = sorted(folder.iterdir())
-        files.empty_folders += [above.rstrip("/")] if above and not entries else []
-        for entry in (each for each in entries if each.name != ".git"):
-            name = above + entry.name
-            if reason := _reason_to_skip(entry.name):
-                files.skipped[name] = reason
-            elif entry.is_symlink():
-                links[name] = entry
-            elif entry.is_dir():
-                folders.append((f"{name}/", entry))
-            else:
-                _add_file(files, name, entry)
+def read_files(path: Path, is_excluded: Callable[[str], bool] = lambda name: False) -> Files:
+    """Read a folder with its subfolders, or a single file. Raises OSError, also past a limit.
+
+    Excluded files and subfolders are not opened, and count for no limit.
+    """
+    files = Files()
+    if path.is_dir():
+        regular, links = _list_folder(files, path, is_excluded)
+    elif is_excluded(path.name):
+        return Files(excluded=[path.name])
+    else:
+        regular, links = {path.name: str(path)}, {}
+    sizes = {}
+    for name, file in regular.items():
+        status = os.stat(file)
+        if fault := name_fault(name) or limits.file_fault(status):
+            files.unusable[name] = fault
+        else:
+            sizes[name] = status.st_size
+    limits.check_total(path, sum(sizes.values()))
+    for name in sizes:
+        with open(regular[name], "rb", buffering=0) as opened:
+            content = opened.read()
+        if link_target(content) is None:
+            files.values[name] = content
+        else:
+            files.unusable[name] = f"it begins with {_LINK.decode()!r}, which marks a link"
     for name, link in links.items():
         target = os.path.relpath(os.path.realpath(link), os.path.realpath(path))
-        if target in files.values and not name_fault(name):
+        is_left_alone = is_excluded(target) and not name_fault(target) and os.path.isfile(link)
+        if (target in files.values or is_left_alone) and not name_fault(name):
             files.values[name] = link_value(target)
         else:
             text = f"it is a link to {os.readlink(link)}; expected a link to a file of this folder"
@@ -102,23 +111,42 @@ def read_files(path: Path) -> Files:
     return files
 
 
+def _list_folder(
+    files: Files, top: Path, is_excluded: Callable[[str], bool]
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the paths of the files and those of the links, by name. What is left out is noted in `files`."""
+    regular: dict[str, str] = {}
+    links: dict[str, str] = {}
+    folders, count = [("", str(top))], 0
+    while folders:
+        above, folder = folders.pop()
+        is_empty = True
+        with os.scandir(folder) as entries:
+            for entry in entries:
+                name, is_empty = above + entry.name, False
+                if entry.name == ".git":
+                    continue
+                if is_excluded(name):
+                    files.excluded.append(name)
+                    continue
+                limits.check_count(top, count := count + 1)
+                if reason := _reason_to_skip(entry.name):
+                    files.skipped[name] = reason
+                elif entry.is_symlink():
+                    links[name] = entry.path
+                elif entry.is_dir():
+                    folders.append((f"{name}/", entry.path))
+                else:
+                    regular[name] = entry.path
+        if above and is_empty:
+            files.empty_folders.append(above.rstrip("/"))
+    files.skipped = dict(sorted(files.skipped.items()))
+    return dict(sorted(regular.items())), dict(sorted(links.items()))
+
+
 def _reason_to_skip(name: str) -> str:
     if name.startswith("."):
         return "it is hidden"
     if _README.fullmatch(name):
         return "it is a README"
     return "it is a backup" if _BACKUP.fullmatch(name) else ""
-
-
-def _add_file(files: Files, name: str, path: Path) -> None:
-    status = path.stat()
-    if fault := name_fault(name):
-        files.unusable[name] = fault
-    elif not stat.S_ISREG(status.st_mode):
-        files.unusable[name] = "it is no regular file"
-    elif status.st_size > MOST_FILE_BYTES:
-        files.unusable[name] = f"expected at most {MOST_FILE_BYTES >> 20} MiB"
-    elif link_target(content := path.read_bytes()) is not None:
-        files.unusable[name] = f"it begins with {_LINK.decode()!r}, which marks a link"
-    else:
-        files.values[name] = content

@@ -13,6 +13,7 @@ from typing import Any, NoReturn
 
 import click
 
+from etcd_common import limits
 from etcd_common.display.questions import NoTerminal, require_confirmation
 
 FAILED, CONNECTION, INPUT, FEATURE, ENDED, ARGUMENTS, INTERRUPTED = 1, 2, 3, 4, 5, 128, 130
@@ -196,3 +197,11 @@ def confirm(question: str, *, yes: bool, otherwise: str = "--yes or --dry-run") 
         require_confirmation(question)
     except NoTerminal:
         raise Failure(f"without a terminal to confirm the changes: expected {otherwise}", ARGUMENTS) from None
+
+
+def standard_input() -> bytes:
+    """Read all of standard input. Raises Failure if it is too large."""
+    try:
+        return limits.read_stream(sys.stdin.buffer)
+    except OSError as error:
+        raise Failure(f"standard input: {error.strerror}", ARGUMENTS) from None

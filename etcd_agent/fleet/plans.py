@@ -43,7 +43,7 @@ from etcd_client._tools.proposal_format import Proposal, decode, folder_of, stor
 from etcd_client.internal_keys import PROPOSALS
 from etcd_fleet.protocol.codec import load, parse_object
 from etcd_fleet.protocol.exclusion import Exclusion
-from etcd_fleet.protocol.paths import host_key, plan_requests
+from etcd_fleet.protocol.paths import PLAN_PARTS, host_key, plan_part, plan_requests
 from etcd_fleet.protocol.records import MAX_ERROR
 from etcd_fleet.protocol.subtrees import overlap
 
@@ -199,11 +199,15 @@ class PlanResponder:
         # The request may have been withdrawn while earlier ones were answered.
         if client.get(request.key) is None:
             return
-        exclusion = load(Exclusion, request.value)
-        if named := parse_proposal_request(request.value):
+        value = request.value
+        if parse_object(value).get("in_parts"):
+            parts = (client.get(plan_part(request.key, number)) for number in range(PLAN_PARTS))
+            value = b"".join(part.value for part in parts if part)
+        exclusion = load(Exclusion, value)
+        if named := parse_proposal_request(value):
             documents = self._plan_proposal(*named, exclusion)
         else:
-            documents = self._plan(parse_request(request.value) or Change(), exclusion)
+            documents = self._plan(parse_request(value) or Change(), exclusion)
         if documents:
             key = answers_prefix(config).encode() + request.key.removeprefix(requests_prefix(config).encode())
             answer = json.dumps({"resources": documents}, separators=(",", ":"))

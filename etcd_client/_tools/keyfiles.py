@@ -17,7 +17,9 @@ from typing import Any
 
 from etcd_client.errors import InputError
 from etcd_common import textfiles
+from etcd_common.limits import MAX_KEYS, TOO_MANY_KEYS
 from etcd_common.textfiles import TextError, is_in_curly_quotes, look_alike
+from etcd_common.textfiles.counting import refuse_too_many_values
 
 Warn = Callable[[TextError], object]
 _Pair = tuple[str | bytes, str | bytes, int]
@@ -87,6 +89,7 @@ def parse_json(text: str, warn: Warn = _ignore) -> dict[bytes, bytes]:
             raise TextError(f'{_shown(key)}: expected text, or {{"base64": "..."}}')
         return found
 
+    refuse_too_many_values("json", text)
     pairs = textfiles.parse_json(text, object_pairs_hook=tuple, parse_int=str, parse_float=str)
     if not isinstance(pairs, tuple):
         raise TextError("expected an object with keys and values")
@@ -111,6 +114,8 @@ def parse_env(text: str, warn: Warn = _ignore) -> dict[bytes, bytes]:
             if doubt := _doubt(token[0].partition("=")[2], has_only_crlf):
                 warn(TextError(f"{name}: {doubt}", line))
             pairs.append((name, value, line))
+            if len(pairs) > MAX_KEYS:
+                raise TextError(f"{TOO_MANY_KEYS} in a file", line)
         line += token[0].count("\n")
     return _unique(pairs)
 

@@ -32,6 +32,8 @@ _COPIES = (f"{LAST_GOOD}/".encode(), f"{PROPOSALS}/".encode())
 """These have values of any keys, compressed or in base64."""
 _PLAN_REQUEST = re.compile(rb"/plan/(request|group/[^/]+)/[^/]*\Z")
 """Below the agents' prefix. Its value has keys and the values that are proposed for them, in base64."""
+_PLAN_PART = re.compile(rb"\.part[0-9]\Z")
+"""A piece of a large request does not show to which keys its values belong."""
 
 
 class Secrets:
@@ -98,7 +100,9 @@ class Secrets:
     def _places(self, key: bytes, value: bytes) -> list[Place]:
         if not (value and (self._patterns or self.masks_certain)):
             return []
-        if key.startswith(_COPIES) or (_PLAN_REQUEST.search(key) and self._proposes_secret(value)):
+        if key.startswith(_COPIES):
+            return whole(value)
+        if _PLAN_REQUEST.search(key) and (_PLAN_PART.search(key) or self._proposes_secret(value)):
             return whole(value)
         found = self._declarations(key)
         if not all(found):

@@ -14,12 +14,9 @@ from typing import Any, NamedTuple
 
 from etcd_common.display import printable
 from etcd_common.documents import placeholders
+from etcd_common.limits import MAX_DEPTH, MAX_KEYS, MAX_TOTAL_BYTES, TOO_DEEP, TOO_MANY_KEYS
 from etcd_common.textfiles import TextError
 
-MAX_KEYS = 100_000
-MAX_BYTES = 64 << 20
-"""Of all keys and values. With aliases, a small YAML file can stand for any number of them."""
-MAX_DEPTH = 64
 EMPTY = ("{}", "[]")
 RUBY_SYMBOL = re.compile(r":[A-Za-z_]\w*[?!]?")
 _NAMED_LINES = 10
@@ -132,7 +129,7 @@ def entries_of(root: Node, values: Quotes, names: Quotes) -> Iterator[Entry]:
     def below(node: Node, path: tuple[str, ...]) -> Iterator[Entry]:
         content, place = node.content, Entry(path, "", node.line)
         if len(path) > MAX_DEPTH:
-            raise TextError(f"nested too deeply: expected at most {MAX_DEPTH} levels", node.line)
+            raise TextError(TOO_DEEP, node.line)
         if isinstance(content, str):
             yield place._replace(value=values.stored_value(content, place))
         elif not content and path:
@@ -190,7 +187,7 @@ def keys_of(entries: Iterable[Entry]) -> dict[bytes, bytes]:
     size_bytes = 0
     for path, text, line in entries:
         if len(path) > MAX_DEPTH:
-            raise TextError(f"nested too deeply: expected at most {MAX_DEPTH} levels", line)
+            raise TextError(TOO_DEEP, line)
         try:
             key, value = _key(path).encode(), text.encode()
         except UnicodeEncodeError:
@@ -199,8 +196,8 @@ def keys_of(entries: Iterable[Entry]) -> dict[bytes, bytes]:
             raise TextError(f"{shown(path)} is there twice", line)
         keys[key] = value
         size_bytes += len(key) + len(value)
-        if len(keys) > MAX_KEYS or size_bytes > MAX_BYTES:
-            raise TextError(f"expected at most {MAX_KEYS} keys and {MAX_BYTES >> 20} MiB in a file", line)
+        if len(keys) > MAX_KEYS or size_bytes > MAX_TOTAL_BYTES:
+            raise TextError(f"{TOO_MANY_KEYS} in a file", line)
     return keys
 
 

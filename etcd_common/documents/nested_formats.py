@@ -18,12 +18,13 @@ import javaproperties
 import tomli_w
 import yaml
 
-from etcd_common import textfiles
+from etcd_common import limits, textfiles
 from etcd_common.documents import nested, placeholders
 from etcd_common.documents.nested import EMPTY, Entry, Literal, Node, Quotes
 from etcd_common.documents.placeholders import Quoted
 from etcd_common.documents.profiles import Document, combined
 from etcd_common.textfiles import TextError
+from etcd_common.textfiles.counting import refuse_too_many_values
 from etcd_common.textfiles.toml_text import numbered_values, parse_toml
 from etcd_common.textfiles.yaml_text import TAG, Slip, compose_documents, may_be_typed, needs_double_quotes
 
@@ -53,16 +54,19 @@ def read(
     if form == "properties":
         return combined(_read_properties(_properties_text(content, warn), warn), profiles, form)
     syntax = _SYNTAXES[form]
+    text = textfiles.text_of(content)
+    if form != "yaml":  # Its reader counts the values, because of the aliases.
+        refuse_too_many_values(form, text)
     try:
-        roots = syntax.read(textfiles.text_of(content), warn)
+        roots = syntax.read(text, warn)
     except RecursionError:
-        raise TextError(f"nested too deeply: expected at most {nested.MAX_DEPTH} levels") from None
+        raise TextError(limits.TOO_DEEP) from None
     values, names = syntax.quotes(quotes)
     documents: list[Document] = []
     for root in roots:
         documents.append(Document(nested.keys_of(nested.entries_of(root, values, names)), root.line))
-        if sum(len(document.keys) for document in documents) > nested.MAX_KEYS:
-            raise TextError(f"expected at most {nested.MAX_KEYS} keys in a file", root.line)
+        if sum(len(document.keys) for document in documents) > limits.MAX_KEYS:
+            raise TextError(f"{limits.TOO_MANY_KEYS} in a file", root.line)
     if lines := sorted(place.line for place in (*values.symbols, *names.symbols)):
         reason = f"Ruby would read this string back as a symbol{nested.further_lines(lines)}"
         warn(TextError(f"{reason}; --quotes keep prevents that", lines[0]))
@@ -344,6 +348,7 @@ def _properties_text(content: bytes, warn: Warn) -> str:
 
 def _read_properties(text: str, warn: Warn) -> list[Document]:
     textfiles.refuse_fence(text)
+    refuse_too_many_values("properties", text)
     documents: list[list[Entry]] = [[]]
     line = 1
     try:

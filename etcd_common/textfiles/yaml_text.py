@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from itertools import cycle, repeat
 from typing import Any, NamedTuple
 
 import yaml
 
+from etcd_common import limits
 from etcd_common.textfiles import (
     STRAIGHT_QUOTES,
     TextError,
@@ -148,9 +150,52 @@ def needs_double_quotes(text: str) -> bool:
     return is_doubtful or bool(re.search("[\x85\u2028\u2029]", text))
 
 
+class _Open(NamedTuple):
+    """A map or list whose end has not come yet, with the totals at its start."""
+
+    anchor: str | None
+    places: Iterator[bool]
+    """Tells for each child whether it is a value, and not a name."""
+    values: int
+    characters: int
+
+
+def _refuse_past_limits(text: str) -> None:
+    """Raise TextError for too many values or levels. An alias counts as all that it stands for.
+
+    This uses libyaml, which is ten times as fast as `_Loader`. Errors of syntax are left to the latter.
+    """
+    values = characters = 0
+    anchors: dict[str | None, tuple[int, int]] = {}
+    parents = [_Open(None, repeat(True), 0, 0)]
+    events: Iterator[Any] = yaml.parse(text, yaml.CSafeLoader)
+    with suppress(yaml.YAMLError, UnicodeError):
+        for event in events:
+            line = event.start_mark.line + 1
+            if isinstance(event, yaml.ScalarEvent):
+                anchors[event.anchor] = (1, len(event.value))
+            if isinstance(event, yaml.ScalarEvent | yaml.AliasEvent):
+                more_values, more_characters = anchors.get(event.anchor, (0, 0))
+                values += more_values * next(parents[-1].places)
+                characters += more_characters
+            elif isinstance(event, yaml.CollectionStartEvent):
+                next(parents[-1].places)
+                places = cycle((False, True)) if isinstance(event, yaml.MappingStartEvent) else repeat(True)
+                parents.append(_Open(event.anchor, places, values, characters))
+            elif isinstance(event, yaml.CollectionEndEvent):
+                ended = parents.pop()
+                values = max(values, ended.values + 1)  # An empty one is a value itself.
+                anchors[ended.anchor] = (values - ended.values, characters - ended.characters)
+            if len(parents) > limits.MAX_DEPTH + 2:
+                raise TextError(limits.TOO_DEEP, line)
+            if values > limits.MAX_KEYS or characters > limits.MAX_TOTAL_BYTES:
+                raise TextError(f"{limits.TOO_MANY_KEYS} in a file", line)
+
+
 def compose_yaml(text: str) -> Document:
     """The nodes of the only document, whose values are still text. Raises TextError."""
     refuse_fence(text)
+    _refuse_past_limits(text)
     with _errors_of(text):
         loader = _Loader(text)
         root = loader.get_single_node()
@@ -160,6 +205,7 @@ def compose_yaml(text: str) -> Document:
 def compose_documents(text: str) -> tuple[list[yaml.Node], list[Slip]]:
     """As `compose_yaml`, for any number of documents."""
     refuse_fence(text)
+    _refuse_past_limits(text)
     roots = []
     with _errors_of(text):
         loader = _Loader(text)
@@ -209,7 +255,7 @@ def _errors_of(text: str) -> Iterator[None]:
         reason = f"unacceptable character #x{error.character:04x} for YAML, at position {error.position}"
         raise error_at(text, error.position, reason) from None
     except RecursionError:
-        raise TextError("nested too deeply") from None
+        raise TextError(limits.TOO_DEEP) from None
     except (ValueError, KeyError, AttributeError, OverflowError):  # such as the date 2026-13-01
         raise TextError(f"a date, a number or an escape is not valid; {_CURE}") from None
 

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 from etcd_client._tools.sealed_text import has_plain_private_key
-from etcd_client.changeset import KeyChange, plan, stored
+from etcd_client.changeset import MAX_CHANGES, KeyChange, plan, stored
+from etcd_client.client import Client
+from etcd_client.errors import PermissionDenied
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
 from etcd_common.whole_files import has_pem_private_key
 from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.data.changes import require_one_transaction
 from etcd_ctl.data.last_apply import LastApply
 from etcd_ctl.data.secrets import secrets_of
 from etcd_ctl.data.selection import Selection
@@ -23,6 +27,10 @@ from etcd_ctl.data.whole_files import file_diff, read_files
 from etcd_ctl.fleet.options import Delivery
 from etcd_fleet.protocol.entries import key_text
 from etcd_fleet.protocol.exclusion import Exclusion
+
+_REMEDY = (
+    f"Apply at most {MAX_CHANGES} files at a time, and no more bytes than the store's --max-request-bytes"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +55,7 @@ class FilesApply:
         with settings.client() as client:
             last_apply = LastApply(client, self.selection, self.path, delivery)
             with waiting("comparing the keys"):
+                _refuse_too_many_new(client, prefix, len(wanted))
                 if self.prune:
                     kvs = self.selection.values(client).kvs
                     present = {kv.key: kv for kv in kvs if not self.exclusion.covers(key_text(kv.key))}
@@ -56,6 +65,7 @@ class FilesApply:
                 changes = last_apply.spare_others(plan(present, wanted))
             permanent = {prefix: [key for key, kv in present.items() if not kv.lease]}
             last_apply.guard(changes, lambda: permanent, {}, dry_run=self.dry_run)
+            require_one_transaction(client, changes, _REMEDY)
             _warn_of_private_keys(changes)
             secrets = secrets_of(client, self.show_secrets or not changes)
             diffs = {
@@ -77,7 +87,6 @@ class FilesApply:
                     note=last_apply.note(self.note),
                     on_made=save,
                     conditions=last_apply.conditions,
-                    is_atomic=True,
                 )
             elif not self.dry_run:
                 save()
@@ -95,11 +104,19 @@ class FilesApply:
         skipped = {self.path / name: reason for name, reason in sorted(files.skipped.items())}
         for path, reason in skipped.items():
             echo(f"Warning: {printable(os.fsencode(path))} is not read: {reason}", err=True)
-        if not files.values:
+        if not files.values and not files.excluded:
             remedy = f"; `etcd-pyctl del --prefix {printable(prefix)}` deletes all keys" * self.prune
             raise Failure(f"{self.path}: has no files{remedy}", ARGUMENTS)
-        wanted = {name: value for name, value in files.values.items() if not is_excluded(name)}
-        return {prefix + os.fsencode(name): value for name, value in wanted.items()}, list(skipped)
+        return {prefix + os.fsencode(name): value for name, value in files.values.items()}, list(skipped)
+
+
+def _refuse_too_many_new(client: Client, prefix: bytes, files: int) -> None:
+    """Raise Failure if the number of files alone shows that the commit is too large. Comparing takes long."""
+    if files > MAX_CHANGES:
+        with suppress(PermissionDenied):  # The user needs no more than the keys of the files.
+            if (new := files - client.get_prefix(prefix, count_only=True).count) > MAX_CHANGES:
+                text = f"{new} or more new files do not fit into one transaction; nothing was changed"
+                raise Failure(f"{text}. {_REMEDY}")
 
 
 def _warn_of_private_keys(changes: Iterable[KeyChange]) -> None:

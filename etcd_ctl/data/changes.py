@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from etcd_client import changeset
 from etcd_client.admin import gateway
-from etcd_client.changeset import KeyChange, KeysChanged
+from etcd_client.changeset import MAX_CHANGES, KeyChange, KeysChanged, TooLarge
 from etcd_client.client import Client
 from etcd_client.compare import Compare
 from etcd_client.copies.mirror import portions
@@ -20,7 +20,45 @@ from etcd_common.display.sizes import size
 from etcd_ctl.commandline import Failure
 from etcd_ctl.hints import told
 
+FEWER_OR_IN_PARTS = f"Make fewer changes at a time (at most {MAX_CHANGES}), or give --in-parts"
 _PORTION_KEYS = 100
+_FIRST_PROBE_BYTES = 4 << 20
+
+
+def require_one_transaction(client: Client, changes: Sequence[KeyChange], remedy: str) -> None:
+    """Raise Failure if the changes do not fit into one transaction. Call it before a diff is made.
+
+    The store does not tell its limit. Growing requests find it without the memory for one that has it all.
+    """
+    if len(changes) > MAX_CHANGES:
+        raise too_large(changes, remedy)
+    total_bytes, probe_bytes = sum(len(each.value or b"") for each in changes), _FIRST_PROBE_BYTES
+    with suppress(PermissionDenied):  # The store has checked the size first.
+        try:
+            while probe_bytes < total_bytes:
+                with suppress(PermissionDenied):
+                    changeset.check(client, [KeyChange(changes[0].key, bytes(probe_bytes))])
+                probe_bytes *= 2
+            changeset.check(client, changes)
+        except TooLarge as error:
+            largest = max(changes, key=lambda each: len(each.value or b""))
+            if len(largest.value or b"") >= probe_bytes:
+                raise _refused_alone(largest, error) from error
+            _accepted(client, [largest], lambda: None)
+            raise too_large(changes, remedy) from error
+
+
+def too_large(changes: Sequence[KeyChange], remedy: str) -> Failure:
+    """Return the error for changes that need several transactions."""
+    return Failure(
+        f"these {len(changes)} changes do not fit into one transaction, so hosts could get only some of "
+        f"them; nothing was changed. {remedy}"
+    )
+
+
+def _refused_alone(change: KeyChange, error: EtcdError) -> Failure:
+    value_bytes = len(change.value or b"")
+    return Failure(f"{printable(change.key)} ({size(value_bytes)}): {told(error)}; nothing was changed")
 
 
 def transactions(
@@ -74,10 +112,7 @@ def _accepted(
         if not isinstance(error, InvalidArgument | PermissionDenied):
             raise Failure(f"{told(error)}; nothing was changed") from error
         if len(changes) == 1:
-            key, value = changes[0].key, changes[0].value or b""
-            raise Failure(
-                f"{printable(key)} ({size(len(value))}): {told(error)}; nothing was changed"
-            ) from error
+            raise _refused_alone(changes[0], error) from error
         middle = len(changes) // 2
         return _accepted(client, changes[:middle], on_denied) + _accepted(client, changes[middle:], on_denied)
     return [changes]

@@ -7,13 +7,13 @@ from typing import Any, TypeVar
 
 import click
 
-from etcd_client.changeset import MAX_CHANGES, KeyChange
+from etcd_client.changeset import KeyChange
 from etcd_client.client import Client
 from etcd_client.compare import Compare
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
-from etcd_ctl.commandline import Failure, confirm
-from etcd_ctl.data.changes import make, transactions
+from etcd_ctl.commandline import confirm
+from etcd_ctl.data.changes import FEWER_OR_IN_PARTS, make, too_large, transactions
 from etcd_ctl.data.proposing import submit
 from etcd_ctl.data.secrets import secrets_of
 from etcd_ctl.data.value_diff import difference, echo_diff
@@ -80,7 +80,6 @@ def carry_out(
     delivery: Delivery,
     on_made: Callable[[int], object] = lambda revision: None,
     conditions: Sequence[Compare] = (),
-    is_atomic: bool = False,
     in_parts: bool = False,
 ) -> None:
     """Check the changes, ask, and make or propose them. on_made: gets the revision; 0 for a proposal.
@@ -88,7 +87,7 @@ def carry_out(
     Raises Failure. Reviewers often may only read, so in a dry run that is no failure.
 
     A proposal changes no key, so nobody is asked. Changes that need several transactions are refused
-    without in_parts. is_atomic: the command has no such option.
+    without in_parts.
     """
     if propose:
         submit(delivery, client, changes, note, dry_run=dry_run, on_proposed=lambda: on_made(0))
@@ -98,17 +97,8 @@ def carry_out(
         parts = transactions(client, changes, (lambda: denials.append(True)) if dry_run else None)
     if denials:
         echo("Warning: this user may not make all of these changes", err=True)
-    elif len(parts) > 1 and is_atomic:
-        raise Failure(
-            f"these {len(changes)} changes do not fit into one transaction, and no host may get only some of "
-            f"them; nothing was changed. Apply at most {MAX_CHANGES} files at a time, and no more bytes than "
-            "the store's --max-request-bytes"
-        )
     elif len(parts) > 1 and not in_parts:
-        raise Failure(
-            f"these {len(changes)} changes need {len(parts)} transactions, so hosts could get only some of "
-            "them; nothing was changed. Make fewer changes at a time, or give --in-parts"
-        )
+        raise too_large(changes, FEWER_OR_IN_PARTS)
     elif len(parts) > 1:
         echo(
             f"Warning: these changes need {len(parts)} transactions; agents can see a part of them", err=True

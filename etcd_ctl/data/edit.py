@@ -16,6 +16,7 @@ from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client._tools.secrets import Secrets
 from etcd_client.errors import OutOfRange
 from etcd_client.types import KeyValue, to_bytes
+from etcd_common import limits
 from etcd_common.display.streams import echo
 from etcd_common.overrides import OF_VALUES, override_options
 from etcd_common.textfiles import MARK
@@ -66,10 +67,13 @@ def edit(
             with suppress(OutOfRange):  # compacted: all of the present value is shown
                 then = client.get(key, revision=seen) if seen else None
             raise _conflict(key, then, before, begun, secrets_of(client, show_secrets), propose=propose)
+        try:
+            first = limits.read_file(begun) if begun else old.encode()
+        except OSError as error:
+            raise Failure(f"{begun}: {error.strerror}", ARGUMENTS) from None
         with tempfile.NamedTemporaryFile(
             prefix=_file_prefix(key, before), suffix=Path(key).suffix, mode="wb", delete=False
         ) as file:
-            first = begun.read_bytes() if begun else old.encode()
             file.write(first)
         path = Path(file.name)
         try:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from pathlib import Path
 
 from etcd_client.errors import InputError
+from etcd_common import limits
 from etcd_ctl.data.apply_record import hash_of
 
 _PLACEHOLDER = re.compile(r"(?i)\.(git)?keep|\.gitignore|readme(\.\w+)?")
@@ -23,6 +25,12 @@ class Listing:
     skipped: dict[Path, str] = field(default_factory=dict)
     unread_folders: list[Path] = field(default_factory=list)
     """The subfolders of which no file is read, such as a submodule that is not checked out."""
+    seen: int = 0
+
+    def count(self, paths: int) -> None:
+        """Note further files and subfolders that were met. Raises OSError if there are too many."""
+        self.seen += paths
+        limits.check_count(self.top, self.seen)
 
     def name_hash(self, path: Path) -> str:
         """Return what stands for a path in the record of the apply."""
@@ -33,13 +41,23 @@ class Listing:
         return b"".join(os.fsencode(name) + b"/" for name in folder.relative_to(self.top).parts)
 
 
-def list_files(path: Path, suffixes: Collection[str], *, recursive: bool) -> Listing:
-    """List a folder, or a single file. Raises InputError if no file can be read."""
+def list_files(
+    path: Path,
+    suffixes: Collection[str],
+    *,
+    recursive: bool,
+    is_excluded: Callable[[bytes], bool] = lambda key_folder: False,
+) -> Listing:
+    """List a folder, or a single file. Raises InputError if no file can be read, and past a limit.
+
+    is_excluded: gets the `key_folder` of each subfolder, and tells whether to leave it out.
+    """
     if not path.is_dir():
         return Listing(path.parent, [path])
     listing = Listing(path)
     try:
-        _add_folder(listing, path, suffixes, recursive=recursive)
+        _add_folder(listing, path, suffixes, is_excluded, recursive=recursive)
+        limits.check_sizes(path, listing.files)
     except OSError as error:
         raise InputError(f"{error.filename}: {error.strerror}") from None
     if not listing.files:
@@ -48,18 +66,31 @@ def list_files(path: Path, suffixes: Collection[str], *, recursive: bool) -> Lis
     return listing
 
 
-def _add_folder(listing: Listing, folder: Path, suffixes: Collection[str], *, recursive: bool) -> None:
-    for path in sorted(folder.iterdir()):
-        if path.name == ".git":
-            continue
+def _add_folder(
+    listing: Listing,
+    folder: Path,
+    suffixes: Collection[str],
+    is_excluded: Callable[[bytes], bool],
+    *,
+    recursive: bool,
+) -> None:
+    names = [name for name in os.listdir(folder) if name != ".git"]
+    listing.count(len(names))
+    for path in (folder / name for name in sorted(names)):
         is_folder, files_before = path.is_dir(), len(listing.files)
+        if is_folder and is_excluded(listing.key_folder(path)):
+            continue
         if path.name.startswith(".") and (recursive or is_folder or not path.suffix):
             listing.skipped[path] = "it is hidden"
         elif is_folder and recursive and not path.is_symlink():
-            _add_folder(listing, path, suffixes, recursive=True)
+            _add_folder(listing, path, suffixes, is_excluded, recursive=True)
         elif is_folder:
             reason = "links to folders are not followed" if recursive else "subfolders need --recursive"
-            listing.skipped |= dict.fromkeys(sorted(_files_below(path)) or [path], reason)
+            below = sorted(islice(_files_below(path), limits.MAX_FILES + 1))
+            listing.count(len(below))
+            listing.skipped |= dict.fromkeys(below or [path], reason)
+        elif path.exists() and not path.is_file():
+            listing.skipped[path] = "it is no regular file"
         elif path.suffix[1:].lower() in suffixes:
             listing.files.append(path)
         else:

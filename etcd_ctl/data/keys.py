@@ -6,7 +6,6 @@ uses the same options and functions for its lines.
 
 from __future__ import annotations
 
-import sys
 from base64 import b64decode
 from contextlib import suppress
 from dataclasses import replace
@@ -24,7 +23,7 @@ from etcd_client.types import Json, to_bytes
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, write_lines
 from etcd_common.overrides import OF_VALUES, Override, override_options, take_overrides
-from etcd_ctl.commandline import ARGUMENTS, FEATURE, Failure
+from etcd_ctl.commandline import ARGUMENTS, FEATURE, Failure, standard_input
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.proposing import PROPOSE, propose_deletion, propose_put
 from etcd_ctl.fleet.options import PUBLIC_KEY, Delivery, with_delivery
@@ -273,7 +272,7 @@ def put_request(
         raise Failure("with --ignore-value expected the key alone", ARGUMENTS)
     content = to_bytes(value or "")
     if value is None and not ignore_value:
-        content = sys.stdin.buffer.read()
+        content = standard_input()
         if not content:
             raise Failure("expected a value, as an argument or on standard input", ARGUMENTS)
     return ops.put_body(

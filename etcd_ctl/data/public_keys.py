@@ -10,7 +10,6 @@ import stat
 import sys
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from pathlib import Path
 
 import click
 
@@ -21,9 +20,10 @@ from etcd_client.client import Client
 from etcd_client.errors import InputError, PermissionDenied
 from etcd_client.sealing import PublicKey
 from etcd_client.types import to_bytes
+from etcd_common import limits
 from etcd_common.display import printable
 from etcd_common.overrides import Override
-from etcd_ctl.commandline import ARGUMENTS, REJECTED, Failure
+from etcd_ctl.commandline import ARGUMENTS, REJECTED, Failure, standard_input
 from etcd_fleet.operator.guarding import Refused
 
 Published = Mapping[bytes, bytes]
@@ -65,7 +65,8 @@ def pinned_key(text: str | None) -> PublicKey | None:
     if "etcd-py-public-key-" in text or "PRIVATE KEY" in text:  # A private key must not be quoted as a path.
         return PublicKey.parse(to_bytes(text), "--public-key")
     try:
-        return PublicKey.parse(Path(text).read_bytes(), text)
+        with open(text, "rb") as file:
+            return PublicKey.parse(limits.read_stream(file), text)
     except OSError as error:
         raise InputError(
             f"--public-key {text}: {error.strerror}; expected a public key or its file"
@@ -79,7 +80,7 @@ def read_secret(key: str, value: str | None, overrides: Collection[Override] = (
     """
     if value is None and sys.stdin.isatty():
         value = click.prompt(f"Value of {key}", hide_input=True, confirmation_prompt=True, err=True)
-    secret = sys.stdin.buffer.read() if value is None else to_bytes(value)
+    secret = standard_input() if value is None else to_bytes(value)
     if value is None and secret.endswith(b"\n") and secret.count(b"\n") == 1 and not _is_input_a_file():
         secret = secret.removesuffix(b"\n").removesuffix(b"\r")
     if not secret:

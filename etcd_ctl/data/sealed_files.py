@@ -13,17 +13,21 @@ from pathlib import Path
 
 from etcd_client._tools.sealed_text import LINE, has_sealed_text, parse
 from etcd_client.errors import InputError, SealError
+from etcd_common import limits
 
 
 class SealedFiles:
     """The files with sealed text at or below a path. As `apply` does, it leaves out hidden names.
 
-    ``faults`` names each line of a file whose sealed text cannot be replaced. Methods raise InputError.
+    ``faults`` names each line of a file whose sealed text cannot be replaced. ``too_large`` has the files
+    that are not read, because `apply` would refuse them too. Methods raise InputError.
     """
 
     def __init__(self, top: Path) -> None:
         try:
-            contents = ((path, path.read_bytes()) for path in _files(top))
+            sizes = {path: path.stat().st_size for path in _files(top)}
+            self.too_large = [path for path in sizes if sizes[path] > limits.MAX_INPUT_BYTES]
+            contents = ((path, path.read_bytes()) for path in sizes if path not in self.too_large)
             self._contents = {path: content for path, content in contents if has_sealed_text(content)}
         except OSError as error:
             raise InputError(f"{error.filename}: {error.strerror}") from None
@@ -61,6 +65,7 @@ def _files(top: Path) -> list[Path]:
     for folder, folders, names in os.walk(top, onerror=fail) if top.is_dir() else ():
         folders[:] = [name for name in folders if not name.startswith(".")]
         found += (Path(folder, name) for name in names if not name.startswith("."))
+        limits.check_count(top, len(found))
     return sorted({path.resolve() if path.is_symlink() else path for path in found if path.is_file()})
 
 

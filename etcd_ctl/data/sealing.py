@@ -25,6 +25,7 @@ from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display import printable
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo, write_lines
+from etcd_common.limits import TOO_LARGE
 from etcd_common.overrides import Override, override_options, take_overrides
 from etcd_ctl.commandline import ARGUMENTS, NEEDS_OPERATOR, REJECTED, Failure, confirm
 from etcd_ctl.completion import complete_key
@@ -174,6 +175,8 @@ def reseal(
         sealer = _Resealer(client, delivery, stored, Keyring(private_key), pinned_key(public_key))
         if files:
             texts = SealedFiles(files)
+            for path in texts.too_large:
+                echo(f"Warning: {path} is not read: {TOO_LARGE}", err=True)
             for fault in texts.faults:
                 sealer.skip(fault)
             changed = texts.replaced(

@@ -20,6 +20,7 @@ from etcd_client.changeset import plan, stored
 from etcd_client.client import Client
 from etcd_client.errors import InputError, PermissionDenied
 from etcd_client.types import KeyValue
+from etcd_common import limits
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.sizes import counted
@@ -30,6 +31,7 @@ from etcd_common.textfiles import TextError
 from etcd_ctl.commandline import ARGUMENTS, DIFFERENT, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.apply_files import FilesApply
+from etcd_ctl.data.changes import FEWER_OR_IN_PARTS, require_one_transaction
 from etcd_ctl.data.confirmation import (
     IN_PARTS,
     PATCH,
@@ -285,23 +287,34 @@ def apply(
         raise Failure(
             "--prune needs --prefix: expected the part of the store that the files describe", ARGUMENTS
         )
-    listing = list_files(path, [*_NESTED_FORMS, "env"] if nested else PARSERS, recursive=recursive)
-    for skipped, reason in listing.skipped.items():
-        warn(f"{printable(os.fsencode(skipped))} is not read: {reason}")
-    files, lists = {}, set[bytes]()
-    for source in listing.files:
-        is_flat = not nested or (source != path and form_of(source.name) == "env")
-        files[str(source)] = read(source) if is_flat else _read_nested(source, quotes, profiles, warn)
-        if not is_flat:
-            start = selection.prefix + listing.key_folder(source.parent)
-            lists |= {start + name for name in lists_of(files[str(source)])}
-    folders = {str(source): listing.key_folder(source.parent) for source in listing.files if prefix}
     exclusion = Exclusion(key_text(selection.prefix), tuple(excluded))
     delivery = replace(delivery, exclusion=exclusion if excluded else None)
 
     def is_excluded(key: bytes) -> bool:
         return exclusion.covers(key_text(key))
 
+    listing = list_files(
+        path,
+        [*_NESTED_FORMS, "env"] if nested else PARSERS,
+        recursive=recursive,
+        # Only relative keys are certain to lie below the name of their subfolder.
+        is_excluded=lambda folder: kind == "relative" and is_excluded(selection.prefix + folder[:-1]),
+    )
+    for skipped, reason in listing.skipped.items():
+        warn(f"{printable(os.fsencode(skipped))} is not read: {reason}")
+    files, lists = {}, set[bytes]()
+    key_count = size_bytes = 0
+    for source in listing.files:
+        is_flat = not nested or (source != path and form_of(source.name) == "env")
+        files[str(source)] = read(source) if is_flat else _read_nested(source, quotes, profiles, warn)
+        key_count += len(files[str(source)])
+        size_bytes += sum(len(key) + len(value) for key, value in files[str(source)].items())
+        if key_count > limits.MAX_KEYS or size_bytes > limits.MAX_TOTAL_BYTES:
+            raise InputError(f"{path}: {limits.TOO_MANY_KEYS} in all files")
+        if not is_flat:
+            start = selection.prefix + listing.key_folder(source.parent)
+            lists |= {start + name for name in lists_of(files[str(source)])}
+    folders = {str(source): listing.key_folder(source.parent) for source in listing.files if prefix}
     as_json = dry_run and settings.write_out == "json"
     if prune and not any(files.values()):
         text = f"{path}: has no keys, so --prune would delete all keys below {prefix}"
@@ -340,6 +353,8 @@ def apply(
         }
         read_prefixes = partial(selection.permanent_keys, client, is_excluded)
         last_apply.guard(changes, read_prefixes, newly_unread, dry_run=dry_run)
+        if not in_parts:
+            require_one_transaction(client, changes, FEWER_OR_IN_PARTS)
         if kept:
             warn(f"--prune keeps the keys of files and subfolders that are not read: {some(sorted(kept))}")
         _warn_of_leases(leased.values(), "--prune keeps them" if prune else "they stay")
@@ -435,7 +450,7 @@ def _keys_named(file: Path) -> Iterable[bytes]:
     """Return the keys of a skipped file, if it is a flat or a nested file of keys."""
     if file.is_file() and form_of(file.name) in (*PARSERS, *_NESTED_FORMS):
         with suppress(InputError, OSError):
-            return keys_of(file.name, file.read_bytes(), lambda doubt: None)
+            return keys_of(file.name, limits.read_file(file), lambda doubt: None)
         with suppress(InputError):
             return _read_nested(file, "drop", (), lambda doubt: None)
     return ()
@@ -446,7 +461,7 @@ def read(file: Path) -> dict[bytes, bytes]:
     if form_of(str(file)) in _NESTED_FORMS.keys() - PARSERS.keys():
         raise InputError(f"{file}: expected the suffix {', '.join(PARSERS)}, or --nested")
     try:
-        return keys_of(str(file), file.read_bytes(), warn)
+        return keys_of(str(file), limits.read_file(file), warn)
     except OSError as error:
         raise InputError(f"{file}: {error.strerror}") from None
 
@@ -471,7 +486,7 @@ def _read_nested(
         raise InputError(f"{file}: expected the suffix {', '.join(_NESTED_FORMS)}{hint}")
     try:
         return nested_formats.read(
-            form, file.read_bytes(), quotes, lambda doubt: warn(f"{file}: {doubt}"), profiles
+            form, limits.read_file(file), quotes, lambda doubt: warn(f"{file}: {doubt}"), profiles
         )
     except TextError as error:
         raise InputError(f"{file}: {error}") from None

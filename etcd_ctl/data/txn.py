@@ -10,6 +10,7 @@ from typing import TypeVar
 import click
 
 from etcd_client.types import Json, base64_text
+from etcd_common import limits
 from etcd_common.textfiles import MARK
 from etcd_ctl.commandline import INPUT, Failure
 from etcd_ctl.data.keys import delete, delete_request, get, put, put_request, range_request, write_and_show
@@ -76,8 +77,11 @@ def txn(settings: Settings, *, interactive: bool, note: str = "") -> None:
 
 
 def input_line() -> str:
-    """The next line of standard input without a byte order mark; "" at its end."""
-    return sys.stdin.readline().lstrip(MARK)
+    """The next line of standard input without a byte order mark; "" at its end. Raises Failure."""
+    line = sys.stdin.readline(limits.MAX_INPUT_BYTES + 1)
+    if len(line) > limits.MAX_INPUT_BYTES:
+        raise Failure(f"a line of standard input is {limits.TOO_LARGE}", INPUT)
+    return line.lstrip(MARK)
 
 
 def _lines() -> Iterator[str]:

@@ -10,10 +10,11 @@ from pathlib import Path
 
 from etcd_client._tools.sealed_text import has_plain_private_key
 from etcd_client._tools.secrets import Secrets
-from etcd_client.changeset import KeyChange
+from etcd_client.changeset import MAX_CHANGES, KeyChange
 from etcd_client.errors import InputError
 from etcd_common import whole_files
 from etcd_common.display import printable
+from etcd_common.limits import TooManyFiles
 from etcd_common.textfiles.differences import unified_diff
 from etcd_common.whole_files import Files
 
@@ -21,7 +22,11 @@ from etcd_common.whole_files import Files
 def read_files(path: Path, is_excluded: Callable[[str], bool]) -> Files:
     """Read a folder or a file. Raises InputError for a file that the hosts would miss, unless excluded."""
     try:
-        files = whole_files.read_files(path)
+        files = whole_files.read_files(path, is_excluded)
+    except TooManyFiles as error:
+        raise InputError(
+            f"{path}: {error.strerror}, of which at most {MAX_CHANGES} change at a time"
+        ) from None
     except OSError as error:
         raise InputError(f"{error.filename}: {error.strerror}") from None
     absent = {
@@ -30,9 +35,8 @@ def read_files(path: Path, is_excluded: Callable[[str], bool]) -> Files:
         if _is_submodule(path / name)
     }
     for name, reason in (files.unusable | absent).items():
-        if not is_excluded(name):
-            place = printable(os.fsencode(path / name if path.is_dir() else path))
-            raise InputError(f"{place}: {printable(reason)}; mend that, or leave it out with --exclude")
+        place = printable(os.fsencode(path / name if path.is_dir() else path))
+        raise InputError(f"{place}: {printable(reason)}; mend that, or leave it out with --exclude")
     return files
 
 
@@ -77,8 +81,11 @@ def write_files(folder: Path, values: Mapping[str, bytes]) -> list[str]:
 
     Raises InputError, before the first write if a name is unusable or a file in the folder differs.
     """
+    met = {*values, *(str(parent) for name in values for parent in Path(name).parents)}
     try:
-        present = whole_files.read_files(folder).values if folder.is_dir() else {}
+        present = (
+            whole_files.read_files(folder, lambda name: name not in met).values if folder.is_dir() else {}
+        )
         new = {name: value for name, value in values.items() if present.get(name) != value}
         for name in new:
             if fault := _obstacle(folder, name, values):

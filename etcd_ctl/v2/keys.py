@@ -17,7 +17,7 @@ from etcd_client.admin.discovery import new_url
 from etcd_client.v2.keys import Event
 from etcd_common.display.streams import echo, write_lines
 from etcd_ctl.cluster.discovery import SIZE
-from etcd_ctl.commandline import FAILED, Failure
+from etcd_ctl.commandline import FAILED, Failure, standard_input
 from etcd_ctl.settings import Duration, Settings
 from etcd_ctl.v2.cluster import backup, cluster_health, import_, member
 from etcd_ctl.v2.session import Session
@@ -71,7 +71,7 @@ for command in (auth, backup, cluster_health, import_, member, role, user):
 def _value(value: str | None) -> str:
     """The argument, or standard input. Raises Failure if both are missing."""
     if value is None:
-        value = "" if sys.stdin.isatty() else sys.stdin.read()
+        value = "" if sys.stdin.isatty() else standard_input().decode("utf-8", "surrogateescape")
         if not value:
             raise Failure(" value required")
     return value

@@ -22,7 +22,7 @@ from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.entries import key_text
 from etcd_fleet.protocol.exclusion import Exclusion
-from etcd_fleet.protocol.paths import plan_requests
+from etcd_fleet.protocol.paths import PLAN_PARTS, plan_part, plan_requests
 from etcd_fleet.protocol.reports import HostReports, is_of_v2, keys_read
 
 _ANSWER_S = 30
@@ -174,17 +174,28 @@ def _send(client: Client, lease: Lease, requests: Mapping[str, Mapping[str, obje
     for folder, request in requests.items():
         text = json.dumps(request)
         try:
-            client.put(f"{folder}{lease.lease_id:x}", text, lease=lease)
+            _put_request(client, to_bytes(f"{folder}{lease.lease_id:x}"), text, lease)
         except PermissionDenied:  # A narrow role may ask only some of the hosts.
             denied.append(folder)
             if len(denied) == len(requests):
                 raise
         except (InvalidArgument, TooManyRequests) as error:
             raise NotApplicable(
-                f"--check needs a request of {size(len(text))}, a third more than the change itself, "
+                f"--check needs a request of {size(len(text))}, "
                 f"and the server refuses that: {error.text}. Nothing was written"
             ) from error
     return denied
+
+
+def _put_request(client: Client, key: bytes, text: str, lease: Lease) -> None:
+    """Write a request; in parts if need be, because base64 makes it a third larger than the change itself."""
+    try:
+        client.put(key, text, lease=lease)
+    except (InvalidArgument, TooManyRequests):
+        part_bytes = len(text) // PLAN_PARTS + 1
+        for number in range(PLAN_PARTS):
+            client.put(plan_part(key, number), text[number * part_bytes :][:part_bytes], lease=lease)
+        client.put(key, json.dumps({"in_parts": True}), lease=lease)
 
 
 def _collect(client: Client, folder: str, lease: Lease, awaited: set[str]) -> dict[str, Answer]:

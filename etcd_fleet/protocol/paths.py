@@ -23,6 +23,15 @@ def resource_key(prefix: str, host: str, resource: str) -> str:
     return f"{prefix}/{key_part(host)}/{key_part(resource)}"
 
 
+PLAN_PARTS = 4
+"""A request for plans that is too large for one key has this many parts. Its own key then only says so."""
+
+
+def plan_part(request_key: bytes, number: int) -> bytes:
+    """Return the key of one part of a request for plans."""
+    return b"%b.part%d" % (request_key, number)
+
+
 def plan_requests(prefix: str, group: str = "") -> str:
     """Return the prefix of the requests for plans that go to one group, or else to all agents."""
     return f"{prefix}/group/{key_part(group)}/" if group else f"{prefix}/request/"

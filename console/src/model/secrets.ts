@@ -78,7 +78,8 @@ export function maskOf(declarations: Pair[], masksCertain = false): Mask {
   function places(key: Bytes, value: Bytes): Place[] {
     if (!(patterns.length || masksCertain) || !value) return [];
     const planned = PLAN_REQUEST.test(key) ? plannedPairs(value) : [];
-    const hasCopies = key.startsWith(LAST_GOOD) || key.startsWith(PROPOSALS);
+    const isPart = PLAN_REQUEST.test(key) && /\.part[0-9]$/.test(key);
+    const hasCopies = isPart || key.startsWith(LAST_GOOD) || key.startsWith(PROPOSALS);
     if (hasCopies || planned.some((each) => declared(each.key).length || certain(each.value).length))
       return whole(value);
     const found = declared(key);

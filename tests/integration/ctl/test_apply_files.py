@@ -128,7 +128,7 @@ def test_keys_above_the_quota_change_nothing(store: Store) -> None:
     if not gateway.call(store.client, "Status")["dbSizeQuota"]:
         pytest.skip("etcd before 3.6 does not tell its quota")
     store.holds({})
-    done = store.apply(json.dumps({f"/z/{number}": "x" * 90_000 for number in range(40)}))
+    done = store.apply(json.dumps({f"/z/{number}": "x" * 90_000 for number in range(40)}), "--in-parts")
     assert "of the quota are free; nothing was changed" in done.stderr
     assert store.keys() == {}
 
@@ -147,9 +147,9 @@ def test_a_mark_is_no_part_of_a_password(store: Store) -> None:
     assert run_ctl(store.url, "auth", "enable").returncode == 0
     try:
         keys = {f"/a{number}": "1" for number in range(120)} | {"/b": "1"}
-        done = store.apply(json.dumps(keys), "--user", "app:secret")
+        done = store.apply(json.dumps(keys), "--in-parts", "--user", "app:secret")
         assert done.stderr.startswith("Error: /b ") and "permission denied" in done.stderr
-        done = store.apply(json.dumps(keys), "--user", "app:secret", "--dry-run")
+        done = store.apply(json.dumps(keys), "--in-parts", "--user", "app:secret", "--dry-run")
         assert done.returncode == 0 and done.stdout.endswith("+ /b\n")
         assert done.stderr == "Warning: this user may not make all of these changes\n"
         done = store.apply(json.dumps({"/b": "1", "/c": "x" * 110_000}), "--user", "app:secret", "--dry-run")
@@ -181,3 +181,16 @@ def test_keys_with_a_lease_are_neither_exported_nor_pruned(store: Store) -> None
     told = store.apply('{"config": "2"}', "--prefix", "/l/", "--prune").stderr
     assert "running programs: /l/service; --prune keeps" in told
     assert list(store.keys()) == [b"/l/config", b"/l/service"]
+
+
+@pytest.mark.parametrize(("count", "size_bytes"), [(1600, 1), (5, 50_000), (1, 9_000_000)])
+@pytest.mark.parametrize("options", [["--files"], ["--patch"]], ids=str)
+def test_a_large_commit_is_refused_before_its_diff(
+    store: Store, tmp_path, options, count, size_bytes
+) -> None:
+    store.holds({})
+    for number in range(count):
+        (tmp_path / f"{number}.json").write_text(json.dumps({f"k{number}": "x" * size_bytes}))
+    done = run_ctl(store.url, "apply", str(tmp_path), "--prefix", "/edge/", "--yes", *options)
+    assert (done.returncode, done.stdout, store.keys()) == (1, "", {})
+    assert ("/edge/" if count == 1 else "one transaction") in done.stderr and done.stderr.count("\n") == 1

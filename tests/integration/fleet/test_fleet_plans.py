@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
@@ -24,8 +25,11 @@ from etcd_agent.render.sealed import key_folder
 from etcd_agent.store.follower import Store
 from etcd_agent.store.public_errors import SENSITIVE
 from etcd_client import Client
+from etcd_client._tools.secrets import Secrets
 from etcd_client.sealing import PrivateKey
 from etcd_client.types import base64_text
+from etcd_fleet.operator.plans import _put_request, request_for
+from etcd_fleet.protocol.paths import plan_part
 from tests.live import LiveServer
 from tests.unit.agent.support import load_config
 from tests.waiting import wait_until
@@ -165,3 +169,19 @@ def test_a_failing_check_tells_nothing_about_a_sealed_value(config: AgentConfig)
         store.close()
     assert right == wrong and right[0]["error"] == SENSITIVE and "hunter2" not in str(right)
     assert not config.resources[0].sensitive  # The question has left no mark.
+
+
+def test_a_change_that_fits_into_a_transaction_can_be_checked(config: AgentConfig) -> None:
+    store = Store(config)
+    planner = PlanResponder(config, store, partial(applier_of, config))
+    values = {"/app/value": b"BAD", "/app/large": random.Random(1).randbytes(1_500_000)}
+    try:
+        with store.client.lease(60) as lease:
+            key = b"/_agents/plan/request/large"
+            _put_request(store.client, key, json.dumps(request_for(values)), lease)
+            assert "exit status 1" in answer(store.client, "large")[0]["error"]
+            part = store.client.get(plan_part(key, 1))
+            assert Secrets({"/db": []}).masked(part.key, part.value) == b"***"
+    finally:
+        planner.close()
+        store.close()
