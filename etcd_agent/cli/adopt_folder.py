@@ -108,7 +108,7 @@ def adopt_files(
 def _preview(draft: Draft, store: Store, plan: FilesPlan) -> Preview:
     """Plan the apply, and run its checks even if no file differs. Raises CheckError for equal files."""
     with one_apply(draft.config, plan.resource, plan.resource.templates, {}) as apply:
-        secrets = declared_secrets(store).for_people()
+        secrets = declared_secrets(store).with_undeclared()
         found = preview_of(apply.applier, apply.resource, lambda _: plan.keys, Change(), declared=secrets)
         if found.plan is not None and found.error is None and not found.plan.actions:
             try:

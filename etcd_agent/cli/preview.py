@@ -91,7 +91,6 @@ def previews(
     check: bool = True,
     probe: bool = True,
     show_secrets: bool = False,
-    for_program: bool = False,
 ) -> list[Preview]:
     """Preview each resource, with a line of progress. Raises ConfigError; other errors are in the result."""
     with progress("planning"):
@@ -104,7 +103,6 @@ def previews(
             probe=probe,
             show_secrets=show_secrets,
             step=progress,
-            for_program=for_program,
         )
 
 
@@ -315,7 +313,6 @@ def plan(
             change,
             check=check,
             show_secrets=show_secrets,
-            for_program=as_json,
         )
     unread_keys = _warn_of_unread(config, change)
     if as_json:

@@ -238,7 +238,7 @@ class PlanResponder:
         resources = {resource.name: resource for key in change.keys for resource in readers(config, key)}
         if not resources:
             return []
-        declared = declared_secrets(self._store).for_people()
+        declared = declared_secrets(self._store).with_undeclared()
         applier = self._new_applier()
         read = partial(read_resource, self._store, config.schema_prefix)
         try:

@@ -1,6 +1,6 @@
 """Masks what ``etcd-pyctl secret add`` has declared in the result of a pass, which other people can read.
 
-Private keys and the passwords of URLs count as declared.
+Private keys, the passwords of URLs and what is named like a secret count as declared.
 The declarations are read only for a result with an error or a warning, so a good pass costs no request.
 Neither does a leased write that leaves the files and the findings as they were.
 """
@@ -85,7 +85,7 @@ class DeclaredSecrets:
         """Yield the secret parts of the values, by the newest declarations that can be had."""
         if may_read:
             with suppress(StoreError):
-                self._declared = self._read().for_people()
+                self._declared = self._read().with_undeclared()
         for entries in tables:
             for key, entry in entries.items():
                 if not has_sealed_text(entry.value):  # It is no secret, and it has the name of its key.

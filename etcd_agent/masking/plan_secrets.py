@@ -1,4 +1,4 @@
-"""Finds the declared and the certain secrets that a plan must not show. Pure."""
+"""Finds the declared and the undeclared secrets that a plan must not show. Pure."""
 
 from __future__ import annotations
 
@@ -7,9 +7,8 @@ from collections.abc import Sequence
 from etcd_agent.disk.manifest import Content
 from etcd_agent.masking import redact
 from etcd_agent.model.results import Action, Snapshot
-from etcd_client._tools.certain_secrets import certain_places
 from etcd_client._tools.sealed_text import has_sealed_text
-from etcd_client._tools.secrets import Secrets
+from etcd_client._tools.secrets import Secrets, undeclared_places
 from etcd_client.types import to_bytes
 
 
@@ -33,9 +32,9 @@ def secrets_of_keys(
 
 
 def secrets_of_files(declared: Secrets | None, actions: Sequence[Action]) -> redact.Secrets | None:
-    """Return the certain secrets in the old and new files. The store may no longer have the old secrets."""
-    if declared is None or not declared.masks_certain:
+    """Return the undeclared secrets in the old and new files. The store may no longer have the old ones."""
+    if declared is None or not declared.masks_undeclared:
         return None
     contents = [file.content for action in actions for file in (action.before, action.after) if file]
-    parts = [content[start:end] for content in contents for start, end, _ in certain_places(content)]
+    parts = [content[start:end] for content in contents for start, end, _ in undeclared_places(content)]
     return redact.Secrets(lambda: parts, tuple) if parts else None

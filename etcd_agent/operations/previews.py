@@ -33,7 +33,6 @@ def preview_all(
     probe: bool,
     show_secrets: bool,
     step: Callable[[str], AbstractContextManager[None]],
-    for_program: bool = False,
 ) -> list[Preview]:
     """Preview each resource. ``step`` is entered with a description of each part that may be slow.
 
@@ -45,8 +44,8 @@ def preview_all(
         declared = declared_secrets(store) if masks_secrets else None
     except StoreError as error:
         return [Preview(resource, error=error) for resource in resources]
-    if not (show_secrets or for_program):
-        declared = (declared or Secrets()).for_people()
+    if not show_secrets:
+        declared = (declared or Secrets()).with_undeclared()
 
     def read(resource: Resource) -> Snapshot:
         with step(f"reading the keys of {resource.name} from the store"):

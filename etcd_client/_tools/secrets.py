@@ -2,7 +2,8 @@
 
 Each declaration is a key `/_secrets/PATTERN`. The pattern names keys and all keys below them; `*` stands for
 any text without a slash, and `**` between slashes for any number of folders. The value is a JSON list of the
-names of fields; any other masks the whole value. For people, what is certainly a secret is masked too.
+names of fields; any other masks the whole value. Private keys, the passwords of URLs, and what is named like
+a password, a secret or a token need no declaration.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from fnmatch import fnmatchcase
 from etcd_client._tools import capabilities
 from etcd_client._tools.capabilities import Capability
 from etcd_client._tools.certain_secrets import certain_places, merged
+from etcd_client._tools.named_secrets import is_secret_key, may_be_secret, named_places
 from etcd_client._tools.secret_places import MASK, Fields, Place, places, whole
 from etcd_client.client import Client
 from etcd_client.errors import Unsupported
@@ -40,14 +42,14 @@ class Secrets:
     """The declared secrets, which can mask a value.
 
     declared: the names of the secret fields by pattern; none: the whole value is secret.
-    masks_certain: private keys and the passwords of URLs are masked in every key.
+    masks_undeclared: what needs no declaration is masked too.
     """
 
     def __init__(
-        self, declared: Mapping[str, Sequence[str]] | None = None, *, masks_certain: bool = False
+        self, declared: Mapping[str, Sequence[str]] | None = None, *, masks_undeclared: bool = False
     ) -> None:
         self.declared = dict(declared or {})
-        self.masks_certain = masks_certain
+        self.masks_undeclared = masks_undeclared
         self._patterns = [
             (re.sub(r"[?\[]", r"[\g<0>]", pattern).strip("/").split("/"), fields)
             for pattern, fields in self.declared.items()
@@ -64,11 +66,11 @@ class Secrets:
                 pattern, fields = _pattern(key), _names(value)
                 known = declared.get(pattern, fields)
                 declared[pattern] = sorted({*known, *fields}) if known and fields else []
-        return Secrets(declared, masks_certain=self.masks_certain)
+        return Secrets(declared, masks_undeclared=self.masks_undeclared)
 
-    def for_people(self) -> Secrets:
-        """Return these secrets and the certain secrets. Programs may rely on getting undeclared values."""
-        return Secrets(self.declared, masks_certain=True)
+    def with_undeclared(self) -> Secrets:
+        """Return these secrets and those that need no declaration."""
+        return Secrets(self.declared, masks_undeclared=True)
 
     def masked(self, key: bytes, value: bytes) -> bytes:
         """The value as it may be shown."""
@@ -85,7 +87,7 @@ class Secrets:
 
     def covers(self, key: bytes) -> bool:
         """Whether a value of this key can have a secret."""
-        return bool(self._declarations(key))
+        return bool(self._declarations(key)) or (self.masks_undeclared and is_secret_key(key))
 
     def _declarations(self, key: bytes) -> list[Sequence[str]]:
         """The fields of each declaration that applies; none if the key itself is named like a field."""
@@ -98,17 +100,17 @@ class Secrets:
         return found
 
     def _places(self, key: bytes, value: bytes) -> list[Place]:
-        if not (value and (self._patterns or self.masks_certain)):
+        if not (value and (self._patterns or self.masks_undeclared)):
             return []
         if key.startswith(_COPIES):
             return whole(value)
         if _PLAN_REQUEST.search(key) and (_PLAN_PART.search(key) or self._proposes_secret(value)):
             return whole(value)
         found = self._declarations(key)
-        if not all(found):
+        if not all(found) or (self.masks_undeclared and is_secret_key(key) and may_be_secret(value)):
             return whole(value)
         declared = places(value, Fields([name for fields in found for name in fields])) if found else []
-        return merged((*declared, *certain_places(value))) if self.masks_certain else declared
+        return merged((*declared, *undeclared_places(value))) if self.masks_undeclared else declared
 
     def _proposes_secret(self, request: bytes) -> bool:
         with suppress(ValueError, LookupError, TypeError, AttributeError, RecursionError):
@@ -116,10 +118,15 @@ class Secrets:
             changes = document.get("changes", [document])
             return any(
                 self.covers(b64decode(change["key"]))
-                or (self.masks_certain and certain_places(b64decode(change.get("value") or "")))
+                or (self.masks_undeclared and undeclared_places(b64decode(change.get("value") or "")))
                 for change in changes
             )
         return False
+
+
+def undeclared_places(value: bytes) -> list[Place]:
+    """Return the secrets within a value that need no declaration, in ascending order."""
+    return merged((*certain_places(value), *named_places(value)))
 
 
 def _matched_depth(parts: Sequence[str], names: Sequence[str]) -> int | None:

@@ -57,10 +57,9 @@ def value_diffs(
     source: str,
     *,
     show_secrets: bool,
-    for_program: bool = False,
 ) -> dict[bytes, list[str]]:
     """Return the lines of a diff for each changed key."""
-    secrets = secrets_of(client, show_secrets, for_program=for_program)
+    secrets = secrets_of(client, show_secrets)
     if not show_secrets:  # an export brings its declarations with it
         secrets = secrets.including({each.key: each.value for each in changes if each.value is not None})
     return {

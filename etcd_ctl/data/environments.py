@@ -24,7 +24,7 @@ from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import PATCH, plan_options, show_plan
 from etcd_ctl.data.proposing import PROPOSE, submit
-from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked, secrets_of
+from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, declared_secrets, refuse_unmasked, secrets_of
 from etcd_ctl.data.selection import Selection
 from etcd_ctl.data.transfer import as_folder, some, warn
 from etcd_ctl.data.value_diff import difference, echo_diff
@@ -44,7 +44,7 @@ class SharedSecrets(Secrets):
     """
 
     def __init__(self, secrets: Secrets, prefixes: Sequence[bytes]) -> None:
-        super().__init__(secrets.declared, masks_certain=secrets.masks_certain)
+        super().__init__(secrets.declared, masks_undeclared=secrets.masks_undeclared)
         self._prefixes = prefixes
 
     def _places(self, key: bytes, value: bytes) -> list[Place]:
@@ -87,7 +87,7 @@ def show_differences(
     """Print the `diff` of two prefixes."""
     with waiting("reading the keys"):
         before, after = read_both(client, old, new, revision)
-        secrets = secrets_of(client, show_secrets, for_program=as_json)
+        secrets = secrets_of(client, show_secrets)
     for side, keys in ((old, before), (new, after)):
         if not keys:
             warn(f"{printable(side.prefix)} has no keys")
@@ -168,7 +168,7 @@ def copy(
     with settings.client() as client:
         with waiting("comparing the keys"):
             wanted, present = read_both(client, origin, destination)
-            secrets = secrets_of(client, show_secrets=False, for_program=True)
+            secrets = declared_secrets(client)
         if not wanted:
             raise Failure(f"{printable(origin.prefix)} has no keys; nothing was changed")
         chosen = _chosen(sorted(wanted.keys() | present.keys()), names, excluded)
@@ -192,7 +192,7 @@ def copy(
         delivery.guard(client, changes, lambda: {destination.prefix: permanent})
         show_plan(changes)
         if patch:
-            masks = Secrets() if show_secrets else secrets.for_people()
+            masks = Secrets() if show_secrets else secrets.with_undeclared()
             echo_diff(_differences(planned, (present, wanted), (destination.prefix, origin.prefix), masks))
         copied = {destination.prefix + name: wanted[name] for name in planned if name in wanted}
         _check_secrets(copied, secrets, is_allowed=allow_unmasked)

@@ -64,7 +64,7 @@ def grep(
         raise Failure(f"{text!r} is no regular expression: {error}", ARGUMENTS) from None
     is_found = False
     with settings.client(lasting=True) as client:
-        secrets = secrets_of(client, show_secrets or keys_only, for_program=settings.write_out == "json")
+        secrets = secrets_of(client, show_secrets or keys_only)
         for kv in _keys(client, selection.readable_spans(settings, client)):
             is_in_value = pattern.search(_text(kv.value)) is not None
             if not (is_in_value or pattern.search(_text(kv.key))):

@@ -75,7 +75,7 @@ def log(
         raise Failure(f"--since {local_time(since)} is after --until {local_time(until)}", ARGUMENTS)
     with settings.client(lasting=True) as client:
         spans = selection.readable_spans(settings, client)
-        secrets = secrets_of(client, show_secrets or not patch, for_program=settings.write_out == "json")
+        secrets = secrets_of(client, show_secrets or not patch)
         period, first, last = Period(since, until, _warn), 0, 0
         commits: dict[int, str] = {}
         if not changelog.records_authors(client):

@@ -62,7 +62,7 @@ def history(settings: Settings, *, key: str, audit_log: TextIO | None, show_secr
     with settings.client() as client:
         with waiting("reading the history"):
             found = tuple(changes(client, key))
-            events = _masked(found, secrets_of(client, show_secrets, for_program=not (is_table or is_simple)))
+            events = _masked(found, secrets_of(client, show_secrets))
             times = times_of(client, [event.kv.mod_revision for event in events]) if is_table else []
             # Scripts read the plain lines.
             recorded = _recorded(client, key) if is_table or (is_simple and sys.stdout.isatty()) else {}

@@ -116,7 +116,7 @@ def show(settings: Settings, *, number: int, prefix: str, show_secrets: bool) ->
     """
     with _proposals(settings, prefix) as (client, proposals):
         review = proposals.review(proposals.get(number))
-        secrets = secrets_of(client, show_secrets, for_program=settings.write_out == "json")
+        secrets = secrets_of(client, show_secrets)
         if settings.write_out == "json":
             write_json(_document(review, secrets))
         else:

@@ -22,7 +22,7 @@ from etcd_ctl.settings import Settings, with_settings
 
 _PAGE_KEYS = 200
 SHOW_SECRETS = click.option(
-    "--show-secrets", is_flag=True, help="Do not mask private keys, passwords and declared secrets."
+    "--show-secrets", is_flag=True, help="Do not mask private keys, passwords, tokens and other secrets."
 )
 ALLOW_UNMASKED = click.option(
     "--allow-unmasked", is_flag=True, help="Write secrets even to keys where they are not masked."
@@ -31,17 +31,19 @@ _NAME = re.compile(rb"[\w.-]+")
 _OPTION_IN_LIST = re.compile(rb"[0-9]{1,9} --?[\w.-]+")
 
 
-def secrets_of(client: Client, show_secrets: bool, *, for_program: bool = False) -> Secrets:
-    """Return what to mask. A format for programs masks only what is declared."""
-    if show_secrets:
-        return Secrets()
+def secrets_of(client: Client, show_secrets: bool) -> Secrets:
+    """Return what to mask, in every output format."""
+    return Secrets() if show_secrets else declared_secrets(client).with_undeclared()
+
+
+def declared_secrets(client: Client) -> Secrets:
+    """Return the store's declarations; none, with a warning, if the user may not read them."""
     try:
-        declared = read_secrets(client)
+        return read_secrets(client)
     except PermissionDenied:
         text = f"nothing is masked by declaration: in etcd that needs the permission to read {PREFIX}"
         echo(f"Warning: {text}", err=True)
-        declared = Secrets()
-    return declared if for_program else declared.for_people()
+        return Secrets()
 
 
 def split_secrets(keys: Mapping[bytes, bytes], secrets: Secrets) -> list[bytes]:
@@ -76,9 +78,9 @@ def refuse_unmasked(exposed: Sequence[bytes], text: str, *, is_allowed: bool) ->
 def secret() -> None:
     """Sealed values: keygen, seal, reseal. Keys and fields that are masked on screens: add, list, remove.
 
-    The console, log, history, diff, grep and plans mask declared secrets until asked; `get`, `export` and the
-    API do not. Private keys and the passwords of URLs need no declaration, except in formats for programs,
-    such as -w json.
+    log, history, diff, grep and plans mask secrets in every output format until asked; `get`, `export` and
+    the API do not. Private keys, the passwords of URLs, and keys and fields that are named like a password,
+    a secret or a token need no declaration.
 
     \b
     Examples:

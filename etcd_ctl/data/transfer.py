@@ -373,7 +373,7 @@ def apply(
         if as_json:
             diffs = {}
             if patch and changes:
-                diffs = value_diffs(client, changes, "file", show_secrets=show_secrets, for_program=True)
+                diffs = value_diffs(client, changes, "file", show_secrets=show_secrets)
             last_apply.write_plan(changes, diffs, listing.skipped, kept)
         else:
             last_apply.show(changes)

@@ -41,7 +41,7 @@ def test_a_page_leaves_its_secrets_masked(page: Path) -> None:
         f"/_secrets{pattern}".encode(): json.dumps(options[1].split(",") if options else []).encode()
         for pattern, *options in commands(page, "secret add")
     }
-    secrets = Secrets().including(declared).for_people()
+    secrets = Secrets().including(declared).with_undeclared()
     for key, value, secret in stored_secrets(page):
         assert secret.encode() not in secrets.masked(key.encode(), value.encode()), key
 

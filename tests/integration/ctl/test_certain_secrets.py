@@ -1,4 +1,4 @@
-"""Private keys and the passwords of URLs stay off the screen with nothing declared; programs get them."""
+"""Private keys and passwords are masked with nothing declared, in every output format."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from click.testing import CliRunner
 
 from etcd_agent.cli.main import cli
 from etcd_agent.daemon import logs
+from etcd_client.types import base64_text
 from tests.integration.ctl.test_changes import Store, shared, store
 from tests.unit.agent.support import load_config
 
@@ -17,12 +18,13 @@ __all__ = ["shared", "store"]
 FORMS = {
     "pem": "-----BEGIN EC PRIVATE KEY-----\n{}\n-----END EC PRIVATE KEY-----",
     "url": "postgres://app:{}@db/app",
+    "field": '{{"host": "db", "password": "{}"}}',
 }
 OLD, NEW, NEXT = "hunterOne", "s3cretTwo", "opensesame"
 
 
 @pytest.mark.parametrize("form", FORMS.values(), ids=FORMS)
-def test_commands_mask_them_for_people(store: Store, form: str, tmp_path: Path) -> None:
+def test_commands_mask_them(store: Store, form: str, tmp_path: Path) -> None:
     first = store.write(**{"a/k": form.format(OLD), "b/k": form.format(NEXT)})
     store.write(**{"a/k": form.format(NEW)})
     (file := tmp_path / "keys.json").write_text(json.dumps({f"{store.top}a/k": form.format(NEXT)}))
@@ -40,7 +42,9 @@ def test_commands_mask_them_for_people(store: Store, form: str, tmp_path: Path) 
         assert ("a secret has changed" if command in diffs else "***") in shown, command
         assert NEW in store.ctl(*command, "--show-secrets").stdout, command
     for command in (diffs[0], diffs[2], diffs[4], ["grep", "s3c", "~/"]):
-        assert NEW in store.ctl(*command, "-w", "json").stdout, command
+        assert NEW not in store.ctl(*command, "-w", "json").stdout, command
+        assert NEW in store.ctl(*command, "-w", "json", "--show-secrets").stdout, command
+    assert base64_text(form.format(NEW)) not in store.ctl("history", "~/a/k", "-w", "json").stdout
     assert NEW in store.ctl("get", "~/a/k").stdout and NEW in store.ctl("export", "~/").stdout
 
 
@@ -59,4 +63,4 @@ def test_the_plan_of_a_host_masks_them(store: Store, form: str, tmp_path: Path, 
     shown = plan()
     assert OLD not in shown and NEW not in shown
     assert "-port 80" in shown and "+port 81" in shown and shown.count("***") == 2
-    assert NEW in plan("--show-secrets") and NEW in plan("--json")
+    assert NEW in plan("--show-secrets") and NEW not in plan("--json")

@@ -223,24 +223,24 @@ def test_grep_finds_names_and_lines_on_all_pages(store: Store, tmp_path: Path) -
 
 
 def test_secrets_are_masked_until_asked(store: Store) -> None:
-    first = store.write(db='{"host": "a", "password": "hunter1"}', token="hunter1")
-    store.write(db='{"host": "a", "password": "hunter2"}', token="hunter2")
-    store.ctl("secret", "add", "~/db", "--field", "password")
-    store.ctl("secret", "add", "~/tok*")
-    store.ctl("secret", "add", "~/tok*", "--field", "only")
-    assert "~/tok*: whole values" in store.ctl("secret", "list").stdout
+    first = store.write(db='{"host": "a", "pin": "hunter1"}', licence="hunter1")
+    store.write(db='{"host": "a", "pin": "hunter2"}', licence="hunter2")
+    store.ctl("secret", "add", "~/db", "--field", "pin")
+    store.ctl("secret", "add", "~/lic*")
+    store.ctl("secret", "add", "~/lic*", "--field", "only")
+    assert "~/lic*: whole values" in store.ctl("secret", "list").stdout
     for command in (
         "log ~/ -p", "log ~/ -p -w json", f"diff ~/ --rev {first}", "history ~/db",
-        "history ~/token -w table", "grep hunter ~/", f"revert ~/ --to {first} -p --dry-run",
-        "history ~/token -w fields",
+        "history ~/licence -w table", "grep hunter ~/", f"revert ~/ --to {first} -p --dry-run",
+        "history ~/licence -w fields",
     ):  # fmt: skip
         masked = store.ctl(*command.split()).stdout
         assert "hunter" not in masked and ("***" in masked or "a secret has changed" in masked), command
         assert "hunter2" in store.ctl(*command.split(), "--show-secrets").stdout
-    assert "hunter2" in store.ctl("get", "~/token").stdout
-    store.ctl("secret", "remove", "~/tok*")
+    assert "hunter2" in store.ctl("get", "~/licence").stdout
+    store.ctl("secret", "remove", "~/lic*")
     assert "hunter2" in store.ctl("grep", "hunter", "~/").stdout
-    store.ctl("secret", "remove", "~/tok*", status=1)
+    store.ctl("secret", "remove", "~/lic*", status=1)
 
 
 def test_layers_are_read_at_one_revision(store: Store) -> None:

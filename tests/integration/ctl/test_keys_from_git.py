@@ -177,17 +177,17 @@ def start_host(fleet, folder, template, mode="0644"):
     [
         ("0644", "", "ann:hunter2%21"),
         ("0644", "--exclude pass* --exclude standby", "ann:***"),
-        ("0644", "--exclude /shop/password --propose", "ann:***"),
+        ("0644", "--exclude /shop/passcode --propose", "ann:***"),
         ("0640", "", "***:***"),
     ],
 )
 def test_plans_mask_excluded_keys_and_the_other_values_of_private_files(
     client, url, tmp_path, mode, options, shown
 ):
-    stored = {"user": "ann", "password": "hunter2!", "host": "192.0.2.1", "standby": "192.0.2.9"}
+    stored = {"user": "ann", "passcode": "hunter2!", "host": "192.0.2.1", "standby": "192.0.2.9"}
     for name, value in stored.items():
         client.put(f"/shop/{name}", value)
-    template = "{{ getv('/shop/user') }}:{{ getv('/shop/password') | urlencode }}@{{ getv('/shop/host') }}\n"
+    template = "{{ getv('/shop/user') }}:{{ getv('/shop/passcode') | urlencode }}@{{ getv('/shop/host') }}\n"
     write({"app.yaml": "user: ann\nhost: 192.0.2.2"})
     with AgentFleet(tmp_path, 1, [url], "plan.enabled = true\n") as fleet:
         start_host(fleet, tmp_path, template, mode)

@@ -22,12 +22,12 @@ def test_what_is_masked(key: str, value: str, shown: str) -> None:
 
 @pytest.mark.parametrize(("key", "value", "shown"), CASES["certain"])
 def test_what_is_masked_for_people(key: str, value: str, shown: str) -> None:
-    assert Secrets(CASES["declared"]).for_people().masked(key.encode(), value.encode()) == shown.encode()
+    assert Secrets(CASES["declared"]).with_undeclared().masked(key.encode(), value.encode()) == shown.encode()
     assert Secrets().masked(key.encode(), value.encode()) == value.encode()
 
 
 def test_a_certain_secret_is_masked_among_any_text() -> None:
-    draw, secrets = random.Random(1), Secrets().for_people()
+    draw, secrets = random.Random(1), Secrets().with_undeclared()
     signs = (*"\"'\\&#@:/=?; \n", "a", "://", "-----END ", "-----BEGIN PRIVATE KEY-----", "@tcp(")
     forms = ("pg://u:hunter@h", "pg://h/a?password=hunter", "-----BEGIN EC PRIVATE KEY-----\nhunter\n")
     for _ in range(5000):
