@@ -224,8 +224,8 @@ def _put_for_hosts(delivery: Delivery, request: Json, note: str) -> None:
     changes = [KeyChange(b64decode(request.get("key", "")), b64decode(request.get("value", "")))]
     with delivery.settings.client(lasting=True) as client:
         _guard_put(delivery, client, request)
-        delivery = delivery.of_put(client, changes[0].key)
         delivery.before(client, changes)
+        delivery = delivery.of_put(client, changes[0].key)
         response = call(client, "Put", request, note=note)
         warn_of_lost_note(client, note)
         show(delivery.settings, "Put", response)
