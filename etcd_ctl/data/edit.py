@@ -60,7 +60,8 @@ def edit(
     with settings.client(lasting=delivery.check or delivery.wait) as client:
         before = client.get(key)
         if before and has_sealed_text(before.value):
-            raise Failure(f"{key} is sealed, and an edit would be plain text: use `etcd-pyctl put --seal`")
+            cure = "use `etcd-pyctl secret edit` with the private key, or `etcd-pyctl put --seal`"
+            raise Failure(f"{key} is sealed, and an edit would be plain text: {cure}")
         old = _text(before)
         if begun and (seen := _seen_revision(key, begun)) not in (None, _revision(before)):
             then = None

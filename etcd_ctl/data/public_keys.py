@@ -18,13 +18,15 @@ from etcd_client._tools.secrets import PUBLIC_KEYS, read_public_keys, sealing_pr
 from etcd_client.changeset import KeyChange
 from etcd_client.client import Client
 from etcd_client.errors import InputError, PermissionDenied
+from etcd_client.internal_keys import AGENTS
 from etcd_client.sealing import PublicKey
 from etcd_client.types import to_bytes
 from etcd_common import limits
 from etcd_common.display import printable
 from etcd_common.overrides import Override
 from etcd_ctl.commandline import ARGUMENTS, REJECTED, Failure, standard_input
-from etcd_fleet.operator.guarding import Refused
+from etcd_ctl.settings import Settings
+from etcd_fleet.operator.guarding import Refused, guard
 
 Published = Mapping[bytes, bytes]
 """The text of each public key, by its prefix."""
@@ -47,7 +49,7 @@ def public_key_for(key: bytes, keys: Published, pinned: PublicKey | None = None)
     if prefix is None:
         if pinned:
             return pinned
-        cure = "an administrator creates one with `etcd-pyctl secret keygen PREFIX >KEY-FILE`"
+        cure = "an administrator creates one with `etcd-pyctl secret keygen PREFIX --output KEY-FILE`"
         raise Failure(f"no prefix of {printable(key)} has a public key: {cure}")
     stored = PublicKey.parse(keys[prefix], printable(PUBLIC_KEYS + prefix))
     if pinned and str(stored) != str(pinned):
@@ -56,6 +58,27 @@ def public_key_for(key: bytes, keys: Published, pinned: PublicKey | None = None)
             "administrator whether it was replaced; nothing was sealed"
         )
     return stored
+
+
+def key_for_files(settings: Settings, key: str, pinned_text: str | None) -> PublicKey:
+    """Return the public key for a line in a file: that of --public-key, or the store's. Raises Failure."""
+    if (public := pinned_key(pinned_text)) is None:
+        with settings.client() as client:
+            public = public_key_for(to_bytes(key), published(client))
+            _refuse_replaced(client, key, public)
+    return public
+
+
+def _refuse_replaced(client: Client, key: str, public: PublicKey) -> None:
+    """Raise Failure if the hosts know a newer pair. In git, the line would leak before `apply` refuses it."""
+    try:
+        guard(client, f"{AGENTS}/status", Write([KeyChange(to_bytes(key), public.seal(key, ""))]))
+    except Refused as error:
+        for each in error.refusals:
+            if each.code is Code.REPLACED_PAIR:
+                raise Failure(
+                    f"{each.cause}; nothing was sealed. If you mean it, give --public-key", REJECTED
+                ) from None
 
 
 def pinned_key(text: str | None) -> PublicKey | None:
@@ -73,7 +96,7 @@ def pinned_key(text: str | None) -> PublicKey | None:
         ) from None
 
 
-def read_secret(key: str, value: str | None, overrides: Collection[Override] = ()) -> bytes:
+def read_secret(key: str, value: str | bytes | None, overrides: Collection[Override] = ()) -> bytes:
     """Return the value to seal: the argument, standard input, or what a person types. Raises Failure.
 
     A single line from a pipe loses its line break, which `echo` adds.

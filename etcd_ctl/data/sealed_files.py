@@ -14,6 +14,9 @@ from pathlib import Path
 from etcd_client._tools.sealed_text import LINE, has_sealed_text, parse
 from etcd_client.errors import InputError, SealError
 from etcd_common import limits
+from etcd_common.display import printable
+
+_NAMED = 5
 
 
 class SealedFiles:
@@ -24,6 +27,7 @@ class SealedFiles:
     """
 
     def __init__(self, top: Path) -> None:
+        self._top = top
         try:
             sizes = {path: path.stat().st_size for path in _files(top)}
             self.too_large = [path for path in sizes if sizes[path] > limits.MAX_INPUT_BYTES]
@@ -37,6 +41,23 @@ class SealedFiles:
             for number, line in enumerate(content.split(b"\n"), 1)
             if has_sealed_text(_replaced(line, lambda name, sealed: b""))
         ]
+
+    def line_of(self, key: bytes) -> bytes:
+        """Return the line that is sealed for this key. The files must have exactly one."""
+        lines: dict[bytes, set[bytes]] = {}
+
+        def note(name: bytes, line: bytes) -> bytes:
+            lines.setdefault(name, set()).add(line)
+            return line
+
+        self.replaced(note)
+        if key not in lines:
+            known = ", ".join(map(printable, sorted(lines)[:_NAMED]))
+            hint = next(iter(self.faults), f"it has values of {known}" if known else "it has none")
+            raise InputError(f"{self._top} has no sealed value of {printable(key)}; {hint}")
+        if len(lines[key]) > 1:
+            raise InputError(f"{self._top} has several sealed values of {printable(key)}; expected one")
+        return lines[key].pop()
 
     def replaced(self, new_line: Callable[[bytes, bytes], bytes]) -> dict[Path, bytes]:
         """Return the new contents of the files that change. new_line: gets a key and its sealed line."""

@@ -13,13 +13,11 @@ from typing import Any
 import click
 
 from etcd_client import changeset
-from etcd_client._tools.guard import Code, Write
 from etcd_client._tools.sealed_text import has_sealed_text, parse
 from etcd_client._tools.secrets import PUBLIC_KEYS
 from etcd_client.changeset import KeyChange
 from etcd_client.client import Client
 from etcd_client.errors import InputError, PermissionDenied, SealError
-from etcd_client.internal_keys import AGENTS
 from etcd_client.sealing import Keyring, PrivateKey, PublicKey
 from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display import printable
@@ -27,35 +25,43 @@ from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo, write_lines
 from etcd_common.limits import TOO_LARGE
 from etcd_common.overrides import Override, override_options, take_overrides
-from etcd_ctl.commandline import ARGUMENTS, NEEDS_OPERATOR, REJECTED, Failure, confirm
+from etcd_ctl.commandline import ARGUMENTS, NEEDS_OPERATOR, Failure, confirm
 from etcd_ctl.completion import complete_key
+from etcd_ctl.data import sealed_editing
 from etcd_ctl.data.confirmation import carry_out, plan_options, show_plan
-from etcd_ctl.data.public_keys import pinned_key, public_key_for, published, read_secret
+from etcd_ctl.data.public_keys import key_for_files, pinned_key, public_key_for, published, read_secret
 from etcd_ctl.data.sealed_files import SealedFiles
 from etcd_ctl.data.secrets import secret
 from etcd_ctl.fleet.options import PUBLIC_KEY, Delivery, with_delivery
 from etcd_ctl.fleet.unsettled import unsettled_keys
 from etcd_ctl.settings import Settings, with_settings
-from etcd_fleet.operator.guarding import Refused, guard
+
+for _command in (sealed_editing.open_, sealed_editing.edit, sealed_editing.rename):
+    secret.add_command(_command)
 
 
 @secret.command(short_help="Create the key pair of a prefix.")
 @click.argument("prefix", shell_complete=complete_key)
 @click.option("--replace", "replaces", is_flag=True, help="Replace the public key that PREFIX has.")
+@click.option(
+    "-o", "--output", type=click.Path(path_type=Path), metavar="FILE",
+    help="Write the private half to this new file, instead of printing it.",
+)  # fmt: skip
 @with_settings
-def keygen(settings: Settings, *, prefix: str, replaces: bool) -> None:
-    """Create a key pair for the keys below PREFIX: store its public half, and print its private half.
+def keygen(settings: Settings, *, prefix: str, replaces: bool, output: Path | None = None) -> None:
+    """Create a key pair for the keys below PREFIX: store its public half, and write its private half.
 
     Keep the file: nobody can open a value without it. Give it to each host that reads these keys.
+    --output never replaces a file, whereas the shell's > empties it before the command runs.
 
     \b
     Example:
-      etcd-pyctl secret keygen /shop/ >shop.key
+      etcd-pyctl secret keygen /shop/ --output shop.key
     """
     if not prefix.startswith("/"):
         raise Failure(f"expected a prefix such as /shop/, not {prefix!r}", ARGUMENTS)
-    if sys.stdout.isatty():
-        raise Failure("the private key would be on the screen: add >KEY-FILE", ARGUMENTS)
+    if output is None and sys.stdout.isatty():
+        raise Failure("the private key would be on the screen: add --output KEY-FILE", ARGUMENTS)
     prefix = f"{prefix.rstrip('/')}/"
     record = PUBLIC_KEYS + to_bytes(prefix)
     with settings.client() as client:
@@ -68,7 +74,11 @@ def keygen(settings: Settings, *, prefix: str, replaces: bool) -> None:
             raise Failure(f"only an administrator may write {printable(record)}") from None
         if present and not replaces:
             raise Failure(f"{prefix} has a public key already; --replace makes another, for a new file")
-        _print_private(private.file_text())  # First, so that no value is sealed for a key that nobody has.
+        # The private half comes first, so that no value is sealed for a key that nobody has.
+        if output is None:
+            _print_private(private.file_text())
+        else:
+            _write_private(output, private.file_text())
         changeset.write(client, [change])
     echo(f"{prefix} has the key pair {private.public.id}, with the public key {private.public}", err=True)
     then = "; then `etcd-pyctl secret reseal` with the old file" if present else ""
@@ -80,6 +90,27 @@ def _id_of(record: KeyValue | None) -> str:
     with suppress(InputError):
         return PublicKey.parse(record.value, "").id if record else ""
     return ""
+
+
+def _write_private(path: Path, text: str) -> None:
+    """Write a private key durably to a new file that only its owner may read. Raises Failure."""
+    try:
+        path.touch(0o600, exist_ok=False)
+    except OSError as error:
+        raise Failure(f"{path}: {error.strerror}; expected a new file; nothing was changed") from None
+    try:
+        with path.open("w") as file:
+            file.write(text)
+            file.flush()
+            os.fsync(file.fileno())
+        folder = os.open(path.parent, os.O_RDONLY)
+        try:
+            os.fsync(folder)
+        finally:
+            os.close(folder)
+    except OSError as error:
+        path.unlink(missing_ok=True)
+        raise Failure(f"{path}: {error.strerror}; nothing was changed") from None
 
 
 def _print_private(text: str) -> None:
@@ -112,23 +143,8 @@ def seal(settings: Settings, /, *, key: str, public_key: str | None, **options: 
     Example:
       etcd-pyctl secret seal /shop/db/password
     """
-    if (public := pinned_key(public_key)) is None:
-        with settings.client() as client:
-            public = public_key_for(to_bytes(key), published(client))
-            _refuse_replaced(client, key, public)
+    public = key_for_files(settings, key, public_key)
     write_lines(public.seal(key, read_secret(key, None, take_overrides(options))).decode())
-
-
-def _refuse_replaced(client: Client, key: str, public: PublicKey) -> None:
-    """Raise Failure if the hosts know a newer pair. In git, the line would leak before `apply` refuses it."""
-    try:
-        guard(client, f"{AGENTS}/status", Write([KeyChange(to_bytes(key), public.seal(key, ""))]))
-    except Refused as error:
-        for each in error.refusals:
-            if each.code is Code.REPLACED_PAIR:
-                raise Failure(
-                    f"{each.cause}; nothing was sealed. If you mean it, give --public-key", REJECTED
-                ) from None
 
 
 @secret.command(short_help="Seal values anew, for the present key pair.")

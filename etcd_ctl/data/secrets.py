@@ -76,7 +76,7 @@ def refuse_unmasked(exposed: Sequence[bytes], text: str, *, is_allowed: bool) ->
 
 @click.group(short_help="Seal values, and declare what is masked.")
 def secret() -> None:
-    """Sealed values: keygen, seal, reseal. Keys and fields that are masked on screens: add, list, remove.
+    """Sealed values: keygen, seal, open, edit, rename, reseal. What is masked on screens: add, list, remove.
 
     log, history, diff, grep and plans mask secrets in every output format until asked; `get`, `export` and
     the API do not. Private keys, the passwords of URLs, and keys and fields that are named like a password,
@@ -84,7 +84,7 @@ def secret() -> None:
 
     \b
     Examples:
-      etcd-pyctl secret keygen /shop/ >shop.key
+      etcd-pyctl secret keygen /shop/ --output shop.key
       etcd-pyctl secret add '/app/*/token'
       etcd-pyctl secret add /databases --field password
     """
