@@ -24,7 +24,7 @@ from etcd_common.documents.nested import EMPTY, Entry, Literal, Node, Quotes
 from etcd_common.documents.placeholders import Quoted
 from etcd_common.documents.profiles import Document, combined
 from etcd_common.textfiles import TextError
-from etcd_common.textfiles.counting import refuse_too_many_values
+from etcd_common.textfiles.counting import refuse_deep_toml_keys, refuse_too_many_values
 from etcd_common.textfiles.toml_text import numbered_values, parse_toml
 from etcd_common.textfiles.yaml_text import TAG, Slip, compose_documents, may_be_typed, needs_double_quotes
 
@@ -57,6 +57,8 @@ def read(
     text = textfiles.text_of(content)
     if form != "yaml":  # Its reader counts the values, because of the aliases.
         refuse_too_many_values(form, text)
+    if form == "toml":
+        refuse_deep_toml_keys(text)
     try:
         roots = syntax.read(text, warn)
     except RecursionError:

@@ -1,4 +1,4 @@
-"""Refuses a text with too many values before a parser spends minutes and gigabytes on it. Pure.
+"""Refuses a text with too many values or levels before a parser spends minutes and gigabytes on it. Pure.
 
 The counts are made by quick scans, and never exceed the number of values that are written in the text.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 
-from etcd_common.limits import MAX_KEYS, TOO_MANY_KEYS
+from etcd_common.limits import MAX_DEPTH, MAX_KEYS, TOO_DEEP, TOO_MANY_KEYS
 from etcd_common.textfiles import error_at
 
 _STRING = r'"(?:[^"\\\n]++|\\.)*+"?'
@@ -35,3 +35,11 @@ def refuse_too_many_values(form: str, text: str) -> None:
             counts[token.lastgroup] += 1
             if counts[token.lastgroup] > MAX_KEYS:
                 raise error_at(text, token.start(), f"{TOO_MANY_KEYS} in a file")
+
+
+def refuse_deep_toml_keys(text: str) -> None:
+    """Raise TextError for a dotted key with too many parts. tomllib's memory grows with their square."""
+    part = rf"""\.[ \t]*+(?:[\w-]++|{_STRING}|'[^'\n]*+')[ \t]*+"""
+    for token in re.finditer(rf"(?P<deep>(?:{part}){{{MAX_DEPTH}}})|{_TOML_TEXT}|#.*", text):
+        if token["deep"]:
+            raise error_at(text, token.start(), TOO_DEEP)

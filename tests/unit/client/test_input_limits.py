@@ -114,3 +114,14 @@ def test_a_fifo_is_never_opened(tmp_path):
 def test_reseal_skips_a_huge_file(tmp_path):
     sparse(tmp_path / "dump", 2 << 30)
     assert SealedFiles(tmp_path).too_large == [tmp_path / "dump"]
+
+
+@pytest.mark.parametrize("part", [".a", ' . "a"', ".'a'"])
+def test_a_deep_key_of_toml_is_refused_before_it_is_parsed(part):
+    def read(parts):
+        text = f"b = '{'.b' * 99}' # {'.c' * 99}\na{part * (parts - 1)} = 1"
+        return nested_formats.read("toml", text.encode(), None, print)
+
+    assert len(read(limits.MAX_DEPTH)) == 2
+    with pytest.raises(TextError, match="line 2: nested too deeply"):
+        read(2000)
