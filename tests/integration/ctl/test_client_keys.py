@@ -253,9 +253,9 @@ def test_many_large_values_are_applied(store: Store, tmp_path: Path) -> None:
     """Together they are larger than one request can be."""
     keys = {f"/large/{number}": "x" * 100_000 for number in range(20)}
     (tmp_path / "a.json").write_text(json.dumps(keys))
-    done = store.run("apply", str(tmp_path), "--yes")
+    assert "--in-parts" in store.run("apply", str(tmp_path), "--yes").stderr
+    done = store.run("apply", str(tmp_path), "--yes", "--in-parts")
     assert done.returncode == 0 and done.stdout.endswith("20 changes made\n")
-    assert "agents can see a part of them" in done.stderr
 
 
 def test_the_state_of_the_members(store: Store) -> None:
