@@ -162,10 +162,9 @@ def test_the_service_follows_its_keys(host, case):
         await_state(host, "FAILED")
         host.shell(answers(case, case.answer % 9))
     else:
-        if case.first_answer:  # The resource of `init` has a probe.
-            await_state(host, "WAITING_PROBE")
-            host.shell(answers(case, case.answer % 9))
-            host.shell(f"etcd-py-agent apply --force {case.plugin}")
+        await_state(host, "WAITING_PROBE")
+        host.shell(answers(case, case.answer % 9))
+        host.shell(f"etcd-py-agent apply --force {case.plugin}")
         await_success(host, f"! {answers(case, case.answer % 9)}")
         await_state(host, "APPLIED")
 
@@ -174,7 +173,8 @@ def test_the_service_follows_its_keys(host, case):
         put_example_keys(host, case)
         use_example(host, case)
         await_success(host, case.example_works)
-        await_state(host, "APPLIED")
+        # The probe warns of the servers of an example that do not exist here.
+        await_state(host, "APPLIED", has_warning=case.plugin in ("nginx", "haproxy", "database"))
     for unit in case.units.split():
         host.shell(f"systemctl is-active {unit}")
 

@@ -121,6 +121,7 @@ def test_a_group() -> None:
     assert [click.unstyle(line) for line in group_lines(halted)] == [
         "group    web: 0 hosts, 0 alive; 0 resources: none",
         "state    HALTED: halted: nginx of revision 7 was rolled back on web1, 1 min ago: unhealthy: 502",
+        "halt     to end it: etcd-py-agent rollout resume web",
         "slot 1   web2: nginx to revision 6, since 5 s",
         "rolled back: web1: nginx of revision 7, 1 min ago: unhealthy: 502",
     ]
