@@ -21,6 +21,7 @@ from etcd_agent.apply.rules.seen import Policy
 from etcd_agent.apply.rules.siblings import Sibling
 from etcd_agent.apply.service import certificate_guard
 from etcd_agent.apply.service.control import ManagedService, NoService, Service
+from etcd_agent.apply.service.drains import Drains
 from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.lockout import LockoutGuard
 from etcd_agent.apply.service.memory import Memory
@@ -29,6 +30,7 @@ from etcd_agent.apply.service.prober import Prober
 from etcd_agent.apply.service.reloads import Reloads
 from etcd_agent.apply.service.service_watch import ServiceWatch
 from etcd_agent.apply.service.startup import Startup
+from etcd_agent.apply.service.traffic import Traffic
 from etcd_agent.apply.service.urgent_keys import UrgentKeys
 from etcd_agent.containers.compose.deployment import deployments
 from etcd_agent.disk import stage
@@ -56,7 +58,8 @@ class ApplyContext:
     ``sync_only``: only write files, without checks and reloads. A reload that was pending before stays
     pending; files written in this mode need none. ``keep_stage``: keep the last staged files, unless they are
     sensitive. ``resources``: all resources of the configuration, which must not write each other's files.
-    ``on_swap`` is called with the name of a resource before its files are replaced.
+    ``on_swap`` is called with the name of a resource before its files are replaced. ``drains``: None if the
+    host registers no service.
     """
 
     def __init__(
@@ -78,7 +81,9 @@ class ApplyContext:
         resources: Sequence[Resource] = (),
         on_swap: Callable[[str], None] = lambda name: None,
         lockout: LockoutGuard | None = None,
+        drains: Drains | None = None,
     ) -> None:
+        self._drains = drains
         self._lockout = lockout or LockoutGuard()
         self._state_dir = state_dir
         deployments.keep_in(state_dir)
@@ -217,11 +222,13 @@ class ApplyContext:
         """Make the resource's service for one pass."""
         if not self.has_services:
             return NoService(self.state(resource))
+        state, memory = self.state(resource), self.memory(resource)
         return ManagedService(
             resource,
-            self.state(resource),
+            state,
             inspector=inspector,
-            memory=self.memory(resource),
+            memory=memory,
+            traffic=Traffic(resource, state, drains=self._drains, inspector=inspector, memory=memory),
             plugins=self._plugins,
             reloads=self._reloads,
             gate=gate,

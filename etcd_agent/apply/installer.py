@@ -55,7 +55,8 @@ class Installer:
         seen = Seen(plan=plan, timing=timing, override=override, is_restore=is_restore)
         outcome = self._run(seen, snapshot)
         assert outcome is not None
-        return outcome.with_findings(warnings=seen.warnings)
+        traffic = self.work.service.traffic
+        return outcome.with_findings(warnings=seen.warnings + tuple(traffic.warnings if traffic else ()))
 
     def roll_back(self, number: int, plan: Plan, present: Content | None) -> PassOutcome:
         """Restore generation ``number`` as ``plan`` says, and hold the content of the present keys.

@@ -190,6 +190,9 @@ class Pass:
         """Keep what later passes must know of this pass's keys. Call it after any result."""
         work = self.installer.work
         work.inspector.end_pass()
+        if traffic := work.service.traffic:
+            with contextlib.suppress(AgentError):  # the pass has reported a state that cannot be read
+                traffic.put_back()
         if work.urgent is not None and self._planned is not None:
             with contextlib.suppress(AgentError):  # the pass has reported a state that cannot be read
                 record, manifest = self._state.record(), self._state.manifest()

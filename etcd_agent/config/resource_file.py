@@ -439,8 +439,12 @@ def _own_reload(table: Table, timeout_s: float) -> Reload:
         has_own_timeout="timeout" in table,
         observe=table.take("observe", tables.boolean, True),
         container=table.take("container", converters.container, None),
+        before=table.take("before", tables.command, None),
+        after=table.take("after", tables.command, None),
     )
     table.finish()
+    if reload.before is not None and reload.after is None:
+        raise table.error("reload.before takes the host out of a load balancer: expected after too", "before")
     if reload.cmd is not None and reload.unit is not None:
         raise table.error("reload has either cmd or unit, not both", "unit")
     return reload

@@ -13,6 +13,7 @@ from typing import Any
 from etcd_agent.apply.applier import ResourceApplier, exit_status
 from etcd_agent.apply.audit import Audit
 from etcd_agent.apply.context import ApplyContext
+from etcd_agent.apply.service.drains import Drains
 from etcd_agent.apply.service.lockout import LockoutGuard
 from etcd_agent.apply.service.reloads import Reloads
 from etcd_agent.apply.service.startup import Startup
@@ -20,6 +21,7 @@ from etcd_agent.daemon.control import Order
 from etcd_agent.disk import stage
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.errors import AgentError
+from etcd_agent.fleet.registrar import problem
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.declared_secrets import DeclaredSecrets
@@ -76,6 +78,7 @@ def make_applier(
         lockout=LockoutGuard(
             config.host_id, lambda: contextlib.nullcontext(store.client) if store else connect(config)
         ),
+        drains=Drains(config.services, partial(connect, config), problem) if config.services else None,
     )
     audit = Audit(f"{config.state_dir}/audit.jsonl")
     declared = DeclaredSecrets(partial(declared_secrets, store)) if store else None

@@ -256,12 +256,24 @@ class StateFolder:
     def save_leased(self, keys: Iterable[str]) -> None:
         self._write("leased", json.dumps(sorted(keys)).encode())
 
+    def drained(self) -> list[str] | None:
+        """The registrations that were drained for a restart; None unless the host is out of the traffic."""
+        with contextlib.suppress(ValueError, TypeError):  # damaged: the marks end with their lease
+            return None if (text := self._read("drained")) is None else list(map(str, json.loads(text)))
+        return []
+
+    def save_drained(self, keys: Iterable[str]) -> None:
+        self._write("drained", json.dumps(sorted(keys)).encode())
+
+    def forget_drained(self) -> None:
+        self._files.remove(f"{self._path}/drained")
+
     def tidy(self, *, generations: int, keeps_stage: bool) -> None:
         """Remove what an idle resource does not need, including incomplete files left by a kill."""
         if not keeps_stage:
             self.stage.remove()
         self._files.remove_directory(f"{self._path}/overlay")
-        for name in (_MANIFEST, _SERVICE, "leased", "acls", "held.json"):
+        for name in (_MANIFEST, _SERVICE, "leased", "acls", "held.json", "drained"):
             self._files.discard(f"{self._path}/{name}")
         self.generations.keep(generations)
 

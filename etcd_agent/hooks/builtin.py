@@ -19,7 +19,7 @@ from etcd_agent.disk import mounts
 from etcd_agent.errors import BusyError, ReloadError, StoppedError
 from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Applied, Event, Problem
-from etcd_agent.model.service import Activity, Owed, ServiceState, are_left_alone, owed_after
+from etcd_agent.model.service import Activity, FailedCheck, Owed, ServiceState, are_left_alone, owed_after
 from etcd_agent.model.settings import Command, Resource
 from etcd_agent.process import commands, daemons, old_workers, procfs, workers
 from etcd_agent.systemd import units
@@ -30,6 +30,8 @@ logger = logging.getLogger("etcd_agent.event")
 _MOST_NAMES = 500
 _DEEPEST_FILE = 8
 """Deeper files share the part of their folder."""
+_WHILE_STARTING = (404, 502, 503, 504)
+"""What a service answers while it warms up, and what a proxy or an application server answers for it."""
 _NO_FILES = Applied(0, (), ())
 
 
@@ -129,9 +131,9 @@ class BuiltinPlugin:
     def agent_health(self, resource: Resource, applied: Applied) -> Problem | None:
         health = resource.health
         if health.http is not None:
-            reason = http_problem(health.http, health.expect, health.timeout_s, health.host)
-            if reason:
-                return Problem(reason, health.http)
+            failed = http_problem(health.http, health.expect, health.timeout_s, health.host)
+            if failed:
+                return Problem(failed, health.http, is_starting=failed.is_starting)
         if health.cmd is not None:
             variables = environment(resource, applied.revision, changed=applied.changed, keys=applied.keys)
             result = commands.run(health.cmd, timeout_s=health.timeout_s, env=variables)
@@ -232,7 +234,7 @@ def _systemctl_arguments(action: str) -> tuple[str, ...]:
     return (units.RESTART if action == "restart" else units.RELOAD,)
 
 
-def http_problem(url: str, expect: int, timeout_s: float, host: str | None = None) -> str | None:
+def http_problem(url: str, expect: int, timeout_s: float, host: str | None = None) -> FailedCheck | None:
     """Why ``url`` does not answer ``expect`` in time, or None. Proxies of the environment are ignored.
 
     ``host`` is the Host header, and with https the name that the certificate must have.
@@ -251,5 +253,9 @@ def http_problem(url: str, expect: int, timeout_s: float, host: str | None = Non
             with workers.idle():
                 answer = session.get(url, timeout=timeout_s, allow_redirects=False)
         except requests.RequestException as error:
-            return f"no answer: {type(error).__name__}"
-        return None if answer.status_code == expect else f"answers {answer.status_code}, expected {expect}"
+            # A server that takes the connection and lets it wait may still be loading its application.
+            is_starting = True if isinstance(error, requests.ReadTimeout) else None
+            return FailedCheck.of(f"no answer: {type(error).__name__}", is_starting=is_starting)
+        if (status := answer.status_code) == expect:
+            return None
+        return FailedCheck.of(f"answers {status}, expected {expect}", is_starting=status in _WHILE_STARTING)

@@ -31,6 +31,7 @@ from etcd_agent.hooks.origin import note_origin, noting_origin
 from etcd_agent.hooks.specs import HOOK_API, PROJECT, AgentSpecs, problems
 from etcd_agent.model.omissions import collected
 from etcd_agent.model.results import NO_KEYS, Applied, FileState, Problem, RenderedFile, Snapshot
+from etcd_agent.model.service import FailedCheck
 from etcd_agent.model.settings import PluginsConfig, Resource
 from etcd_agent.model.syntax import PluginTemplates, Syntax
 from etcd_agent.store.keyspace import View
@@ -197,7 +198,8 @@ class PluginSet:
             for refusal in self._refusals("agent_health", [(record, call)]):
                 check = getattr(refusal, "check", "")  # a plugin may have a class of its own
                 name = f"{record.name}:{check}" if check else record.name
-                failing[name] = f"{failing[name]}; {refusal}" if name in failing else str(refusal)
+                message = f"{failing[name]}; {refusal}" if name in failing else str(refusal)
+                failing[name] = FailedCheck.of(message, is_starting=getattr(refusal, "is_starting", None))
         return failing
 
     def has_foreign(self, hook: str, resource: Resource) -> bool:

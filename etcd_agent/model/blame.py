@@ -28,7 +28,7 @@ class Baseline:
     """The services of a resource just before its files were replaced."""
 
     running: tuple[str, ...] = ()
-    """The services that the agent must bring back if they fail."""
+    """The services that the agent must bring back if they fail. A stopped one joins them with its start."""
     stopped: tuple[str, ...] = ()
     failing_checks: tuple[str, ...] = ()
     """The plugins whose health check failed already. It says nothing about the change."""
@@ -37,6 +37,11 @@ class Baseline:
     def was_stopped(self) -> bool:
         """Whether services were observed, and none of them ran."""
         return bool(self.stopped) and not self.running
+
+    @property
+    def has_started_since(self) -> bool:
+        """Whether a service that was stopped has got the new files with its start, as at a boot."""
+        return not set(self.stopped).isdisjoint(self.running)
 
     @property
     def was_broken(self) -> bool:
@@ -87,6 +92,8 @@ class RollbackFacts:
     """It has neither loaded the files nor refused them."""
     may_have_other_cause: bool = False
     """Another resource's files failed at the same time."""
+    was_first_start: bool = False
+    """The service has got the files with its start, when much else can fail too."""
     is_final: bool = False
     """No retry could show more: one has failed already, or the failure came too late to show in one."""
 
@@ -98,6 +105,8 @@ def judge(facts: RollbackFacts) -> Verdict:
         is_lost = not facts.failed_before and facts.old_files_work is False
         return Verdict.SUSPECT if is_lost else Verdict.SERVICE
     if facts.failed_before and not speaks_against_content:
+        return Verdict.SERVICE
+    if facts.was_first_start and not facts.old_files_work:
         return Verdict.SERVICE
     is_doubtful = facts.failed_before or facts.old_files_work is False or facts.may_have_other_cause
     if speaks_against_content and (facts.is_final or not is_doubtful):

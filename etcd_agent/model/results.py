@@ -186,11 +186,14 @@ class Problem:
     """A plugin's refusal: one line for a person, and the key or file at fault.
 
     ``check`` names one of a plugin's several health checks, so that its failure does not hide another's.
+    ``is_starting``: whether the answer to a health check is that of a service that is still starting; None
+    if it does not tell. A service that has started does not get the rest of its time to start.
     """
 
     message: str
     where: str = ""
     check: str = ""
+    is_starting: bool | None = None
 
     def __str__(self) -> str:
         return f"{self.where}: {self.message}" if self.where else self.message

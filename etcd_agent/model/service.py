@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 DEFAULT_START_TIMEOUT_S = 90.0
@@ -43,6 +43,7 @@ class ServiceState:
 
     ``keeps_process`` is for a plugin that knows no ``pid``: no reload has restarted the service lately.
     ``has_failed_to_start``: its own health check has given up, so the rest of its time to start is not used.
+    ``has_reported_ready``: it has told systemd that its start is complete.
     """
 
     name: str
@@ -65,6 +66,7 @@ class ServiceState:
     is_ready: bool = field(default=False, compare=False)
     keeps_process: bool = field(default=False, compare=False)
     has_failed_to_start: bool = field(default=False, compare=False)
+    has_reported_ready: bool = field(default=False, compare=False)
 
     @property
     def is_unit(self) -> bool:
@@ -144,6 +146,30 @@ class Owed(enum.StrEnum):
     """It was starting when the files were replaced, and may have read the old ones."""
     HEALTH_CHECK = "health check"
     """The files have not passed the health check: the service was stopped, or failed it before them."""
+
+
+class FailedCheck(str):
+    """The message of a failing health check. ``is_starting`` is that of its ``Problem``."""
+
+    is_starting: bool | None = None
+
+    @classmethod
+    def of(cls, message: str, *, is_starting: bool | None) -> FailedCheck:
+        made = cls(message)
+        made.is_starting = is_starting
+        return made
+
+
+def may_be_starting(failing: Mapping[str, str], states: Sequence[ServiceState]) -> bool:
+    """Whether an unfinished start can explain the failing checks.
+
+    The kind of answer decides if it tells, because gunicorn, for example, reports that it is ready before
+    its workers have loaded the application. Otherwise the units' own reports decide.
+    """
+    told = {each.is_starting for each in failing.values() if isinstance(each, FailedCheck)} - {None}
+    if told:
+        return False not in told
+    return not states or not all(state.has_reported_ready for state in states)
 
 
 def is_left_alone(state: ServiceState, was_running: Collection[str]) -> bool:

@@ -133,6 +133,7 @@ class Reload:
     ``observe`` False: the agent cannot see the service, so it takes a successful reload for granted.
     ``has_own_timeout``: the resource sets ``timeout_s``, which then holds even if its unit allows more.
     ``container``: the service runs in this container; ``unit`` is then the unit that runs the container.
+    ``before`` and ``after`` take the host out of a load balancer, and put it back.
     """
 
     cmd: Command | None = None
@@ -145,6 +146,8 @@ class Reload:
     observe: bool = True
     has_own_timeout: bool = field(default=False, compare=False)
     container: str | None = None
+    before: Command | None = None
+    after: Command | None = None
 
     @property
     def configured(self) -> bool:

@@ -135,6 +135,13 @@ def is_busy_with(pid: int, signal_number: int) -> bool:
     return not status.get("State", "").startswith("S") or any(mask >> signal_number - 1 & 1 for mask in masks)
 
 
+def lacks_handler(pid: int, signal_number: int) -> bool:
+    """Whether the process is seen neither to catch nor to block that signal, so that it cannot act on it."""
+    status = _status(pid)
+    masks = (int(status.get(each, "0"), 16) for each in ("SigCgt", "SigBlk"))
+    return bool(status) and not any(mask >> signal_number - 1 & 1 for mask in masks)
+
+
 def own_unit() -> str | None:
     """The system service that this process belongs to, if any."""
     return _own_cgroup().rpartition("/")[2] or None

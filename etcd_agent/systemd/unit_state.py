@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -18,6 +19,7 @@ PROPERTIES = (
     *DEPENDS_ON,
     "Id",
     "CanReload",
+    "ExecReload",
     "LoadState",
     "ActiveState",
     "SubState",
@@ -45,6 +47,8 @@ UNIT_TYPE = re.compile(r"\.(service|socket|timer|path|mount|automount|swap|slice
 TIMER_PROPERTIES = ("TimersMonotonic", "TimersCalendar")
 # A program that exits with 0 sooner than this has probably refused its files.
 SHORTEST_RUN_S = 5.0
+_OWN_CLEAN_ENDS = ("0", str(signal.SIGHUP.value), str(signal.SIGPIPE.value))
+_RELOAD_SIGNAL = re.compile(r"\bkill (?:-s |--signal[ =]|-)(?:SIG)?(HUP|USR1|USR2)\b[^;]*MAINPID")
 _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86400, "w": 604800}
 _TIME_SPAN_PART = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({'|'.join(_SECONDS)})\b")
 
@@ -140,6 +144,22 @@ class UnitState:
             self.text("RestartUSec") == "0" or timeout_s(self.text("RestartUSec")) < self.start_timeout_s
         )
         return self.activity is Activity.FAILED and is_coming and is_soon
+
+    @property
+    def reports_readiness(self) -> bool:
+        """Whether it becomes active only when its program says so."""
+        return self.text("Type").startswith("notify")
+
+    @property
+    def is_active_at_once(self) -> bool:
+        """Whether it counts as active while its program may still be starting."""
+        return self.text("Type") in ("simple", "exec", "idle")
+
+    @property
+    def reload_signal(self) -> str:
+        """The signal that ``ExecReload=`` sends to the main process, such as "HUP"; "" if it sends none."""
+        found = _RELOAD_SIGNAL.search(self.text("ExecReload"))
+        return found[1] if found else ""
 
     @property
     def is_restarted_after_success(self) -> bool:
@@ -243,8 +263,8 @@ class UnitState:
             self.number(f"{event}TimestampMonotonic")
             for event in ("ActiveEnter", "ExecMainExit", "ActiveExit")
         )
-        # After a crash the unit is failed, so only a person or Restart= makes it inactive.
-        is_clean_exit = self.text("ExecMainStatus") == "0" and self.text("Restart") != "always"
+        # After a crash the unit is failed. For systemd, SIGHUP is as clean an end as a person's `kill`.
+        is_clean_exit = self.text("ExecMainStatus") in _OWN_CLEAN_ENDS and self.text("Restart") != "always"
         is_own_end = is_clean_exit or self.text("ActiveState") == "deactivating"
         return 0 < entered < exited <= left and is_own_end and self.text("RemainAfterExit") != "yes"
 

@@ -3,6 +3,7 @@
 The same rules hold for each unit:
 
 - A unit that is not running is not started, unless it has failed during the agent's own change.
+- A process that is too young for a reload is restarted instead.
 - A job is neither run nor killed.
 - The agent's restarts do not use up the unit's start limit.
 - A template, such as ``worker@.service``, stands for its instances.
@@ -15,6 +16,7 @@ import contextlib
 import logging
 import os
 import re
+import signal
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -25,7 +27,7 @@ from etcd_agent.errors import BusyError, ReloadError, StoppedError
 from etcd_agent.model.results import Applied
 from etcd_agent.model.service import Activity, ServiceState, is_left_alone
 from etcd_agent.model.settings import Command, Resource
-from etcd_agent.process import commands, daemons, workers
+from etcd_agent.process import commands, daemons, procfs, workers
 from etcd_agent.systemd import dependents
 from etcd_agent.systemd.dependent_jobs import DependentJobs
 from etcd_agent.systemd.last_run import last_successful_run_s
@@ -210,7 +212,9 @@ class Unit:
         if not self._is_started_by_command(state):
             if state.is_job:
                 return "a job, which reads the files at its next run"
-            if _is_broken_by_change(state, applied):
+            if _is_broken_by_change(state, applied) or self._is_too_early_to_reload(
+                state, applied, arguments
+            ):
                 with self._keeping_dependents(state, applied):
                     return self._start_again(state)
             if state.is_restart_queued:  # its earlier crashes must not count against these files
@@ -231,6 +235,21 @@ class Unit:
             except BusyError:
                 return self._start_again(state)
         return self._verb or " ".join(arguments)
+
+    def _is_too_early_to_reload(self, state: UnitState, applied: Applied, arguments: Sequence[str]) -> bool:
+        """Whether the unit needs a restart instead, because a reload could end its starting process.
+
+        After a crash with the new files, that process may also have read them, and miss a reload.
+        """
+        is_young = time.monotonic() - state.started_at_s < state.start_timeout_s
+        is_reload = RESTART not in arguments and self._verb not in (RESTART, "restart", "condrestart")
+        if not (is_reload and is_young and state.activity is Activity.RUNNING and state.is_active_at_once):
+            return False
+        if applied.rollback and state.number("NRestarts"):
+            return True
+        named = (each.removeprefix("--signal=") for each in arguments if each.startswith("--signal="))
+        number = getattr(signal, "SIG" + next(named, state.reload_signal).removeprefix("SIG"), 0)
+        return bool(number) and procfs.lacks_handler(state.number("MainPID"), number)
 
     def _start_again(self, state: UnitState) -> str:
         with contextlib.suppress(ReloadError):  # the restart reports what is wrong
@@ -422,6 +441,7 @@ def _service(state: UnitState, *, is_sensitive: bool) -> ServiceState | None:
         ran_s=state.ran_s,
         awaits_restart=state.awaits_restart,
         can_reload=state.text("CanReload") != "no",
+        has_reported_ready=state.reports_readiness and state.activity is Activity.RUNNING,
     )
 
 

@@ -1,8 +1,9 @@
 """The keys that mark instances as drained. Pure.
 
-The mark of `FOLDER/ID` is `FOLDER/_drained/ID`. It has no lease, so it outlasts the instance. It is inside
-the service's folder, so whoever follows the service sees it without a further watch or permission. It also
-names the address, because some frameworks take a new ID at each start.
+The mark of `FOLDER/ID` is `FOLDER/_drained/ID`. A person's mark has no lease, so it outlasts the instance; an
+agent's mark for a restart has one. The mark is inside the service's folder, so whoever follows the service
+sees it without a further watch or permission. It also names the address, because some frameworks take a new
+ID at each start.
 """
 
 from __future__ import annotations

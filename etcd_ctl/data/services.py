@@ -2,62 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
-from enum import StrEnum
-from typing import Any
+from dataclasses import asdict
 
 import click
 
 from etcd_client import compare, ops
-from etcd_client._discovery.drain import Mark, is_drained, is_mark, marks_in
+from etcd_client._discovery.drain import Mark, is_drained
 from etcd_client._discovery.formats import weight_of
 from etcd_client.client import Client
-from etcd_client.registry import parse
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.output import write_json, write_table
 from etcd_ctl.settings import Settings, with_settings
+from etcd_fleet.state.instances import Instance, Listing, State, read_listing
 
 _SERVICES = "/services/"
 _ATTEMPTS = 10
-
-
-class State(StrEnum):
-    SERVING = "serving"
-    WEIGHT_ZERO = "weight 0"
-    DRAINED = "drained"
-    DRAINED_AND_GONE = "drained, not registered"
-    UNREADABLE = "not a registration"
-
-
-@dataclass(frozen=True, slots=True)
-class Instance:
-    key: str
-    address: str
-    state: State
-    metadata: Mapping[str, Any] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True)
-class Listing:
-    """What is below a prefix at one revision."""
-
-    prefix: str
-    revision: int
-    instances: list[Instance]
-    marks: list[Mark]
-
-    def named(self, name: str) -> list[Instance]:
-        """Return the instances with this ID or address."""
-        return [
-            instance
-            for instance in self.instances
-            if self.prefix + name == instance.key or name == instance.address
-        ]
-
-    def lacks(self, name: str) -> str:
-        return f"no instance {name} below {self.prefix}; `etcd-pyctl service list {self.prefix}` shows them"
 
 
 @click.group()
@@ -122,7 +82,8 @@ def drain(settings: Settings, *, name: str, instance: str, force: bool) -> None:
             puts = [ops.put(mark.key, mark.value) for mark in marks]
             if client.txn([] if force else [is_unchanged], puts).succeeded:
                 echo(*(f"{mark.instance} is drained" for mark in marks))
-                if any(is_drained(mark.instance, mark.address, listing.marks) for mark in marks):
+                by_hand = [mark for mark in listing.marks if mark.key not in listing.leased]
+                if any(is_drained(mark.instance, mark.address, by_hand) for mark in marks):
                     echo(f"Warning: {instance} was already drained", err=True)
                 return
     raise Failure(
@@ -133,15 +94,10 @@ def drain(settings: Settings, *, name: str, instance: str, force: bool) -> None:
 def _check_drain(listing: Listing, name: str, marks: list[Mark]) -> None:
     """Raise Failure if there is nothing to drain, or if a service would have no instance left."""
     if not marks:
-        raise Failure(f"{listing.lacks(name)}; --force drains it before it registers")
+        raise Failure(f"{_lacks(listing, name)}; --force drains it before it registers")
     for mark in marks:
         folder = mark.instance.rpartition("/")[0]
-        serving = [
-            instance
-            for instance in listing.instances
-            if instance.state is State.SERVING and instance.key.startswith(f"{folder}/")
-        ]
-        if serving and all(is_drained(instance.key, instance.address, marks) for instance in serving):
+        if listing.serving(folder) and not listing.serving(folder, without=marks):
             raise Failure(f"{name} is the last instance of {folder} that serves; --force drains it anyway")
 
 
@@ -163,7 +119,7 @@ def undrain(settings: Settings, *, name: str, instance: str) -> None:
         names = [(listing.prefix + instance, instance), *((found.key, found.address) for found in named)]
         marks = [mark for mark in listing.marks if any(mark.covers(*known) for known in names)]
         if not marks and not named:
-            raise Failure(listing.lacks(instance))
+            raise Failure(_lacks(listing, instance))
         if not marks:
             echo(f"{instance} was not drained")
             return
@@ -174,34 +130,11 @@ def undrain(settings: Settings, *, name: str, instance: str) -> None:
 
 
 def _read(client: Client, name: str) -> Listing:
-    prefix = f"{name.rstrip('/')}/" if "/" in name else f"{_SERVICES}{name}/"
-    found = client.get_prefix(prefix)
-    values = {kv.key.decode(errors="surrogateescape"): kv.value.decode(errors="replace") for kv in found.kvs}
-    marks = marks_in(values.items())
-    leased = {kv.key.decode(errors="surrogateescape") for kv in found.kvs if kv.lease}
-    present = [
-        _instance(key, value, marks, has_lease=key in leased)
-        for key, value in values.items()
-        if not is_mark(key)
-    ]
-    gone = [
-        Instance(mark.instance, mark.address, State.DRAINED_AND_GONE)
-        for mark in marks
-        if not any(mark.covers(instance.key, instance.address) for instance in present)
-    ]
-    return Listing(prefix, found.revision, sorted(present + gone, key=lambda instance: instance.key), marks)
+    return read_listing(client, f"{name.rstrip('/')}/" if "/" in name else f"{_SERVICES}{name}/")
 
 
-def _instance(key: str, value: str, marks: list[Mark], *, has_lease: bool) -> Instance:
-    try:
-        endpoint = parse("", value, has_lease=has_lease)
-    except ValueError:
-        return Instance(key, "", State.DRAINED if is_drained(key, "", marks) else State.UNREADABLE)
-    if is_drained(key, endpoint.address, marks):
-        state = State.DRAINED
-    else:
-        state = State.WEIGHT_ZERO if weight_of(endpoint.metadata) == 0 else State.SERVING
-    return Instance(key, endpoint.address, state, endpoint.metadata)
+def _lacks(listing: Listing, name: str) -> str:
+    return f"no instance {name} below {listing.prefix}; `etcd-pyctl service list {listing.prefix}` shows them"
 
 
 def _row(instance: Instance) -> tuple[str, ...]:

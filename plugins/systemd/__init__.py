@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -148,7 +148,9 @@ def agent_observe(resource: Resource) -> list[ServiceState]:
     settings = settings_of(resource)
     if settings is None or (settings.action == "none" and not resource.reload.configured):
         return []
-    return _unit(settings, resource).observe(is_required=settings.require_active)
+    unit = _unit(settings, resource)
+    states = unit.observe(is_required=settings.require_active)
+    return [replace(state, can_reload=False) for state in states] if unit.restarts else states
 
 
 def _unit(settings: Settings, resource: Resource) -> units.Unit:

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from etcd_agent.apply.rules import decide, probation, retries, transitions
+from etcd_agent.apply.rules import probation, transitions
 from etcd_agent.apply.service import health, observer
 from etcd_agent.model.blame import Baseline
 from etcd_agent.model.results import State
@@ -132,6 +132,31 @@ def bad_change_and_reboot(world, application):
     bad_change(world, application)
 
 
+def boot(world, application, *qualities):
+    """The values are written before the application starts."""
+    application.is_stopped, application.recent_starts = True, []
+    world.start_agent()
+    for quality in qualities:
+        world.put(quality)
+        world.run(4.0)
+    application.start()
+    world.run(2 * ENOUGH_S)
+
+
+def boot_with_bad_values(world, application):
+    before = application.answer
+    boot(world, application, *["bad"] * world.random.choice([1, 2]))
+    assert (application.answer, world.text, world.status.state) == (before, before, State.ROLLED_BACK)
+
+
+def boot_during_an_outage(world, application):
+    application.has_database = False
+    boot(world, application, "good")
+    application.has_database = True
+    world.run(2 * ENOUGH_S)
+    assert (application.answer, world.status.state) == (world.value, State.APPLIED), world.status
+
+
 def bad_change_and_pause_of_the_agent(world, application):
     before = application.answer
     world.put("bad")
@@ -184,6 +209,8 @@ STORIES = (
     failover_to_a_standby_that_comes_late,
     one_kill_after_a_change,
     rotation_and_one_kill,
+    boot_with_bad_values,
+    boot_during_an_outage,
 )
 
 
@@ -201,7 +228,7 @@ def simulate(seed, monkeypatch):
             story for story in stories if story not in (change_during_an_outage, outage_after_a_change)
         ]
     if world.resource.reload.cmd == "systemctl restart app":  # it starts a stopped unit
-        stories = [story for story in stories if story is not change_while_stopped]
+        stories = [story for story in stories if story not in (change_while_stopped, boot_during_an_outage)]
         world.put("good")
         world.run(ENOUGH_S)
     if application.notifies:  # a stop fails the call of systemctl, which is rolled back
@@ -322,10 +349,6 @@ def test_a_crashing_service_is_told_from_a_stopped_service(reloaded):
     assert (reloaded.status.state, reloaded.status.is_crashing) == (State.NOT_RUNNING, False)
 
 
-def _at_once_unless_held(record, target, *others):
-    return retries.next_try(replace(record, attempts={}), target, *others)
-
-
 PLANTED = {
     "no time to start": (health.HealthChecks, "time_to_start_after", lambda self, reloading: 0.0),
     "the start limit is used up": (units.Unit, "_act", lambda self, state, verb: None),
@@ -335,7 +358,7 @@ PLANTED = {
     "a crash without an agent is missed": (probation, "has_crashed_in_time", lambda *arguments: False),
     "one kill is rolled back": (ServiceState, "stays_broken", True),
     "the old files are always better": (transitions, "cleared_of_blame", lambda record: record),
-    "retries do not wait": (decide, "next_try", _at_once_unless_held),
+    "a crash at a boot is ignored": (probation, "after_first_start", lambda record, *others: record),
 }
 
 

@@ -19,7 +19,7 @@ from etcd_agent.apply.service.health import unhealthy
 from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import CheckError, FilesError, HealthError, ReloadError
 from etcd_agent.model.results import RESUMED, UNCHANGED, PassOutcome
-from etcd_agent.model.service import Activity
+from etcd_agent.model.service import Activity, may_be_starting
 
 
 def observe_at_rest(work: Work, seen: Seen) -> None:
@@ -129,7 +129,10 @@ def watch(work: Work, seen: Seen, step: Watch) -> PassOutcome:
 
     def needs_pass() -> bool:
         is_time = step.until is not None and work.clock() >= step.until
-        return is_time or (step.until_healthy and not work.inspector.failing(current))
+        if is_time or not (step.until_healthy or step.until_started):
+            return is_time
+        failing = work.inspector.failing(current)
+        return not failing or (step.until_started and not may_be_starting(failing, services))
 
     is_awaited = step.until is not None or step.until_healthy
     at_rest = work.inspector.at_rest(current)

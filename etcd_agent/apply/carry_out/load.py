@@ -34,8 +34,11 @@ def load_new_files(
     is_urgent = _is_by_programs(work, manifest) and not (work.urgent and work.urgent.has_taken_turn)
     work.memory.urgent_hash = target.hash if is_urgent else ""
     overrides = work.urgent.overrides(manifest.current, target) if work.urgent else ()
+    is_undo = seen.is_restore or record.is_held_by_hand or _is_put_back(work, target)
     try:
-        detail = work.service.load_new_files(manifest, is_urgent=is_urgent, overrides=overrides)
+        detail = work.service.load_new_files(
+            manifest, is_urgent=is_urgent, is_undo=is_undo, overrides=overrides
+        )
     except BakeInterruptedError:
         work.memory.interruptions += 1
         state.save(*transitions.bake_interrupted(manifest, state.record()))

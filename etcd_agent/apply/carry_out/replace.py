@@ -132,8 +132,8 @@ def check_and_lock(work: Work, plan: Plan, snapshot: Snapshot) -> None:
 
 
 def _evidence(work: Work, seen: Seen, plan: Plan, comparison: Comparison | None) -> Evidence | None:
-    """Make the evidence about a change; None if neither a group nor the resource's parts need any."""
-    if work.gate is None and not work.resource.parts:
+    """Make the evidence about a change; None if no group, part or load balancer needs any."""
+    if work.gate is None and not work.resource.parts and work.service.traffic is None:
         return None
     return Evidence(
         resource=work.resource,

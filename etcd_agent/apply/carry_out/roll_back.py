@@ -131,6 +131,7 @@ def roll_back(work: Work, failure: Failure) -> PassOutcome:
         and reloading.was_interrupted(states),
         ignored_reload=isinstance(error, NoEffectError),
         may_have_other_cause=have_others_failed or bool(work.memory.interrupted_checks),
+        was_first_start=baseline.has_started_since,
         is_final=attempt > 1 or (failure.is_late and not is_retry_useful),
     )
     return _record_verdict(work, failed, judge(facts), failure, message)

@@ -29,7 +29,7 @@ from etcd_agent.disk.record import Probation, ReloadFailureKind, ServiceRecord
 from etcd_agent.errors import AgentError, BusyError, HealthError, ReloadError
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.results import APPLIED, HELD, RESUMED, PassOutcome
-from etcd_agent.model.service import Activity, Owed, ServiceState, needs_reload, owed_after
+from etcd_agent.model.service import Activity, Owed, ServiceState, may_be_starting, needs_reload, owed_after
 
 # A second one is needed if the service restarts just before the first.
 _MOST_MISSED_RELOADS = 2
@@ -255,7 +255,8 @@ def _follow_up(situation: Situation) -> Step:
     if seen.at_rest is None:
         return _end_probation(situation) or steps.ObserveAtRest()
     return (
-        _after_crash(situation, seen.at_rest)
+        _note_first_start(situation, seen.at_rest)
+        or _after_crash(situation, seen.at_rest)
         or _for_missed_reload(situation, seen.at_rest)
         or _bring_record_up_to_date(situation, seen.at_rest)
         or _for_health(situation, seen.at_rest)
@@ -276,6 +277,12 @@ def _end_probation(situation: Situation) -> Step | None:
         if probation.has_crashed_in_time(record, seen.services, overdue_s):
             return None
     return steps.Save(record.without_probations())
+
+
+def _note_first_start(situation: Situation, at_rest: AtRest) -> Step | None:
+    """Record that a stopped unit has been started with files on probation, so that its crashes count."""
+    noted = probation.after_first_start(situation.record, situation.manifest, at_rest.services, situation.now)
+    return None if noted == situation.record else steps.Save(noted)
 
 
 def _after_crash(situation: Situation, at_rest: AtRest) -> Step | None:
@@ -389,9 +396,9 @@ def _for_health(situation: Situation, at_rest: AtRest) -> Step:
     if at_rest.rest_of_start_s:
         if seen.failing is None:
             return steps.TryHealth()
-        if seen.failing:
+        if seen.failing and may_be_starting(seen.failing, services):
             problem = f"{services[0].name} is still starting"
-            return steps.Watch(problem, until=now + at_rest.rest_of_start_s, until_healthy=True)
+            return steps.Watch(problem, until=now + at_rest.rest_of_start_s, until_started=True)
     return steps.CheckHealth()
 
 

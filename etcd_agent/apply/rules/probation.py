@@ -1,7 +1,7 @@
 """When the probation of files begins and ends. Until it ends, a failure of the service rolls them back.
 
-Files are on probation after the restart or reload of a unit, and if the service was starting during the
-apply, or was stopped before its end.
+Files are on probation after the restart or reload of a unit. If the service did not run during their apply,
+as at a boot, the probation begins with its start.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import replace
 from etcd_agent.apply.rules.seen import AtRest, Policy
 from etcd_agent.disk.manifest import Content, Manifest
 from etcd_agent.disk.record import ServiceRecord
-from etcd_agent.model.service import Owed, ServiceState, are_left_alone
+from etcd_agent.model.service import Activity, Owed, ServiceState, are_left_alone
 
 
 def after_new_files(
@@ -33,12 +33,15 @@ def after_new_files(
     target, earlier = manifest.on_disk, record.probations.get(manifest.current.hash)
     if record.stays_held_with(target) or not policy.resource.rollback.enabled:
         return record.without_probations()
-    was_stopped_meanwhile = record.owed is Owed.HEALTH_CHECK and bool(record.baseline.running)
-    if until is not None or was_stopped_meanwhile or record.owed is Owed.RELOAD_AFTER_START:
+    is_observed = bool(record.baseline.running or record.baseline.stopped)
+    is_untested = record.owed is Owed.HEALTH_CHECK and is_observed
+    if until is not None or is_untested or record.owed is Owed.RELOAD_AFTER_START:
         if target.hash == manifest.current.hash:
             return record.with_probation_until(target, until)
         way_back = None if record.do_old_files_fail(target) else manifest.generation
-        if is_urgent:
+        if earlier is not None and earlier.until is None and record.baseline.was_stopped:
+            way_back = earlier.generation  # The service has never run with the files in between.
+        elif is_urgent:
             way_back = earlier.generation if earlier is not None and earlier.until is not None else None
         return record.on_probation(target, None if is_undo else way_back, until)
     if earlier is not None and earlier.until is not None:
@@ -47,6 +50,23 @@ def after_new_files(
         way_back = earlier.generation or (manifest.generation if is_own_change else None)
         return record.on_probation(target, None if is_undo else way_back, earlier.until)
     return record.without_probations()
+
+
+def after_first_start(
+    record: ServiceRecord, manifest: Manifest, services: Sequence[ServiceState], now: float
+) -> ServiceRecord:
+    """Return the record with the units in its baseline that were started since the files were written."""
+    if manifest.current.hash not in record.probations:
+        return record
+    started = [
+        each.name
+        for each in services
+        if each.name in record.baseline.stopped
+        and each.name not in record.baseline.running
+        and each.activity is not Activity.STOPPED
+        and (each.is_running or (each.age_s is not None and now - each.age_s > manifest.applied_at))
+    ]
+    return record.with_baseline(replace(record.baseline, running=(*record.baseline.running, *started)))
 
 
 def without_expired(record: ServiceRecord, current: Content, now: float) -> ServiceRecord:

@@ -150,12 +150,13 @@ class Watch:
     """End the pass, and have the services watched. ``problem``: why they are no test of the files yet.
 
     Another pass follows when a service starts or stops, at the time ``until``, or with ``until_healthy``
-    when the health checks pass.
+    when the health checks pass. With ``until_started``, an answer that shows the end of the start is enough.
     """
 
     problem: str = ""
     until: float | None = None
     until_healthy: bool = False
+    until_started: bool = False
 
 
 @dataclass(frozen=True)

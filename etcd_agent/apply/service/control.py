@@ -16,6 +16,7 @@ from etcd_agent.apply.service.loading import Load, Loaded
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Reloading, States
 from etcd_agent.apply.service.reloads import Reloads
+from etcd_agent.apply.service.traffic import Traffic
 from etcd_agent.disk.manifest import Content, Manifest, changed_keys
 from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.disk.state_folder import StateFolder
@@ -42,6 +43,10 @@ class Service(Protocol):
     def loaded(self) -> Loaded:
         """What the latest reload has left."""
 
+    @property
+    def traffic(self) -> Traffic | None:
+        """Its load balancers; None if the agent reaches none."""
+
     def owed_after_swap(self, record: ServiceRecord) -> Owed:
         """Return what the service is owed once its files are replaced."""
 
@@ -62,10 +67,16 @@ class Service(Protocol):
         """
 
     def load_new_files(
-        self, manifest: Manifest, *, is_urgent: bool = False, overrides: tuple[str, ...] = ()
+        self,
+        manifest: Manifest,
+        *,
+        is_urgent: bool = False,
+        is_undo: bool = False,
+        overrides: tuple[str, ...] = (),
     ) -> str:
         """Reload with the manifest's target and check health, also for the bake time.
 
+        The host first leaves its load balancers, unless the change is urgent, an undo or a repair.
         Returns a line for the log. Raises ReloadError, HealthError or BakeInterruptedError.
         """
 
@@ -90,6 +101,10 @@ class NoService(Service):
     def loaded(self) -> Loaded:
         return Loaded(self._state.record().owed)
 
+    @property
+    def traffic(self) -> None:
+        return None
+
     def owed_after_swap(self, record: ServiceRecord) -> Owed:
         return Owed.RELOAD if record.is_reload_pending else record.owed
 
@@ -104,7 +119,12 @@ class NoService(Service):
         """Do nothing, because no service is observed."""
 
     def load_new_files(
-        self, manifest: Manifest, *, is_urgent: bool = False, overrides: tuple[str, ...] = ()
+        self,
+        manifest: Manifest,
+        *,
+        is_urgent: bool = False,
+        is_undo: bool = False,
+        overrides: tuple[str, ...] = (),
     ) -> str:
         return "neither checked nor reloaded (sync_only)"
 
@@ -128,6 +148,7 @@ class ManagedService(Service):
         *,
         inspector: Inspector,
         memory: Memory,
+        traffic: Traffic,
         plugins: PluginSet,
         reloads: Reloads,
         gate: Gate | None,
@@ -138,12 +159,20 @@ class ManagedService(Service):
         self._state = state
         self._inspector = inspector
         self._memory = memory
+        self._traffic = traffic
         self._reloads = reloads
         self._gate = gate
         self._sleep = sleep
         self._checks = inspector.health_checks()
         self._new_load = partial(
-            Load, state=state, inspector=inspector, plugins=plugins, reloads=reloads, step=step, memory=memory
+            Load,
+            traffic=traffic,
+            state=state,
+            inspector=inspector,
+            plugins=plugins,
+            reloads=reloads,
+            step=step,
+            memory=memory,
         )
         self._latest: Load | None = None
         self._evidence: Evidence | None = None
@@ -157,6 +186,10 @@ class ManagedService(Service):
     def loaded(self) -> Loaded:
         assert self._latest is not None
         return self._latest.result()
+
+    @property
+    def traffic(self) -> Traffic | None:
+        return self._traffic if self._traffic.is_managed else None
 
     def owed_after_swap(self, record: ServiceRecord) -> Owed:
         return Owed.RELOAD
@@ -241,6 +274,7 @@ class ManagedService(Service):
                 start_s=start_s,
                 first=failing,
                 has_start_failed=partial(self._have_crashed, content),
+                services=lambda: states,
             )
             if evidence is not None:
                 evidence.note_retry(failing)
@@ -259,7 +293,12 @@ class ManagedService(Service):
     # After a change.
 
     def load_new_files(
-        self, manifest: Manifest, *, is_urgent: bool = False, overrides: tuple[str, ...] = ()
+        self,
+        manifest: Manifest,
+        *,
+        is_urgent: bool = False,
+        is_undo: bool = False,
+        overrides: tuple[str, ...] = (),
     ) -> str:
         keys = changed_keys(manifest.current, manifest.on_disk)
         failed = self._state.record().baseline.failing_checks
@@ -267,7 +306,14 @@ class ManagedService(Service):
         load = self._begin_load(
             manifest, keys=keys, is_rollback=False, is_urgent=is_urgent, overrides=overrides
         )
-        return load.run(self._gate, self._evidence)
+        is_hurried = is_urgent or is_undo or self._is_repair(manifest)
+        return load.run(self._gate, self._evidence, may_drain=not is_hurried)
+
+    def _is_repair(self, manifest: Manifest) -> bool:
+        """Whether the new files only undo an edit, or the service fails with the files that they replace."""
+        has_failed = set(self._state.record().baseline.failing_checks).difference(self._unrelated)
+        is_broken = bool(has_failed) or (self._evidence is not None and self._evidence.has_seen_failure)
+        return is_broken or manifest.on_disk.hash == manifest.current.hash
 
     def load_current_files(self, manifest: Manifest) -> str:
         return self._begin_load(manifest, keys=(), is_rollback=True).run(None)

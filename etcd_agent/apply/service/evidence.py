@@ -115,6 +115,11 @@ class Evidence:
         survey.wait(lambda: bool(survey.targets), _PATIENCE_S)
         survey.wait(lambda: survey.checks is not None or bool(survey.targets))
 
+    @property
+    def has_seen_failure(self) -> bool:
+        """Whether a unit had crashed before the swap, or a target was dead that the plan replaces."""
+        return self._survey is not None and bool(self._survey.crashed or self._survey.targets)
+
     # After the reload.
 
     def report_repairs(self, failing: Failing, states: States) -> None:

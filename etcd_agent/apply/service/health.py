@@ -16,7 +16,7 @@ from etcd_agent.apply.service.observer import Reloading, States
 from etcd_agent.errors import HealthError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Applied
-from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
+from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S, may_be_starting
 from etcd_agent.model.settings import Command, Resource
 
 Failing = Mapping[str, str]
@@ -70,20 +70,25 @@ class HealthChecks:
         gives_way: Callable[[Failing], bool] = bool,
         first: Failing | None = None,
         has_start_failed: Callable[[], bool] = lambda: False,
+        services: Callable[[], States] = tuple,
     ) -> Failing:
         """Call ``check`` until it passes, or until both the retries and the time ``start_s`` are used up.
 
-        Newer urgent keys end the wait, if ``gives_way`` allows that for the checks that fail.
+        That time is for ``services`` that are still starting. Once they have started, only the retries are
+        left. Newer urgent keys end the wait, if ``gives_way`` allows that for the checks that fail.
         ``first``: the answer of a call that was just made.
         """
         began_s, slept_s = time.monotonic(), 0.0
         interval_s = self._resource.health.interval_s
+        failures_since_start = 0
         for retry in itertools.count():
             failing = check() if retry or first is None else first
             self.note_failing(bool(failing))
             spent_s = max(slept_s, time.monotonic() - began_s)
             is_last = retry >= retries or spent_s >= self._resource.health.longest_s
-            if not failing or (is_last and (spent_s >= start_s or has_start_failed())):
+            failures_since_start = 0 if may_be_starting(failing, services()) else failures_since_start + 1
+            has_had_its_time = spent_s >= start_s or failures_since_start > retries
+            if not failing or (is_last and (has_had_its_time or has_start_failed())):
                 break
             if retry == retries:
                 logger.warning(
@@ -163,6 +168,15 @@ class HealthChecks:
         if settings.cmd is not None:
             return not _may_restart(settings.cmd)
         return not self._plugins.has_foreign("agent_reload", self._resource)
+
+
+def will_restart(reloading: Reloading) -> bool:
+    """Whether the coming reload may end the process of a service, as far as is known beforehand."""
+    settings = reloading.resource.reload
+    action = reloading.applied.action or settings.action
+    if settings.cmd is not None and _may_restart(settings.cmd):
+        return True
+    return action == "restart" or not all(state.can_reload for state in reloading.before)
 
 
 def _may_restart(command: Command) -> bool:

@@ -168,7 +168,12 @@ class Inspector:
         baseline, checks, failing = self._state.record().baseline, self.health_checks(), self.last_failing
         if not failing:
             retries = 0 if baseline.failing_checks else self._resource.health.retries
-            failing = checks.repeat(partial(self.failing, content), retries=retries)
+            failing = checks.repeat(
+                partial(self.failing, content),
+                retries=retries,
+                start_s=checks.rest_of_start(states),
+                services=lambda: states,
+            )
             if not failing:
                 checks.note_started(states)
         if at_fault := baseline.new_failures(failing):

@@ -14,18 +14,19 @@ from etcd_agent.apply.rules import transitions
 from etcd_agent.apply.rules.loaded import loaded_by
 from etcd_agent.apply.service.evidence import Evidence
 from etcd_agent.apply.service.hardening import with_remedy
-from etcd_agent.apply.service.health import Failing, unhealthy
+from etcd_agent.apply.service.health import Failing, unhealthy, will_restart
 from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Reloading, States
 from etcd_agent.apply.service.reloads import Reloads
+from etcd_agent.apply.service.traffic import Traffic
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import AgentError, ReloadError, StoppedError, described
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.results import Applied
-from etcd_agent.model.service import Owed, ServiceState, is_left_alone
+from etcd_agent.model.service import Owed, ServiceState, are_down, is_left_alone
 from etcd_agent.systemd.units import Unit
 
 _BAKE_STEP_S = 0.125
@@ -74,11 +75,13 @@ class Load:
         reloads: Reloads,
         step: Callable[[str, str], None],
         memory: Memory,
+        traffic: Traffic,
         is_urgent: bool,
         unrelated: Collection[str],
     ) -> None:
         self._unrelated = unrelated
         self._memory = memory
+        self._traffic = traffic
         self._is_urgent = is_urgent
         self.reloading = reloading
         self._resource = reloading.resource
@@ -94,7 +97,7 @@ class Load:
         self._left_failing = set(self._memory.failing_checks)
         self._baked_s = 0.0
 
-    def run(self, gate: Gate | None, evidence: Evidence | None = None) -> str:
+    def run(self, gate: Gate | None, evidence: Evidence | None = None, *, may_drain: bool = False) -> str:
         """Reload and check health; with a ``gate``, also for the bake time of its group.
 
         Returns a line for the log. Raises ReloadError, HealthError or BakeInterruptedError.
@@ -107,6 +110,8 @@ class Load:
             reloading.look_before()
             reloading.after = reloading.before
         else:
+            if may_drain and self._traffic.is_managed:
+                self._leave_load_balancers()
             detail = self._reload_in_turn()
         if reloading.is_skipped:
             self._owed = reloading.owed(())
@@ -115,6 +120,7 @@ class Load:
             self._pause(_EARLY_EXIT_S)
         states = self._await_health(self._checks.time_to_start_after(reloading))
         self._reloads.note_result(self._resource)
+        self._traffic.put_back(is_healthy=True)  # The bake time needs real requests.
         if evidence is not None:
             evidence.report_repairs(self._inspector.last_failing, states)
         if gate is not None:
@@ -169,6 +175,14 @@ class Load:
         return max((state.start_timeout_s for state in restarted), default=0.0)
 
     # The reload.
+
+    def _leave_load_balancers(self) -> None:
+        """Take the host out of the traffic, unless no running service is about to be disturbed."""
+        reloading = self.reloading
+        reloading.look_before()
+        action = reloading.applied.action or self._resource.reload.action
+        if action != "none" and not are_down(reloading.before):
+            self._traffic.take_out(reloading, is_restart=will_restart(reloading))
 
     def _reload_in_turn(self) -> str:
         """Reload when the agent is ready, and no other reload of the service is running."""
@@ -263,6 +277,7 @@ class Load:
             start_s=start_s,
             gives_way=gives_way,
             has_start_failed=lambda: any(state.has_failed_to_start for state in states),
+            services=lambda: states,
         )
         failing = inspector.last_failing
         if is_on_trial(failing) and gives_way(failing) and inspector.is_outdated():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
@@ -47,6 +48,9 @@ class Memory:
     """The holds that the latest apply has left out; in a group, those that the latest pass has reported."""
     next_change: NextChange | None = None
     """As in the latest plan."""
+    traffic_lock: threading.Lock = field(default_factory=threading.Lock)
+    returning: threading.Thread | None = None
+    """The thread that puts the host back into its load balancers, as soon as the service is healthy."""
 
     # Urgent keys
     read_newest: Callable[[], Snapshot | None] | None = None

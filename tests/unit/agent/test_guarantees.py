@@ -15,6 +15,7 @@ from etcd_agent.errors import GuardError, StoreError
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, UNCHANGED, WAITING, Entry, PassOutcome, Snapshot
+from etcd_agent.model.service import FailedCheck
 from etcd_agent.systemd.unit_state import UnitState
 from etcd_client import PermissionDenied
 from etcd_fleet.protocol.codes import WaitNotice, WaitReason
@@ -88,7 +89,7 @@ def test_a_command_that_may_restart_gets_time_to_start(tmp_path, monkeypatch, ar
 
     def ask(*arguments):
         seen.append(host.text)
-        return "no answer" if host.text == "new\n" else None
+        return FailedCheck("no answer") if host.text == "new\n" else None
 
     monkeypatch.setattr("etcd_agent.hooks.builtin.http_problem", ask)
     assert (host.apply("new"), seen.count("new\n")) == (ROLLED_BACK, checks)

@@ -1,0 +1,183 @@
+"""Takes a host out of its load balancers before a restart, and puts it back once the service is healthy.
+
+A file in the resource's state folder says that the host is out, so that the agent's next run puts it back.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+
+from etcd_agent.apply.service.drains import Drains, Refusal
+from etcd_agent.apply.service.inspector import Inspector
+from etcd_agent.apply.service.memory import Memory
+from etcd_agent.apply.service.observer import Reloading, States
+from etcd_agent.disk.state_folder import StateFolder
+from etcd_agent.errors import AgentError
+from etcd_agent.hooks.builtin import environment
+from etcd_agent.masking.redact import Secrets, concealed, current_secrets
+from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
+from etcd_agent.model.settings import Command, Resource, ServiceConfig
+from etcd_agent.process import commands, workers
+from etcd_agent.store.follower import with_remedy
+from etcd_client import EtcdError
+
+logger = logging.getLogger(__name__)
+
+FOLLOW_S = 8.0
+"""How long proxies get to follow a drain, and running requests to end. Proxies confirm nothing: they need no
+right to write, and an agent may not read the reports of other hosts."""
+_STEP_S = 0.25
+_ASK_AGAIN_S = 1.0
+
+
+class Traffic:
+    """The load balancers of one resource, during one pass. ``warnings`` says what has not worked."""
+
+    def __init__(
+        self,
+        resource: Resource,
+        state: StateFolder,
+        *,
+        drains: Drains | None,
+        inspector: Inspector,
+        memory: Memory,
+    ) -> None:
+        self._resource = resource
+        self._state = state
+        self._drains = drains
+        self._inspector = inspector
+        self._memory = memory
+        self.warnings: list[str] = []
+
+    @property
+    def is_managed(self) -> bool:
+        """Whether the resource may have a load balancer that the agent can reach."""
+        return bool(self._drains or self._resource.reload.before or self._resource.reload.after)
+
+    # Before the restart.
+
+    def take_out(self, reloading: Reloading, *, is_restart: bool) -> None:
+        """Drain the instances that a restart interrupts, run ``before``, and wait for the proxies.
+
+        No failure stops the change, and newer urgent keys end each wait.
+        """
+        states, reload = reloading.before, self._resource.reload
+        folders = self._drains.served_by(self._resource, states) if self._drains and is_restart else []
+        if not folders and not reload.before and not reload.after:
+            return
+        with self._memory.traffic_lock:
+            self._memory.returning = None
+            keys = {service.key for folder in folders for service in folder}
+            self._state.save_drained(keys.union(self._state.drained() or ()))
+        drained_at = [at for folder in folders if (at := self._drain(folder, states)) is not None]
+        self._run("before", reload.before)
+        if drained_at:
+            self._wait(max(drained_at) + FOLLOW_S - time.monotonic())
+
+    def _drain(self, services: Sequence[ServiceConfig], states: States) -> float | None:
+        """Drain instances as soon as another one serves. Returns since when they are drained, or None."""
+        assert self._drains is not None
+        name, keys = self._resource.name, ", ".join(service.key for service in services)
+        start_s = max((state.start_timeout_s for state in states), default=0.0) or DEFAULT_START_TIMEOUT_S
+        # Another host may need one start for the new files, and one for its rollback.
+        ends_at = time.monotonic() + FOLLOW_S + 2 * start_s
+        try:
+            while True:
+                with workers.idle():
+                    answer = self._drains.drain(name, services)
+                may_wait = answer is Refusal.OTHERS_RESTART and time.monotonic() < ends_at
+                if not (may_wait and self._wait(_ASK_AGAIN_S)):
+                    break
+        except EtcdError as error:
+            self._warn(f"{keys} was not drained for the restart: {with_remedy(error)}")
+            return None
+        if isinstance(answer, Refusal):
+            logger.info("%s: %s is not drained for the restart: %s", name, keys, answer.value)
+            return None
+        logger.info("%s: %s is drained for the restart", name, keys)
+        return answer
+
+    def _wait(self, seconds: float) -> bool:
+        """Sleep, and return False if newer urgent keys have ended the sleep."""
+        while seconds > 0 and not self._inspector.is_outdated():
+            self._inspector.pause(min(seconds, _STEP_S))
+            seconds -= _STEP_S
+        return seconds <= 0
+
+    # After it.
+
+    def put_back(self, *, is_healthy: bool = False) -> None:
+        """Put the host back if it is out: now, or else in the background as soon as that is possible.
+
+        ``is_healthy``: the service has just passed its health check.
+        """
+        if not self.is_managed or self._state.drained() is None:
+            return
+        with self._memory.traffic_lock:
+            is_under_way = self._memory.returning is not None and not is_healthy
+            if is_under_way or self._try_to_put_back(is_healthy=is_healthy or self._is_healthy()):
+                return
+            self._memory.returning = thread = threading.Thread(
+                target=self._keep_trying, args=(current_secrets(),), name="undrain", daemon=True
+            )
+            thread.start()
+
+    def _keep_trying(self, secrets: Secrets | None) -> None:
+        """Try until the host is back, or a later pass has taken it out again."""
+        while True:
+            time.sleep(_ASK_AGAIN_S)
+            with concealed(secrets):
+                is_healthy = self._is_healthy()  # without the lock, because a check may hang
+                with self._memory.traffic_lock:
+                    if self._memory.returning is not threading.current_thread():
+                        return
+                    if self._try_to_put_back(is_healthy=is_healthy):
+                        return
+
+    def _try_to_put_back(self, *, is_healthy: bool) -> bool:
+        """Undrain and run ``after`` if the service is ready. Returns whether all is done. With the lock."""
+        keys = self._state.drained()  # None if the pass of a newer configuration has done it
+        if keys is not None and not (is_healthy and (not self._drains or self._drains.are_back(keys))):
+            return False
+        if self._drains:
+            self._drains.undrain(self._resource.name, keys or ())
+        if keys:
+            logger.info("%s: %s gets requests again", self._resource.name, ", ".join(keys))
+            self._state.save_drained(())
+        if keys is not None and not self._run("after", self._resource.reload.after):
+            return False
+        self._state.forget_drained()
+        self._memory.returning = None
+        return True
+
+    def _is_healthy(self) -> bool:
+        """Whether the services run, and fail no health check that they have passed before the change."""
+        try:
+            content, baseline = self._state.stored_manifest().on_disk, self._state.record().baseline
+            states = self._inspector.states(content)
+            if states and not baseline.are_back(states):
+                return False
+            return not baseline.new_failures(self._inspector.failing(content))
+        except AgentError:  # a pass reports it
+            return False
+
+    def _run(self, setting: str, command: Command | None) -> bool:
+        """Run ``before`` or ``after``. Returns False if it has failed."""
+        if command is None:
+            return True
+        timeout_s = self._resource.reload.timeout_s
+        variables = environment(self._resource, self._state.stored_manifest().on_disk.revision)
+        result = commands.run(command, timeout_s=timeout_s, env=variables)
+        if not result.ok:
+            shown = replace(result, output="") if self._resource.sensitive else result
+            self._warn(f"reload.{setting}: {shown.reason(command, timeout_s)}")
+        return result.ok
+
+    def _warn(self, warning: str) -> None:
+        if warning not in self.warnings:
+            self.warnings.append(warning)
+            logger.warning("%s: %s", self._resource.name, warning)
