@@ -190,6 +190,8 @@ def copy(
         _refuse_foreign_keys(changes, origin, destination)
         permanent = [kv.key for kv in present.values() if not kv.lease]
         delivery.guard(client, changes, lambda: {destination.prefix: permanent})
+        if not propose:
+            _check_limits(client, changes, dry_run=dry_run)
         show_plan(changes)
         if patch:
             masks = Secrets() if show_secrets else secrets.with_undeclared()
@@ -203,7 +205,6 @@ def copy(
             compare.mod_revision(origin.prefix + name) == (wanted[name].mod_revision if name in wanted else 0)
             for name in planned
         ]
-        _check_limits(client, changes, dry_run=dry_run)
         delivery.before(client, changes)
         if not dry_run:
             confirm(f"Make these {len(changes)} changes?", yes=yes)

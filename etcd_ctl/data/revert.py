@@ -23,6 +23,7 @@ from etcd_common.overrides import OF_VALUES, Override, override_options
 from etcd_common.times import local_time
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
+from etcd_ctl.data.changes import FEWER_OR_IN_PARTS, require_one_transaction
 from etcd_ctl.data.confirmation import IN_PARTS, PATCH, carry_out, plan_options, show_plan, show_values
 from etcd_ctl.data.log import byline
 from etcd_ctl.data.proposing import PROPOSE
@@ -118,6 +119,8 @@ def revert(
             delivery.after(client, (KeyChange(key, wanted.get(key)) for key in undone))
             return
         delivery.guard(client, changes, lambda: selection.permanent_keys(client), is_restore=bool(change))
+        if not in_parts and not propose:
+            require_one_transaction(client, changes, FEWER_OR_IN_PARTS)
         show_plan(changes)
         _name_other_authors(client, spans, {each.key for each in changes}, (first, change or 0), settings)
         if patch:

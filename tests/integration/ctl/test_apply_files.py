@@ -194,3 +194,17 @@ def test_a_large_commit_is_refused_before_its_diff(
     done = run_ctl(store.url, "apply", str(tmp_path), "--prefix", "/edge/", "--yes", *options)
     assert (done.returncode, done.stdout, store.keys()) == (1, "", {})
     assert ("/edge/" if count == 1 else "one transaction") in done.stderr and done.stderr.count("\n") == 1
+
+
+@pytest.mark.parametrize("command", ["copy /from/ /to/", "revert /to/ --to {before}"])
+def test_a_large_copy_or_revert_is_refused_before_its_diff(store: Store, command: str) -> None:
+    store.holds(
+        {b"/%s/%d" % (side, number): b"x" * 50_000 for side in (b"from", b"to") for number in range(5)}
+    )
+    before = store.client.put("/other", "1").revision
+    for number in range(5):
+        store.client.put(f"/to/{number}", "small")
+    held = store.keys()
+    done = run_ctl(store.url, *command.format(before=before).split(), "--patch", "--yes")
+    assert (done.returncode, done.stdout, store.keys()) == (1, "", held)
+    assert "nothing was changed" in done.stderr
