@@ -55,7 +55,7 @@ def test_for_each_lists_its_folder(tmp_path, key, is_unread):
 
 def test_a_key_that_a_layer_hides_is_read(tmp_path):
     use = use_after_put(
-        tmp_path, "{{ getv('/db/host') }}", "/base/db/host", prefix="/base", layers=("/shop",)
+        tmp_path, "{{ getv('/db/host') }}", "/base/db/host", prefix="/base", layers=("/base", "/shop")
     )
     assert use.unread == ("/shop/up/a/host",)
 

@@ -8,12 +8,13 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 
 import pytest
 
 from etcd_server import cli
-from etcd_server.config.flags import FLAGS
+from etcd_server.config.flags import GROUPS
 from etcd_server.config.settings import Config
 from etcd_server.runtime import logs
 from etcd_server.version import ETCD_VERSION, VERSION
@@ -52,7 +53,7 @@ def test_help_explains_every_flag(capsys: pytest.CaptureFixture[str]) -> None:
     for argument in ("--help", "-h", "-help"):
         assert cli.main([argument]) == 0
     printed = capsys.readouterr().out
-    for flag in FLAGS.values():
+    for flag in chain(*GROUPS.values()):
         assert f"--{flag.name}" in printed or f" {flag.name}" in printed, flag.name
     assert max(map(len, printed.splitlines())) <= 110
     assert "ETCD_DATA_DIR" in printed
