@@ -153,6 +153,10 @@ class ResourceApplier:
         """Whether the running pass waits for a service that fails. From any thread."""
         return self._context.memory(resource).is_service_failing
 
+    def is_service_lost(self, resource: Resource) -> bool:
+        """Whether the latest pass has left a service down or crashing that ran before the change."""
+        return self._context.memory(resource).is_service_lost
+
     def held_keys(self, resource: Resource) -> set[str]:
         """Return the keys whose writes the running pass leaves out. From any thread."""
         return keys_of(self._context.memory(resource).held_parts)

@@ -190,8 +190,11 @@ class Pass:
         """Keep what later passes must know of this pass's keys. Call it after any result."""
         work = self.installer.work
         work.inspector.end_pass()
-        if traffic := work.service.traffic:
-            with contextlib.suppress(AgentError):  # the pass has reported a state that cannot be read
+        with contextlib.suppress(AgentError):  # the pass has reported a state that cannot be read
+            record = self._state.record()
+            services = work.inspector.states(self._state.manifest().on_disk) if record.failed_reload else ()
+            work.memory.is_service_lost = bool(record.baseline.crashing(services))
+            if traffic := work.service.traffic:
                 traffic.put_back()
         if work.urgent is not None and self._planned is not None:
             with contextlib.suppress(AgentError):  # the pass has reported a state that cannot be read

@@ -379,6 +379,7 @@ class Agent:
             complete=message.complete,
             other_parts=message.other_parts,
             protection=message.protection,
+            is_service_lost=self._applier.is_service_lost(resource),
         )
         outcome = message.other_parts or result
         is_urgent = isinstance(outcome, PassOutcome) and outcome.is_urgent

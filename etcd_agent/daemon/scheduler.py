@@ -435,11 +435,13 @@ class Scheduler:
         complete: bool = True,
         other_parts: PassOutcome | None = None,
         protection: Protection | None = None,
+        is_service_lost: bool = False,
     ) -> None:
         """Record the result of a pass, and schedule what follows.
 
         ``pending``: a reload is still pending; ``complete``: the pass had the store's keys.
-        ``other_parts``: their outcome, if ``result`` is the failure of a held part.
+        ``other_parts``: their outcome, if ``result`` is the failure of a held part. ``is_service_lost``: the
+        service has failed, and the pass could not bring it back.
         """
         self._running.pop(resource.name, None)
         if self._leaving.pop(resource.name, None):
@@ -488,7 +490,7 @@ class Scheduler:
                 pacer.failed(now, rolled_back=True)
         if resource.name in self.settling and pacer.first_change_at is None:
             pacer.changed(now)  # the pass has taken the place of one with the keys
-        self._put(status)
+        self._put(replace(status, is_crashing=True) if is_service_lost else status)
         self._push(resource.name)
         waits, _ = pacer.waiting()
         if waits:

@@ -16,6 +16,7 @@ from etcd_agent.model.blame import Baseline
 from etcd_agent.model.results import State
 from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Health, Reload
+from etcd_agent.process.commands import Result
 from etcd_agent.systemd import unit_state, units
 from tests.properties.unit_world import RESOURCE, UnitWorld
 
@@ -347,6 +348,24 @@ def test_a_crashing_service_is_told_from_a_stopped_service(reloaded):
     application.is_stopped = True
     reloaded.run(100.0)
     assert (reloaded.status.state, reloaded.status.is_crashing) == (State.NOT_RUNNING, False)
+
+
+def test_a_service_that_its_rollback_does_not_bring_back_is_reported_as_crashing(monkeypatch):
+    world = reloading_world(monkeypatch)
+    application, world.resource = world.application, RESOURCE
+    world.config = replace(world.config, resources=(RESOURCE,))
+    world.start_agent()
+    change_while_stopped(world, application)
+    application.restarts_itself, application.exits_on_trouble = False, True
+    application.dead_values.add(application.value)
+    application.run = lambda command, run=application.run, **options: (
+        run(command, **options) if command != ("ask",) or application.disturbances else Result(0, "")
+    )
+    monkeypatch.setattr("etcd_agent.process.commands.run", application.run)
+    world.put("bad")
+    for _ in range(20):
+        world.run(10.0)
+        assert application.state == "failed" and world.status.is_crashing, world.status
 
 
 PLANTED = {

@@ -200,7 +200,10 @@ class UnitWorld:
 
     def _finish(self, resource, done):
         assert "unexpected" not in str(done.result), done.result
-        self.scheduler.finished(resource, done.result, self.now, pending=done.pending)
+        is_lost = self.applier.is_service_lost(resource)
+        self.scheduler.finished(
+            resource, done.result, self.now, pending=done.pending, is_service_lost=is_lost
+        )
         if self.now > self.agent_stops_at:
             self.agent_stops_at = math.inf
             self.start_agent()

@@ -26,6 +26,8 @@ class Memory:
     """This process has seen the services, and so notices a crash at once."""
     is_service_failing: bool = False
     """The running pass has last seen the service crashed, or failing a health check."""
+    is_service_lost: bool = False
+    """The latest pass has failed to bring back a service that ran before the change."""
     failures_of_others: int = 0
     """What ``Reloads.failures_of_others`` returned before the last change."""
     started_pids: frozenset[int] = frozenset()

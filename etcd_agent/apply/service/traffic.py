@@ -5,6 +5,7 @@ A file in the resource's state folder says that the host is out, so that the age
 
 from __future__ import annotations
 
+import itertools
 import logging
 import threading
 import time
@@ -31,7 +32,7 @@ FOLLOW_S = 8.0
 """How long proxies get to follow a drain, and running requests to end. Proxies confirm nothing: they need no
 right to write, and an agent may not read the reports of other hosts."""
 _STEP_S = 0.25
-_ASK_AGAIN_S = 1.0
+_ASK_AGAIN_S, _QUICK_ATTEMPTS, _ASK_LATER_S = 1.0, 90, 5.0
 
 
 class Traffic:
@@ -128,8 +129,8 @@ class Traffic:
 
     def _keep_trying(self, secrets: Secrets | None) -> None:
         """Try until the host is back, or a later pass has taken it out again."""
-        while True:
-            time.sleep(_ASK_AGAIN_S)
+        for attempt in itertools.count():
+            time.sleep(_ASK_AGAIN_S if attempt < _QUICK_ATTEMPTS else _ASK_LATER_S)
             with concealed(secrets):
                 is_healthy = self._is_healthy()  # without the lock, because a check may hang
                 with self._memory.traffic_lock:
