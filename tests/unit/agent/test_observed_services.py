@@ -9,7 +9,7 @@ import pytest
 
 from etcd_agent import Activity, Applied, Problem, ServiceState, hookimpl, procfs, units
 from etcd_agent.apply.service import hardening, service_watch
-from etcd_agent.errors import CheckError, HealthError
+from etcd_agent.errors import CheckError
 from etcd_agent.model.results import APPLIED, HELD, RESUMED, ROLLED_BACK, UNCHANGED, PassOutcome
 from tests.unit.agent.support import KEY, Host, configure, make_applier, snapshot
 
@@ -83,11 +83,9 @@ def test_a_service_that_starts_later_is_tested_but_not_reloaded(tmp_path: Path, 
     assert world.run(value).findings.service == "web is not running"
     world.daemon.activity, world.daemon.loaded = Activity.RUNNING, value
     if value == "SICK":
-        with pytest.raises(HealthError, match="sick"):
-            world.run(value)
+        assert world.run(value).kind is ROLLED_BACK and world.daemon.loaded != value
     else:
-        assert world.run(value).findings.service == ""
-    assert world.daemon.reloads == 1
+        assert (world.run(value).findings.service, world.daemon.reloads) == ("", 1)
 
 
 def test_a_refused_reload_is_rolled_back_with_the_message_of_the_service(tmp_path: Path) -> None:
