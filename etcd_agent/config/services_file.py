@@ -44,6 +44,7 @@ def load_service(path: str, host: str) -> ServiceConfig:
         ttl_s=round(table.take("ttl", converters.ttl, 15.0)),
         check=_check(root.table("check"), host),
         keep_on_stop=table.take("keep_on_stop", tables.boolean, False),
+        unit=table.take("unit", tables.string, None),
     )
     stored = table.take("value", lambda value: _rendered(value, service, host), None)
     table.finish()

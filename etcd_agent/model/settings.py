@@ -483,6 +483,8 @@ class ServiceConfig:
     value: str | None = None
     """What is stored instead of etcd's format."""
     keep_on_stop: bool = False
+    unit: str | None = None
+    """The systemd unit that serves at the address."""
 
 
 @dataclass(frozen=True, slots=True)
