@@ -260,6 +260,8 @@ def agent_check_settings(resource: Resource) -> Problem | None:
         if shared_file.ENVIRONMENT in forms and not variables.DOTENV_NAME.fullmatch(name):
             return Problem(f"variables: expected the name of an environment variable, not {name!r}")
     for template in resource.templates:
+        if not application.may_write_database(resource, template.src):
+            continue
         if not template.sensitive:
             return Problem("it holds passwords: set sensitive = true", template.dest)
         if template.mode is None or template.mode & 0o007:

@@ -18,9 +18,20 @@ _DRIVERS_ON_LIBRARIES = ("", "psycopg", "psycopg_async", "psycopg2", "psycopg2cf
 _ASK_LIMIT_S = 10.0
 
 
+def may_write_database(resource: Resource, source: str) -> bool:
+    """Whether a template may write a database. A settings file that leaves its keys out cannot."""
+    excluded = (resource.settings("files") or {}).get("exclude")
+    return not (source.startswith("files:") and isinstance(excluded, list) and "/databases" in excluded)
+
+
+def sources_of(resource: Resource) -> list[str]:
+    """Return the ``src`` of each template that may write a database."""
+    return [template.src for template in resource.templates if may_write_database(resource, template.src)]
+
+
 def formats_of(resource: Resource) -> set[str]:
     """Return the first word of each template's name, such as "django"; "" for a template of the user."""
-    sources = (template.src.partition(":") for template in resource.templates)
+    sources = (source.partition(":") for source in sources_of(resource))
     return {file.partition(".")[0] if plugin == PLUGIN else "" for plugin, _, file in sources} or {""}
 
 

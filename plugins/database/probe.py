@@ -55,7 +55,7 @@ _MODES = {
 
 def has_one_database(resource: Resource) -> bool:
     """Whether each template of the resource is known to write a single database."""
-    sources = (template.src.partition(":") for template in resource.templates)
+    sources = (source.partition(":") for source in application.sources_of(resource))
     return all(plugin == model.PLUGIN and file not in _OF_ALL_DATABASES for plugin, _, file in sources)
 
 
