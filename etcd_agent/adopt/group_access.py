@@ -32,6 +32,11 @@ def is_permitted(client: Client, config: AgentConfig) -> bool:
     return not is_new_group(client, config) or _may(client, policy)
 
 
+def may_register(client: Client, key: str) -> bool:
+    """Whether the login may register a service under this key. Raises EtcdError."""
+    return _may(client, Permission("readwrite", Span(key.encode())))
+
+
 def is_new_group(client: Client, config: AgentConfig) -> bool:
     """Whether the host's group has neither a policy nor records. Raises EtcdError."""
     paths = _paths(config)

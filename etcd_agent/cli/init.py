@@ -18,13 +18,13 @@ from typing import Any
 
 import click
 
-from etcd_agent.adopt import existing_file, sandbox_check
+from etcd_agent.adopt import existing_file, group_access, sandbox_check
 from etcd_agent.adopt.container import env_reader
 from etcd_agent.adopt.place import AgentPlace
 from etcd_agent.adopt.settings_files import LOCAL_STORE, agent_file, make_folder, write
 from etcd_agent.apply.applier import ResourceApplier, snapshot_with
 from etcd_agent.apply.preview import Change, Preview
-from etcd_agent.cli import container_option, group_option, preview, targets, terminal
+from etcd_agent.cli import container_option, group_option, init_service, preview, targets, terminal
 from etcd_agent.cli.agent_setup import (
     EXISTING_FILE,
     START,
@@ -52,6 +52,7 @@ from etcd_agent.config import converters
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import load
 from etcd_agent.config.toml_edit import with_settings
+from etcd_agent.containers.container import Container
 from etcd_agent.containers.service import ContainerService
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of
@@ -60,7 +61,7 @@ from etcd_agent.hooks.builtin import http_problem
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Health, Resource
 from etcd_agent.systemd import drop_in, units
-from etcd_client import PermissionDenied, Unauthenticated
+from etcd_client import EtcdError, PermissionDenied, Unauthenticated
 from etcd_common.display import printable
 from etcd_common.display.streams import styled
 
@@ -89,6 +90,12 @@ def _plugins() -> dict[str, Sample]:
 )
 @click.option("--target", type=checked(_target), metavar="FILE", help="the file that the agent will write")
 @click.option(
+    "--database-target",
+    type=checked(_target),
+    metavar="FILE",
+    help="with --plugin files: a second file, for the connection that is stored below PREFIX/databases",
+)
+@click.option(
     "--prefix", type=checked(key_prefix), metavar="KEY", help="the key above all keys of the resource"
 )
 @click.option(
@@ -112,18 +119,24 @@ def _plugins() -> dict[str, Sample]:
     help="must answer 200 after each reload, or the change is rolled back",
 )
 @click.option(
+    "--register",
+    type=checked(init_service.address),
+    metavar="ADDRESS",
+    help="register the service under this address, as %H:8080, and drain it around its restarts",
+)
+@click.option(
     "--variable",
     "variables",
     metavar="NAME=FIELD",
     multiple=True,
-    help="with --plugin database: a name to write instead of the usual names, as in DB_USER=user; "
+    help="for a database's file: a name to write instead of the usual names, as in DB_USER=user; "
     "may be repeated",
 )
 @click.option(
     "--database",
     type=checked(converters.name),
     metavar="NAME",
-    help="with --plugin database: which database, if the keys have several",
+    help="for a database's file: which database, if the keys have several",
 )
 @click.option(
     "--patroni",
@@ -154,6 +167,10 @@ def init(context: click.Context, /, **options: Any) -> None:
     the lines and changes nothing, unless you confirm or give --yes. The same holds if --start would remove
     settings with --plugin files or environment.
 
+    With --database-target, one resource writes an application's settings and its database's file, so a change
+    of both costs one restart. That file is treated like the target of --plugin database. With --register, init
+    also writes a file in services.d/. The service is named after its unit, and checked with --health-url.
+
     With --plugin pgbouncer, and with --plugin haproxy --patroni, it also adds the lines to the service's own
     files that make it read the target, and keeps copies. With --patroni, the prefix is Patroni's namespace.
 
@@ -168,6 +185,8 @@ def init(context: click.Context, /, **options: Any) -> None:
     Examples:
       etcd-py-agent init
       etcd-py-agent init --plugin nginx --start
+      etcd-py-agent init --plugin files --target /etc/shop/app.yaml \\
+          --database-target /etc/shop/database.env --reload shop.service
       etcd-py-agent init --plugin database --container shop --start
       etcd-py-agent init --plugin pgbouncer --patroni /service/main --start
       etcd-py-agent init --plugin none --target /etc/app.conf --reload app.service
@@ -194,12 +213,13 @@ def init(context: click.Context, /, **options: Any) -> None:
     target = _target_for(sample, options)
     requested = _requested(sample, target, clusters, options)
     if container:
-        wiring = Wiring(container_option.fitted(requested, container))
-    else:
-        wiring = _wiring(requested, place, name, options)
-    preparation = list(targets.doubts(options["plugin"], target, sample.source))
-    if container and env_reader(container, target):  # That tells its format.
-        preparation.clear()
+        requested = container_option.fitted(requested, container)
+    preparation = _doubts_about_target(options["plugin"], requested, container)
+    if options["database_target"]:
+        database = _database_beside(requested, container, options)
+        preparation += _doubts_about_target("database", database, container)
+        requested = requested.with_database(database)
+    wiring = Wiring(requested) if container else _wiring(requested, place, name, options)
     if not wiring.command and not container:
         preparation += sample.preparation(target)
     destinations = Destinations.of(wiring.sample, _units(options), container)
@@ -207,12 +227,17 @@ def init(context: click.Context, /, **options: Any) -> None:
     of_group = group_option.settings_for(place, options)
     with ExitStack() as undo:
         done = [write(place.path, agent_file(place, options, dns, defaults=of_group), undo, force=True)]
-        for path, text in _files(load(place.path, place.instance), name, sample, options).items():
+        config = load(place.path, place.instance)
+        files = _files(config, name, sample, options)
+        service_file = f"{config.confdir}/services.d/{name}.toml"
+        if options["register"]:
+            files[service_file] = init_service.service_text(options, container and container.name, service_file)
+        for path, text in files.items():
             done.append(write(path, text, undo, force=options["force"]))
         config = load(place.path, place.instance)
         applier = applier_of(config)  # the plugins check their settings
         (resource,) = selected(config, [name])
-        if (service := ContainerService.of(resource)) and (reason := service.obstacle([target])):
+        if (service := ContainerService.of(resource)) and (reason := service.obstacle(sample.targets)):
             raise ConfigError(reason)
         lines = sandbox_check.needed_directives(place, config, resource, _folders(sample))
         text = drop_in.text_of(name, (*lines, *sample.directives))
@@ -233,13 +258,17 @@ def init(context: click.Context, /, **options: Any) -> None:
         echo(f"Set [health] in {resource.source}, or --wait can succeed before the application fails.")
     if not (container or options["unit"] or sample.unit) and "\n#[reload]" in sample.text:
         echo(f"Nothing is reloaded after a change, so the application must read {sample.target} by itself.")
+    if advice := _advice_on_second_resource(config, resource):
+        echo(advice)
     preparation += _environment_steps(sample, resource)
-    warn_of_hidden(place, config, [sample.target])
+    warn_of_hidden(place, config, sample.targets)
     examples = {config.prefix + key: value for key, value in sample.examples.items()}
     status, found = 0, None
     harms = list(wiring.harms)
     if options["plan"]:
         status, examples, found = _first_plan(place, config, applier, resource, examples, clusters)
+    if options["plan"] and options["register"] and not status:
+        status = _try_registration(place, config, service_file)
     if clusters and found and found.snapshot:
         harms += clusters.doubts(found.snapshot, resource.prefix)
     if not options["plan"] or status == StoreError.exit_status:  # otherwise the plan has shown them
@@ -289,18 +318,46 @@ def _clusters(options: dict[str, Any]) -> Clusters | None:
 def _requested(sample: Sample, target: str, clusters: Clusters | None, options: Mapping[str, Any]) -> Sample:
     """Return the sample with the keys, the target and the database of the options. Raises UsageError."""
     sample = sample.adapted(options["prefix"] or sample.prefix, target)
-    for option, setting, value in (
-        ("--variable", "variables", list(options["variables"])),
-        ("--database", "name", options["database"]),
-    ):
-        if value and options["plugin"] != "database":
-            raise click.UsageError(f"expected {option} only with --plugin database")
-        if value:
-            sample = sample.with_settings({f"plugins.database.{setting}": value})
-    if options["database"]:
-        (example,) = sample.examples.values()
-        sample = sample.with_examples({f"{sample.prefix}/databases/{options['database']}": example})
+    if options["plugin"] == "database":
+        sample = _with_database_options(sample, options)
+    elif not options["database_target"] and (options["variables"] or options["database"]):
+        option = "--variable" if options["variables"] else "--database"
+        raise click.UsageError(f"expected {option} only with --plugin database, or with --database-target")
     return clusters.followed_by(sample, options["plugin"], options["database"]) if clusters else sample
+
+
+def _with_database_options(sample: Sample, options: Mapping[str, Any]) -> Sample:
+    """Return the sample of the plugin "database" with --variable and --database."""
+    if options["variables"]:
+        sample = sample.with_settings({"plugins.database.variables": list(options["variables"])})
+    if name := options["database"]:
+        (example,) = sample.examples.values()
+        sample = sample.with_settings({"plugins.database.name": name})
+        sample = sample.with_examples({f"{sample.prefix}/databases/{name}": example})
+    return sample
+
+
+def _database_beside(settings: Sample, container: Container | None, options: Mapping[str, Any]) -> Sample:
+    """Return the sample for --database-target, with the prefix of ``settings``. Raises UsageError."""
+    if options["plugin"] != "files":
+        raise click.UsageError("expected --database-target only with --plugin files")
+    target = options["database_target"]
+    if container:
+        target = container_option.target_for(container, "database", target)
+    if os.path.realpath(target) == os.path.realpath(settings.target):
+        raise click.UsageError(
+            f"--database-target: expected another file than {settings.target}, which gets the settings; "
+            "a unit can have several lines EnvironmentFile="
+        )
+    sample = _with_database_options(samples()["database"].adapted(settings.prefix, target), options)
+    return container_option.fitted(sample, container) if container else sample
+
+
+def _doubts_about_target(plugin: str, sample: Sample, container: Container | None) -> list[str]:
+    """Return comments for a shell: what to check before the agent writes the sample's target."""
+    if container and env_reader(container, sample.target):  # That tells its format.
+        return []
+    return list(targets.doubts(plugin, sample.target, sample.source))
 
 
 def _wiring(sample: Sample, place: AgentPlace, name: str, options: Mapping[str, Any]) -> Wiring:
@@ -320,6 +377,33 @@ def _try_health(health: Health) -> None:
     """Warn if the URL fails now. That is no error: the application may need its file first."""
     if health.http and (reason := http_problem(health.http, health.expect, health.timeout_s, health.host)):
         warn(f"{health.http}: {reason}; until it passes, each change is reported as failed")
+
+
+def _advice_on_second_resource(config: AgentConfig, resource: Resource) -> str:
+    """Say so if a unit now gets its settings and its database from two resources; otherwise return ""."""
+    unit = resource.reload.unit and units.full_name(resource.reload.unit)
+    for other in config.resources:
+        is_of_unit = other.reload.unit and units.full_name(other.reload.unit) == unit
+        if is_of_unit and sorted([*resource.plugins, *other.plugins]) == ["database", "files"]:
+            return (
+                f"The resource {other.name} configures {unit} too, so a change of both reaches it in two "
+                "steps. With --plugin files and --database-target, one resource writes both files."
+            )
+    return ""
+
+
+def _try_registration(place: AgentPlace, config: AgentConfig, service_file: str) -> int:
+    """Return the exit status: whether the store lets the host register the service of this file."""
+    (service,) = (each for each in config.services if each.source == service_file)
+    try:
+        with store_of(config) as store:
+            if group_access.may_register(store.client, service.key):
+                return 0
+        problem = init_service.missing_permission(config, service, place.command)
+    except (StoreError, EtcdError) as error:
+        problem = f"The permission for {service.key} cannot be checked: {error}"
+    echo(styled(problem, fg="red"), err=True)
+    return StoreError.exit_status
 
 
 def _confirm(written: ExitStack) -> None:
@@ -467,7 +551,7 @@ def _warning_of_mapping(applier: ResourceApplier, resource: Resource, stored: Sn
         return ""
 
     def data(mapping: str) -> Any:
-        variant = replace(resource, plugins={"files": {**settings, "mapping": mapping}})
+        variant = replace(resource, plugins={**resource.plugins, "files": {**settings, "mapping": mapping}})
         try:
             return comparison.data_of(form, applier.render(variant, stored)[0].content.decode())
         except (AgentError, ValueError):  # this mapping gives no valid file

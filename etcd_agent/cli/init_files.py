@@ -55,8 +55,9 @@ class Destinations:
             if (dest := template["dest"]) in self.readers:
                 settings = readers.access_settings(template, self.present.get(dest), self.readers[dest])
                 sample = sample.with_template_settings(number, settings)
-        target = self.present.get(sample.target)
-        return sample.keeping_other_lines(target.content) if target and target.content.strip() else sample
+            if (present := self.present.get(dest)) and present.content.strip():
+                sample = sample.keeping_other_lines(template, present.content)
+        return sample
 
     def foreign(self, applier: ResourceApplier, resource: Resource) -> dict[str, FileState]:
         """Return the files with content that the resource has not written."""

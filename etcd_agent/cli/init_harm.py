@@ -44,16 +44,17 @@ def harm_to(
         if file.dest in foreign
         for line in applier.conflicts(resource, file, foreign[file.dest].content, keys)
     ]
-    if sample.plugin == "database":
-        # No key can give the application's other settings back, so example keys show the loss too.
-        lost = list(_losses(resource, foreign, files))
-        is_final = True
-    else:
-        # A script may still write the keys or the template. A service's own syntax is meant to be replaced.
-        lost = list(_losses(resource, foreign, preview.plan.files if preview.plan else ()))
-        is_of_application = sample.plugin == "files" or sample.source == "systemd:environment.j2"
-        is_final = starts_agent and is_of_application and bool(keys.entries)
-    return Harm([*lost, *conflicts], needs_consent=bool(conflicts or (lost and is_final)))
+    logins = {each.dest for each in resource.templates if each.src.startswith("database:")}
+    of_logins = {dest: state for dest, state in foreign.items() if dest in logins}
+    others = {dest: state for dest, state in foreign.items() if dest not in logins}
+    # No key can give the application's other settings back, so example keys show the loss too.
+    lost_for_good = list(_losses(resource, of_logins, files))
+    # A script may still write the keys or the template. A service's own syntax is meant to be replaced.
+    lost = list(_losses(resource, others, preview.plan.files if preview.plan else ()))
+    is_of_application = sample.plugin == "files" or sample.source == "systemd:environment.j2"
+    is_final = starts_agent and is_of_application and bool(keys.entries)
+    needs_consent = bool(conflicts or lost_for_good or (lost and is_final))
+    return Harm([*lost, *lost_for_good, *conflicts], needs_consent=needs_consent)
 
 
 def _rendered(
@@ -78,11 +79,13 @@ def _losses(
     resource: Resource, foreign: Mapping[str, FileState], files: Sequence[RenderedFile]
 ) -> Iterator[str]:
     """Yield a line for each file that would be replaced as a whole and lose settings."""
-    if any(each.get("keep_other_lines") or each.get("managed_block") for each in resource.plugins.values()):
+    if any(each.get("managed_block") for each in resource.plugins.values()):
         return
     planned = {file.dest: file.content for file in files}
-    keeps_users = resource.plugins.get("database", {}).get("keep_other_users")
+    database = resource.plugins.get("database", {})
+    keeps_users, keeps_lines = database.get("keep_other_users"), database.get("keep_other_lines")
     shared = {each.dest for each in resource.templates if keeps_users and each.src == _USER_LIST}
+    shared |= {each.dest for each in resource.templates if keeps_lines and each.src.startswith("database:")}
     shared |= {each.dest for each in resource.templates if each.src == _HBA_FILE}
     for dest, state in foreign.items():
         if dest in shared:

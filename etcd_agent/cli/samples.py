@@ -35,6 +35,8 @@ _PLUGINS_WITH_UNIT = ("systemd", "zones", "rsyslog", "keepalived")
 _SOURCES_OF_LINES = ("database:env.j2", "database:jdbc.properties.j2", "database:spring.properties.j2")
 _VARIABLE = re.compile(rb"^(?:export +)?[A-Z][A-Z0-9_]*=", re.MULTILINE)
 _SECTION = re.compile(rb"^\[\w[^\n]*\]\s*$", re.MULTILINE)
+_FIRST_TEMPLATE = "\n[[template]]\n"
+_RELOAD = "\n# What makes the program read the file again."
 OWN_TEMPLATE = "template"
 """The sample without a plugin."""
 
@@ -61,6 +63,11 @@ class Sample:
     def target(self) -> str:
         """The destination of the first template."""
         return str(self.templates[0]["dest"])
+
+    @property
+    def targets(self) -> list[str]:
+        """The destinations of all templates."""
+        return [template["dest"] for template in self.templates]
 
     @property
     def source(self) -> str:
@@ -119,7 +126,8 @@ class Sample:
 
     @property
     def _needs_restart(self) -> bool:
-        return self.source.endswith(":env.j2")  # a process gets its environment only at its start
+        # A process gets its environment only at its start.
+        return any(template.get("src", "").endswith(":env.j2") for template in self.templates)
 
     def default_target(self, unit: str | None) -> str:
         """The destination; that of a drop-in is in the folder of ``unit``."""
@@ -145,14 +153,28 @@ class Sample:
         text = document.as_string()
         return Sample(re.sub(r"(?m)^#group = .*\n", "", text) if "group" in settings else text)
 
-    def keeping_other_lines(self, content: bytes) -> Sample:
-        """The sample that shares its target with the lines of others, if the format allows that."""
-        source = targets.source_for(self.plugin, self.target)
+    def keeping_other_lines(self, template: Mapping[str, Any], content: bytes) -> Sample:
+        """The sample that shares a template's file with the lines of others, if the format allows that."""
+        own = template.get("src", "")
+        source = targets.source_for(own.rpartition(":")[0], template["dest"])
         if source is None and _VARIABLE.search(content) and not _SECTION.search(content):
-            source = self.source  # the name does not tell, as that of shop.conf, but the content does
+            source = own  # the name does not tell, as that of shop.conf, but the content does
         if source not in _SOURCES_OF_LINES:
             return self
         return Sample(with_settings(self.text, {"plugins.database.keep_other_lines": True}, self.target))
+
+    def with_database(self, database: Sample) -> Sample:
+        """The sample of the plugin "files" that also writes the file of the sample ``database``."""
+        needs = database.text[: database.text.index(_FIRST_TEMPLATE)].rpartition("\n\n")[2]
+        tables = database.text[database.text.index(_FIRST_TEMPLATE) : database.text.index(_RELOAD)]
+        template, header, settings = tables.partition("\n[plugins.database]\n")
+        text = (
+            self.text.replace(_FIRST_TEMPLATE, f"\n{needs}{_FIRST_TEMPLATE}")
+            .replace("\n[plugins.files]\n", f"{template}\n[plugins.files]\n")
+            .replace(_RELOAD, header + settings + _RELOAD)
+        )
+        joined = Sample(text).with_examples(self.examples | database.examples)
+        return joined.with_settings({"plugins.files.exclude": ["/databases"]})
 
     def with_settings(self, settings: Mapping[str, Any]) -> Sample:
         """The sample with these settings, by their dotted names."""

@@ -203,6 +203,18 @@ class View:
             view._on_secret = self._on_secret
         return views
 
+    def without(self, tops: Sequence[str]) -> View:
+        """The view without these keys and all below them, in each layer."""
+        hidden = [prefix + top for prefix in self._resource.prefixes for top in tops]
+        entries = {
+            key: entry
+            for key, entry in self._snapshot.entries.items()
+            if not any(in_subtree(key, top) for top in hidden)
+        }
+        view = View(self._resource, replace(self._snapshot, entries=entries))
+        view._on_secret = self._on_secret
+        return view
+
     def opened(self, open_values: Callable[[Snapshot], Snapshot]) -> View:
         """The same keys after ``open_values``, which the agent calls before a plugin gets them."""
         snapshot = open_values(self._snapshot)

@@ -40,6 +40,7 @@ class Settings:
     quotes: str = ""
     layer_lists: str = ""
     layer_names: str = ""
+    exclude: tuple[str, ...] = ()
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -59,6 +60,7 @@ def settings_of(resource: Resource) -> Settings | None:
         quotes=table.take("quotes", tables.choice("drop", "keep"), ""),
         layer_lists=table.take("layer_lists", tables.choice("replace", "merge"), ""),
         layer_names=table.take("layer_names", tables.choice("relaxed", "exact"), ""),
+        exclude=table.take("exclude", _excluded, ()),
     )
     table.finish()
     return settings
@@ -68,6 +70,14 @@ def _env_prefix(value: Any) -> str:
     if not _PREFIX.fullmatch(tables.string(value)):
         raise ValueError(f"expected the beginning of a variable's name, not {tables.describe(value)}")
     return str(value)
+
+
+@tables.accepts(type="array", items={"type": "string"})
+def _excluded(value: Any) -> tuple[str, ...]:
+    keys = tuple(map(tables.key_path, tables.strings(value)))
+    if "" in keys:
+        raise ValueError('expected keys below the prefix, such as "/databases", not "/"')
+    return keys
 
 
 agent_register_templates = templates_beside(__file__, NAME)
@@ -90,10 +100,13 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
     def start(top: str | None) -> str:
         return settings.top if top is None else top
 
+    def own(view: View) -> View:
+        return view.without(settings.exclude) if settings.exclude else view
+
     def document(view: View, top: str | None, form: str) -> str:
         if is_nested or form == "properties":
             return documents.text(
-                view,
+                own(view),
                 start(top),
                 form,
                 quotes=settings.quotes,
@@ -102,25 +115,26 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
             )
         data = tree(view, top)
         if not settings.mapping and settings.types == "json":
-            documents.refuse_differences(view, start(top), form, data)
+            documents.refuse_differences(own(view), start(top), form, data)
         return _WRITERS[form](data)
 
     def tree(view: View, top: str | None = None) -> dict[str, Any]:
         if is_nested:
             return dict(json.loads(document(view, top, "json")))
-        return model.tree(view, start(top), typed=settings.types == "json", lists=settings.lists)
+        return model.tree(own(view), start(top), typed=settings.types == "json", lists=settings.lists)
 
     def leaves(view: View, top: str | None = None) -> list[tuple[tuple[str, ...], str]]:
         if is_nested:
-            return documents.leaves(view, start(top), settings.layer_lists, settings.layer_names)
-        return list(model.leaves(view, start(top)))
+            return documents.leaves(own(view), start(top), settings.layer_lists, settings.layer_names)
+        return list(model.leaves(own(view), start(top)))
 
     def environment(view: View, top: str | None = None) -> str:
         """Write the keys below ``top`` as an environment file.
 
         Only secrets must be exact: in another value, ${NAME} may be meant for dotenv to replace.
         """
-        is_sensitive = any(template.sensitive for template in view.resource.templates)
+        templates = view.resource.templates
+        is_sensitive = any(each.sensitive and not each.src.startswith("database:") for each in templates)
 
         def is_exact(name: str) -> bool:
             return is_sensitive or bool(_SECRET.search(name))
