@@ -20,12 +20,12 @@ from etcd_agent.errors import RenderError
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Report, Resource, minimal_ranges
 from etcd_agent.store.key_index import KeyIndex
-from etcd_common.documents import placeholders
+from etcd_common.documents import nested
 from etcd_fleet.protocol.entries import in_subtree as in_subtree
 from etcd_fleet.protocol.entries import key_text as key_text
 from etcd_fleet.protocol.entries import tops_of
 
-_RECORD_OF_QUOTES = b"!!str "
+_START_OF_RECORD = b"!!"
 REPORTS = f"{Report().prefix}/"
 """A resource that follows all keys does not get these, because each report would cause the next."""
 
@@ -132,9 +132,9 @@ class Pair(NamedTuple):
 _new_pair = partial(tuple.__new__, Pair)  # without the Python code of Pair's constructor
 
 
-def _without_quotes(entry: Entry) -> Entry:
-    """Return the entry with the text that its record of quotes stands for."""
-    text = placeholders.restored(entry.value.decode(errors="surrogateescape"))
+def _without_record(entry: Entry) -> Entry:
+    """Return the entry with the text that its record of quotes or of a type stands for."""
+    text = nested.text_of(entry.value.decode(errors="surrogateescape"))
     return replace(entry, value=text.encode(errors="surrogateescape"))
 
 
@@ -169,13 +169,13 @@ class View:
 
     @cached_property
     def _entries(self) -> dict[str, Entry]:
-        """The keys by their names in templates, without the record of quotes that ``apply`` may store."""
+        """The keys by their names in templates, without the records that ``apply`` may store."""
         quoted = {
-            key: entry for key, entry in self._stored.items() if entry.value.startswith(_RECORD_OF_QUOTES)
+            key: entry for key, entry in self._stored.items() if entry.value.startswith(_START_OF_RECORD)
         }
         if not quoted:
             return self._stored
-        return self._stored | {key: _without_quotes(entry) for key, entry in quoted.items()}
+        return self._stored | {key: _without_record(entry) for key, entry in quoted.items()}
 
     @cached_property
     def _stored(self) -> dict[str, Entry]:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from etcd_agent.errors import SchemaError, SealedValueError
 from etcd_agent.model.results import Entry, Snapshot
+from etcd_common.documents import literals
 
 if TYPE_CHECKING:
     import jsonschema
@@ -76,7 +77,7 @@ def _check_value(key: str, value: bytes, prefix: str, schema: bytes) -> None:
 
     validator = _validator(prefix, schema)
     try:
-        text = value.decode("utf-8")
+        text = literals.restored(value.decode("utf-8"))
     except UnicodeDecodeError as error:
         raise SchemaError(f"the value of {key} is not UTF-8 (byte {error.start})") from error
     try:

@@ -1,8 +1,9 @@
 """Nested documents as keys, and keys as nested documents: `db: {host: x}` is the key `db/host`. Pure.
 
-A key holds only text. So a *literal* (a number, a boolean, null, a date, {} or []) is stored as it is written
-and is written back without quotes. A string that looks like a literal needs a choice: see `Quotes`.
-`nested_formats` has the syntax of each format.
+A key holds only text. A *literal* (a number, a boolean, null, a date, {} or []) that survives parsing is
+stored as it is written, and is written back without quotes. `literals` has that rule, and the record for the
+others. A string that looks like such a literal needs a choice: see `Quotes`. `nested_formats` has the syntax
+of each format.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from etcd_common.display import printable
-from etcd_common.documents import placeholders
+from etcd_common.documents import literals, placeholders
 from etcd_common.limits import MAX_DEPTH, MAX_KEYS, MAX_TOTAL_BYTES, TOO_DEEP, TOO_MANY_KEYS
 from etcd_common.textfiles import TextError
 
@@ -66,6 +67,9 @@ class Quotes:
     the quotes that only another format has needed: see `is_foreign`. Strings such as ":name" matter only to
     Ruby, so without a choice they lose their quotes, and are listed in `symbols`. The same holds for
     values with a placeholder, which are listed in `templated`. Names lose those quotes even with "keep".
+
+    A literal such as 1.10 would come back as a string. As a value it gets a record, except with "drop"; a
+    record in a name would rename the key. `fragile` lists those that the choice has not settled.
     """
 
     is_literal: Callable[[str], bool]
@@ -74,9 +78,14 @@ class Quotes:
     undecided: list[Entry] = field(default_factory=list)
     symbols: list[Entry] = field(default_factory=list)
     templated: list[Entry] = field(default_factory=list)
+    fragile: list[Entry] = field(default_factory=list)
 
     def stored_value(self, text: str, place: Entry) -> str:
-        """As `stored`, but also record the quotes around a placeholder. `paths_of` restores them."""
+        """As `stored`, but with the records of a literal and of quotes. `paths_of` restores them."""
+        if self._is_fragile(text):
+            if self.choice is None:
+                self.fragile.append(place)
+            return literals.stored(text)
         if placeholders.restored(text) != text:  # the text itself looks like such a record
             return placeholders.stored(placeholders.Quoted(text))
         if isinstance(text, placeholders.Quoted) and self.choice == "keep":
@@ -87,6 +96,8 @@ class Quotes:
 
     def stored_name(self, text: str, place: Entry) -> str:
         """As `stored`, but also list a quoted placeholder. A record of its quotes would rename the key."""
+        if self._is_fragile(text):
+            self.fragile.append(place)
         if isinstance(text, placeholders.Quoted) and self.choice != "drop":
             self.templated.append(place)
         return self.stored(text, place)
@@ -103,10 +114,10 @@ class Quotes:
 
     def written(self, text: str) -> str:
         """The inverse of `stored`."""
-        if self.is_literal(text):
+        if self._is_typed(text) or (isinstance(text, literals.Plain) and self.is_literal(text)):
             return Literal(text)
         is_dropped = self.choice == "drop" and self.is_foreign(text)
-        return text[1:-1] if is_dropped or self._is_doubtful(text) else text
+        return text[1:-1] if is_dropped or self._has_kept_quotes(text) else text
 
     def is_foreign(self, text: str) -> bool:
         """Whether the quotes of a text may be data, or may have been kept for another format."""
@@ -114,8 +125,22 @@ class Quotes:
         return inner != text and not self.is_literal(inner) and self.is_literal_elsewhere(inner)
 
     def _is_doubtful(self, text: str) -> bool:
-        """Whether the text is a literal within any number of pairs of quotes."""
-        return self.is_literal(_unquoted(text))
+        """Whether a key with this text would be written as something else than this string."""
+        return self._is_typed(text) or self._has_kept_quotes(text) or literals.restored(text) != text
+
+    def _has_kept_quotes(self, text: str) -> bool:
+        """Whether the text is a literal, or the record of one, within one or more pairs of quotes."""
+        inner = _unquoted(text)
+        return inner != text and (self.is_literal(inner) or literals.restored(inner) != inner)
+
+    def _is_typed(self, text: str) -> bool:
+        """Whether a key with this text is written without quotes."""
+        is_exact = text in EMPTY or literals.survives(text) or RUBY_SYMBOL.fullmatch(text)
+        return bool(is_exact) and self.is_literal(text)
+
+    def _is_fragile(self, text: str) -> bool:
+        """Whether the text is a literal whose type matters, and that would come back as a string."""
+        return isinstance(text, Literal) and self.choice != "drop" and not self._is_typed(text)
 
 
 def _unquoted(text: str) -> str:
@@ -174,7 +199,7 @@ def further_lines(numbers: Iterable[int]) -> str:
 def _needs_choice(places: Sequence[Entry]) -> TextError:
     also = further_lines(place.line for place in places)
     return TextError(
-        f"{shown(places[0].path)} is a string that would be a number, boolean, date, null, {{}} or [] "
+        f"{shown(places[0].path)} is a string that would be a number, boolean, null, {{}} or [] "
         f"without its quotes{also}; give --quotes drop to store it without them, which changes its type "
         "in an export, or --quotes keep to store the quotes too",
         places[0].line,
@@ -201,6 +226,11 @@ def keys_of(entries: Iterable[Entry]) -> dict[bytes, bytes]:
     return keys
 
 
+def text_of(value: str) -> str:
+    """Return the text that the value of a key stands for, with what its record says as its class."""
+    return literals.restored(value) if value.startswith(literals.RECORD) else placeholders.restored(value)
+
+
 def paths_of(keys: Mapping[bytes, bytes]) -> Iterator[Entry]:
     """The inverse of `keys_of`. Raises TextError."""
     for key, value in keys.items():
@@ -211,7 +241,7 @@ def paths_of(keys: Mapping[bytes, bytes]) -> Iterator[Entry]:
         if len(names) > MAX_DEPTH:
             raise TextError(f"{printable(key)}: expected at most {MAX_DEPTH} levels")
         path = tuple(_ESCAPED_SLASH.sub(_unescaped, name) for name in names)
-        yield Entry(path, placeholders.restored(text), 0)
+        yield Entry(path, text_of(text), 0)
 
 
 def refuse_foreign_quotes(entries: Iterable[Entry], values: Quotes, names: Quotes) -> None:

@@ -1,7 +1,7 @@
 """YAML, JSON, TOML and Java's .properties as nested keys. Pure.
 
-What `write` returns, `read` turns into the same keys if it keeps quotes. Messages quote no value, because it
-may be a secret. Importing this module imports PyYAML, which is slow.
+What `write` returns, `read` turns into keys with the same meaning if it keeps quotes. Messages quote no
+value, because it may be a secret. Importing this module imports PyYAML, which is slow.
 """
 
 from __future__ import annotations
@@ -79,6 +79,13 @@ def read(
     if lines := sorted(place.line for place in names.templated):
         reason = f"an export may lack the quotes around this name{nested.further_lines(lines)}"
         warn(TextError(f"{reason}; those of a placeholder are kept only in a value", lines[0]))
+    if lines := sorted(place.line for place in values.fragile):
+        reason = f"this value is stored with !!plain before it, to keep its type{nested.further_lines(lines)}"
+        cure = "give --quotes drop if your own programs read the keys, or else --quotes keep"
+        warn(TextError(f"{reason}; {cure}", lines[0]))
+    if lines := sorted(place.line for place in names.fragile):
+        reason = f"this name comes back as a string{nested.further_lines(lines)}"
+        warn(TextError(f"{reason}; put it in quotes if that is meant", lines[0]))
     return combined(documents, profiles, form)
 
 

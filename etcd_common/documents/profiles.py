@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from etcd_common.display import printable
+from etcd_common.documents import literals
 from etcd_common.documents.merging import Keys, merged, numbered_names, respelled, without_replaced_lists
 from etcd_common.textfiles import TextError
 
@@ -102,7 +103,8 @@ def _setting(keys: Keys, name_pattern: str) -> Keys:
 
 def _words(documents: Sequence[Document], name_pattern: str) -> list[str]:
     values = (value for document in documents for value in _setting(document.keys, name_pattern).values())
-    return [word.strip(' "') for value in values for word in value.decode().split(",") if word.strip(' "')]
+    texts = (literals.restored(value.decode()) for value in values)
+    return [word.strip(' "') for text in texts for word in text.split(",") if word.strip(' "')]
 
 
 def _dotted(key: bytes) -> str:

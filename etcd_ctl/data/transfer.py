@@ -163,7 +163,7 @@ def _export_files(prefix: bytes, keys: Mapping[bytes, bytes], folder: Path) -> N
 )
 @click.option(
     "--quotes", type=click.Choice(["drop", "keep"]),
-    help='With --nested: how to store strings such as "8080" and "${NAME}", whose quotes can matter.',
+    help='With --nested: whether keys record the type of values such as "8080", 1.10 and "${NAME}".',
 )  # fmt: skip
 @click.option(
     "--spring-profile",

@@ -11,6 +11,7 @@ import pytest
 import tomli_w
 import yaml
 
+from etcd_common.documents import nested
 from etcd_common.documents.nested_formats import read, write
 from etcd_common.textfiles import TextError
 
@@ -96,20 +97,22 @@ SAME = {"db/port": "5432", "db/version": "1.10", "db/tls": "true", "hosts/0": "a
     ],
 )
 def test_values_stay_as_they_are_written(form, text, expected, saved):
-    assert keys(form, saved(text)) == expected
-    exported = text_of(form, expected)
-    assert keys(form, exported) == expected
+    assert keys(form, saved(text), "drop") == expected
+    with_types = keys(form, saved(text), "keep")
+    assert {key: nested.text_of(value) for key, value in with_types.items()} == expected
+    exported = text_of(form, with_types)
+    assert keys(form, exported, "keep") == with_types
     assert LOADERS[form](exported) == (LOADERS[form](text) or {})
 
 
 @pytest.mark.parametrize(
     ("form", "text", "line", "reason"),
     [
-        ("yaml", "a: 1\nb: 'true'\nc: ''\n", 2, "b is a string .*also in line 3"),
+        ("yaml", "a: 1\nb: 'true'\nc: '{}'\n", 2, "b is a string .*also in line 3"),
         ("yaml", "a: 1\n'404': x\n", 2, "--quotes"),
         ("yaml", "a: 1\nb: !!str 1\n", 2, "--quotes"),
-        ("json", '{"a": ["x,\\"]",\n{},\n"1.10"]}', 3, "a/2 is a string"),
-        ("toml", 'a = """\nx"""\n[b]\nc = "1.10"\n', 4, "b/c is a string"),
+        ("json", '{"a": ["x,\\"]",\n{},\n"1.5"]}', 3, "a/2 is a string"),
+        ("toml", 'a = """\nx"""\n[b]\nc = "1.5"\n', 4, "b/c is a string"),
         ("yaml", "a:\n  x: 1\na:\n  y: 1\n", 3, "a is there twice"),
         ("json", '{"a": {"x": 1},\n"a": {"y": 1}}', 2, "a is there twice"),
         ("toml", "a = 1\na = 2\n", 2, "twice"),
@@ -155,6 +158,19 @@ def test_quotes_are_dropped_or_kept(form, text):
     assert keys(form, text, "keep") == {"a": '"true"'}
     assert text_of(form, {"a": '"true"'}) == text
     assert text_of(form, {"a": "true"}) == text.replace('"', "")
+
+
+@pytest.mark.parametrize(("quotes", "warned_lines"), [(None, [2, 3]), ("keep", [3])])
+def test_a_literal_that_would_come_back_as_text_is_recorded_or_named(quotes, warned_lines):
+    warnings = []
+    found = keys("yaml", "text: '1.10'\nnumber: 1.10\nNO: 1.5\n", quotes, warnings)
+    assert found == {"text": "1.10", "number": "!!plain 1.10", "NO": "1.5"}
+    assert [each.line for each in warnings] == warned_lines
+    assert text_of("yaml", found) == '"NO": 1.5\nnumber: 1.10\ntext: "1.10"\n'
+
+
+def test_the_quotes_that_an_earlier_release_has_kept_are_no_data():
+    assert yaml.safe_load(text_of("yaml", {"a": '"007"', "b": '""'})) == {"a": "007", "b": ""}
 
 
 @pytest.mark.parametrize(
@@ -228,7 +244,9 @@ def test_any_keys_come_back_or_are_refused(form):
         except TextError:
             continue
         warnings = []
-        assert keys(form, exported, "keep", warnings) == found, seed
+        back = keys(form, exported, "keep", warnings)
+        # The keys may lose needless quotes, such as those of "007", and their order with them.
+        assert LOADERS[form](text_of(form, back)) == LOADERS[form](exported) and len(back) == len(found), seed
         assert all("as in Java" in each.reason for each in warnings), seed
         written += 1
     assert written > len(SEEDS) * 0.7
@@ -261,7 +279,7 @@ def test_comments_and_trailing_commas_change_no_json():
 
 def test_comments_without_a_space_give_one_warning():
     warnings = []
-    assert keys("yaml", "a: 1 #端口\nb: #留空\nc: #none\n", None, warnings) == {"a": "1", "b": "", "c": ""}
+    assert keys("yaml", "a: 1 #端口\nb: #留空\nc: #none\n", "drop", warnings) == {"a": "1", "b": "", "c": ""}
     assert [(warning.line, "also in line 3" in warning.reason) for warning in warnings] == [(2, True)]
 
 
