@@ -168,8 +168,9 @@ def init(context: click.Context, /, **options: Any) -> None:
     settings with --plugin files or environment.
 
     With --database-target, one resource writes an application's settings and its database's file, so a change
-    of both costs one restart. That file is treated like the target of --plugin database. With --register, init
-    also writes a file in services.d/. The service is named after its unit, and checked with --health-url.
+    of both costs one restart. That file is treated like the target of --plugin database. With --register,
+    init also writes a file in services.d/. The service is named after its unit, and checked with
+    --health-url.
 
     With --plugin pgbouncer, and with --plugin haproxy --patroni, it also adds the lines to the service's own
     files that make it read the target, and keeps copies. With --patroni, the prefix is Patroni's namespace.
@@ -231,7 +232,7 @@ def init(context: click.Context, /, **options: Any) -> None:
         files = _files(config, name, sample, options)
         service_file = f"{config.confdir}/services.d/{name}.toml"
         if options["register"]:
-            files[service_file] = init_service.service_text(options, container and container.name, service_file)
+            files[service_file] = init_service.service_text(options, container, service_file)
         for path, text in files.items():
             done.append(write(path, text, undo, force=options["force"]))
         config = load(place.path, place.instance)

@@ -11,6 +11,7 @@ import click
 
 from etcd_agent.config import converters
 from etcd_agent.config.toml_edit import with_settings
+from etcd_agent.containers.container import Container
 from etcd_agent.model.settings import AgentConfig, ServiceConfig
 from etcd_agent.systemd import units
 
@@ -38,16 +39,17 @@ def address(text: str) -> str:
     return text
 
 
-def service_text(options: Mapping[str, Any], container: str | None, path: str) -> str:
+def service_text(options: Mapping[str, Any], container: Container | None, path: str) -> str:
     """Return the file ``path`` for the options. The service is named after its unit. Raises UsageError."""
     unit = options["unit"] and units.full_name(options["unit"])
     if len(options["units"]) > 1 or not (unit or container):
         raise click.UsageError("with --register, expected one --reload: the unit of the service")
-    name, _, instance = (container or unit.rpartition(".")[0]).partition("@")
+    full_name = container.name if container else unit.rpartition(".")[0]
+    name, _, instance = full_name.partition("@")
     try:
         settings = {"service.name": converters.name(name), "service.address": options["register"]}
     except ValueError as error:
-        raise click.UsageError(f"--register names the service after {container or unit}: {error}") from None
+        raise click.UsageError(f"--register names the service after {full_name}: {error}") from None
     if unit:
         settings["service.unit"] = unit
     if instance:  # The host may run several instances of the template.

@@ -78,7 +78,7 @@ def test_the_recipe_for_a_password_succeeds_only_when_all_hosts_have_it(tmp_path
     monkeypatch.setattr(stopped_hosts, "MOMENT_S", 0.0)
     section = markdown.section(markdown.read("docs/how-to/application.md"), "Rotating the password")
     (line,) = markdown.blocks(section)[0].text.splitlines()
-    words = shlex.split(line.replace("/app/databases/main", "/app/value"))[2:]
+    words = shlex.split(line.replace("/shop/databases/main --seal", "/app/value app_green"))[2:]
     settings = tmp_path / OTHER / "agent.toml"
     settings.write_text(settings.read_text().replace('"web"', '"jobs"'))
     for host in HOSTS:

@@ -1,5 +1,6 @@
 """The rotation in docs/how-to/application.md, with PostgreSQL and an application that needs 20 s to start.
 
+The value is not sealed here; deployments/test_application.py rotates a sealed one.
 The resource has no probe, so a wrong password reaches the canary. The tests run in the order of this file.
 """
 
@@ -10,7 +11,12 @@ from tests.packages.booted.network import Network
 
 PAGE = markdown.read("docs/how-to/application.md")
 STORE = markdown.blocks(markdown.section(PAGE, "A database connection"))[0].text
-ROTATE, UNDO = (block.text for block in markdown.blocks(markdown.section(PAGE, "Rotating the password")))
+SEALED, UNDO_OF_SHOP = (
+    each.text for each in markdown.blocks(markdown.section(PAGE, "Rotating the password"))
+)
+GREEN = '{"host": "10.0.0.5", "user": "app_green", "password": "new secret"}'
+ROTATE = SEALED.replace("/shop/databases/main --seal", f"/app/databases/main '{GREEN}'")
+UNDO = UNDO_OF_SHOP.replace("--resource shop", "--resource database")
 RESOURCE = """
 [resource]
 prefix = "/app"
