@@ -1,6 +1,6 @@
 """Files from a prefix: the keys below it as JSON, YAML, TOML, .properties, INI or environment file.
 
-Attach it with a table ``[plugins.files]``; README.md is the manual. The plugin only renders.
+Attach it with a table ``[plugins.files]``; README.md is the manual. The plugin reloads nothing.
 """
 
 from __future__ import annotations
@@ -11,7 +11,18 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from etcd_agent import Problem, Resource, View, attached, hookimpl, tables, templates_beside
+from etcd_agent import (
+    Problem,
+    Resource,
+    Snapshot,
+    View,
+    attached,
+    hookimpl,
+    refuse_change,
+    tables,
+    templates_beside,
+)
+from etcd_common.display import printable
 
 from ..common import envfile
 from . import formats, model
@@ -23,6 +34,7 @@ _SECRET = re.compile(
     r"PASS|PWD|(?<![A-Z])PW(?![A-Z])|SECRET|TOKEN|CREDENTIAL|KEY(?![A-Z])|DSN|DATABASE_URL", re.IGNORECASE
 )
 _WRITERS = {"json": formats.to_json, "yaml": formats.to_yaml, "toml": formats.to_toml}
+_NUMBERED = re.compile(r"/[0-9]+(?:/|\Z)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +165,31 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         "tree_ini": lambda view, top=None: formats.to_ini(leaves(view, top), settings.section),
         "tree_env": environment,
     }
+
+
+@hookimpl
+def agent_adapt(
+    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes], snapshot: Snapshot
+) -> None:
+    """Refuse keys that would turn a list of the file in force into a map. It changes no file."""
+    settings = settings_of(resource)
+    changed = [dest for dest in files if dest in previous and files[dest] != previous[dest]]
+    if settings is None or not changed or not any(map(_NUMBERED.search, snapshot.entries)):
+        return
+    from . import lists  # slow to import
+
+    view, sources = View(resource, snapshot), {each.dest: each.src for each in resource.templates}
+    for dest in changed:
+        is_own = sources.get(dest, "").startswith(f"{NAME}:")
+        name = sources[dest].removeprefix(f"{NAME}:").removesuffix(".j2") if is_own else dest
+        if (form := name.rpartition(".")[2].replace("yml", "yaml")) not in _WRITERS:
+            continue
+        for path, missing in lists.gaps(form, previous[dest], files[dest]):
+            where = view.absolute(settings.top + path) if is_own else path
+            refuse_change(
+                f"the list {printable(where.encode(errors='replace'))} has no item {missing}, so {dest} "
+                "would get a map; number the items from 0 without a gap, as `etcd-pyctl apply --nested` does"
+            )
 
 
 @hookimpl
