@@ -112,6 +112,13 @@ def test_the_command_of_the_guide(host: Host) -> None:
     assert host.agent(*words[2:])[0] == 0 and files_in(host.folder) == written
 
 
+def test_a_new_dsn_is_probed_as_in_a_resource_of_its_own(host: Host) -> None:
+    assert host.init("--no-plan")[0] == 0
+    host.count_reloads()
+    host.resource_file.write_text(with_settings(host.resource_file.read_text(), {"probe.enabled": True}, ""))
+    assert "the probe fails: database: " in host.agent("once")[1]
+
+
 def test_the_plan_shows_both_files_and_no_password(host: Host, client: Client) -> None:
     said = host.init()[1]
     assert str(host.settings) in said and str(host.login) in said and "first-password" not in said

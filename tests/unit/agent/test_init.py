@@ -149,9 +149,9 @@ def warning_of_init(
 @pytest.mark.parametrize(
     ("target", "named"),
     [
-        ("a.json", "hosts map ports version"),
-        ("a.toml", "hosts map ports version"),
-        ("a.yaml", "country empty hosts map ports version zip"),
+        ("a.json", "hosts map ports"),
+        ("a.toml", "hosts map ports"),
+        ("a.yaml", "hosts map ports"),
         ("a.env", ""),
     ],
 )
