@@ -115,7 +115,7 @@ UNKNOWN, WITH_TLS = ({"url": f"postgres://u:p@a/d?{option}"} for option in ("ret
     [
         ("database:env.j2", ODD, "env_reader", 'env_reader = "shell"'),
         ("files:env.j2", {"/password": "pa${ss}word"}, "env_reader", 'env_reader = "shell"'),
-        ("files:yaml.j2", {"/version": "1.10"}, "mapping", 'mapping = "json"'),
+        ("files:yaml.j2", {"/version": "!!plain 1.10"}, "mapping", 'mapping = "json"'),
         ("database:php.j2", {MAIN: PREFERRED}, "without TLS", {"php": {"ssl-mode": "REQUIRED"}}),
         ("database:django.py.j2", {MAIN: UNKNOWN}, "not known", {"django": {"retries": "3"}}),
         ("database:pgbouncer.ini.j2", {MAIN: WITH_TLS}, "no effect", {"pgbouncer": {"sslmode": ""}}),
