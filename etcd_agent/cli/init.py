@@ -39,7 +39,7 @@ from etcd_agent.cli.agent_setup import (
     start,
     warn_of_hidden,
 )
-from etcd_agent.cli.init_files import Destinations, exposed_secrets, warn
+from etcd_agent.cli.init_files import Destinations, warn
 from etcd_agent.cli.init_harm import harm_to
 from etcd_agent.cli.init_patroni import Clusters
 from etcd_agent.cli.samples import OWN_TEMPLATE, Sample, is_same_request, samples, template_text
@@ -277,7 +277,7 @@ def init(context: click.Context, /, **options: Any) -> None:
     starts_agent = options["start"] and not status and not preparation
     harm = harm_to(foreign, applier, sample, found or Preview(resource), starts_agent=starts_agent)
     doubts = [*destinations.lost_access(resource, foreign), *harm.lines, *harms]
-    for warning in (*exposed_secrets(found), *destinations.unreadable(resource), *wiring.warnings, *doubts):
+    for warning in (*destinations.unreadable(resource), *wiring.warnings, *doubts):
         warn(warning)
     if doubts and not options["yes"] and (harm.needs_consent or harms or terminal.is_interactive()):
         _confirm(written)

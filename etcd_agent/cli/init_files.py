@@ -1,4 +1,4 @@
-"""What ``init`` tells about the files that the agent will write: lost access, and exposed secrets."""
+"""What ``init`` tells about the files that the agent will write, and who could no longer read them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from etcd_agent.adopt import readers
 from etcd_agent.adopt.container import reader_of
 from etcd_agent.adopt.readers import Reader
 from etcd_agent.apply.applier import ResourceApplier
-from etcd_agent.apply.preview import Preview
 from etcd_agent.cli.samples import Sample
 from etcd_agent.cli.terminal import echo
 from etcd_agent.containers.container import Container
@@ -91,19 +90,6 @@ class Destinations:
                         f"{reader.unit} runs as {reader.user}, who could not read {template.dest}: {reason}; "
                         f"owner, group and mode are set in {resource.source}"
                     )
-
-
-def exposed_secrets(found: Preview | None) -> Iterator[str]:
-    """Yield a line for each planned file that has a declared secret and that all users can read."""
-    if found is None or found.plan is None or found.hidden is None:
-        return
-    for file in found.plan.files:
-        text = file.content.decode(errors="replace")
-        if found.plan.target.files[file.dest].mode & stat.S_IROTH and found.hidden.masked(text) != text:
-            yield (
-                f"{file.dest} gets a declared secret, and all users can read it; "
-                f'set sensitive = true, mode = "0640" and group in {found.resource.source}'
-            )
 
 
 def warn(text: str) -> None:

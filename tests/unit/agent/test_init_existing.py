@@ -38,11 +38,8 @@ class Host:
         self.store = MemoryStore()
         self.store.put({"/app/databases/main": DSN.format("first")})
         self.unit = {"User": ""}
-        self.secrets: dict[str, Any] = {}
         monkeypatch.setattr("etcd_agent.cli.init.store_of", lambda _: nullcontext(self.store))
-        monkeypatch.setattr(
-            "etcd_agent.operations.previews.declared_secrets", lambda _: Secrets(self.secrets)
-        )
+        monkeypatch.setattr("etcd_agent.operations.previews.declared_secrets", lambda _: Secrets({}))
         monkeypatch.setattr("etcd_agent.systemd.units.show", lambda *_: self.unit)
 
     def file(self, name: str, text: str, mode: int = 0o600) -> Path:
@@ -187,16 +184,6 @@ def test_a_mode_that_locks_the_user_out_is_named(uid: int, gid: int, may_read: b
     reader = readers.Reader("shop", "shop", 7, 8, frozenset((8, 9)), has_own_group=True)
     obstacle = readers.obstacle(reader, "/no-such-file", FileState(b"", 0o640, uid, gid))
     assert obstacle == ("" if may_read else "the file gets owner root:root and mode 0640")
-
-
-@pytest.mark.parametrize(("mode", "is_exposed"), [(0o644, True), (0o640, False)])
-def test_a_declared_secret_in_a_file_for_all(host: Host, mode: int, is_exposed: bool) -> None:
-    host.store.put({"/shop/token": "swordfish"})
-    target = host.file("a.json", "", mode)
-    assert "declared secret" not in host.init("files", target, "--prefix", "/shop")[1]
-    host.secrets = {"/shop/token": ()}
-    status, said = host.init("files", target, "--prefix", "/shop")
-    assert status == 0 and ("gets a declared secret" in said) == is_exposed and "swordfish" not in said
 
 
 @pytest.mark.parametrize("plugin", ["files", "nginx"])
