@@ -1,6 +1,6 @@
 """Files from a prefix: the keys below it as JSON, YAML, TOML, .properties, INI or environment file.
 
-Attach it with a table ``[plugins.files]``; README.md is the manual. The plugin only renders.
+Attach it with a table ``[plugins.files]``; README.md is the manual. The plugin reloads nothing.
 """
 
 from __future__ import annotations
@@ -11,7 +11,18 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from etcd_agent import Problem, Resource, View, attached, hookimpl, tables, templates_beside
+from etcd_agent import (
+    Problem,
+    Resource,
+    Snapshot,
+    View,
+    attached,
+    hookimpl,
+    refuse_change,
+    tables,
+    templates_beside,
+)
+from etcd_common.display import printable
 
 from ..common import envfile
 from . import formats, model
@@ -23,6 +34,7 @@ _SECRET = re.compile(
     r"PASS|PWD|(?<![A-Z])PW(?![A-Z])|SECRET|TOKEN|CREDENTIAL|KEY(?![A-Z])|DSN|DATABASE_URL", re.IGNORECASE
 )
 _WRITERS = {"json": formats.to_json, "yaml": formats.to_yaml, "toml": formats.to_toml}
+_NUMBERED = re.compile(r"/[0-9]+(?:/|\Z)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +52,7 @@ class Settings:
     quotes: str = ""
     layer_lists: str = ""
     layer_names: str = ""
+    exclude: tuple[str, ...] = ()
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -59,6 +72,7 @@ def settings_of(resource: Resource) -> Settings | None:
         quotes=table.take("quotes", tables.choice("drop", "keep"), ""),
         layer_lists=table.take("layer_lists", tables.choice("replace", "merge"), ""),
         layer_names=table.take("layer_names", tables.choice("relaxed", "exact"), ""),
+        exclude=table.take("exclude", _excluded, ()),
     )
     table.finish()
     return settings
@@ -68,6 +82,14 @@ def _env_prefix(value: Any) -> str:
     if not _PREFIX.fullmatch(tables.string(value)):
         raise ValueError(f"expected the beginning of a variable's name, not {tables.describe(value)}")
     return str(value)
+
+
+@tables.accepts(type="array", items={"type": "string"})
+def _excluded(value: Any) -> tuple[str, ...]:
+    keys = tuple(map(tables.key_path, tables.strings(value)))
+    if "" in keys:
+        raise ValueError('expected keys below the prefix, such as "/databases", not "/"')
+    return keys
 
 
 agent_register_templates = templates_beside(__file__, NAME)
@@ -90,10 +112,13 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
     def start(top: str | None) -> str:
         return settings.top if top is None else top
 
+    def own(view: View) -> View:
+        return view.without(settings.exclude) if settings.exclude else view
+
     def document(view: View, top: str | None, form: str) -> str:
         if is_nested or form == "properties":
             return documents.text(
-                view,
+                own(view),
                 start(top),
                 form,
                 quotes=settings.quotes,
@@ -102,25 +127,26 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
             )
         data = tree(view, top)
         if not settings.mapping and settings.types == "json":
-            documents.refuse_differences(view, start(top), form, data)
+            documents.refuse_differences(own(view), start(top), form, data)
         return _WRITERS[form](data)
 
     def tree(view: View, top: str | None = None) -> dict[str, Any]:
         if is_nested:
             return dict(json.loads(document(view, top, "json")))
-        return model.tree(view, start(top), typed=settings.types == "json", lists=settings.lists)
+        return model.tree(own(view), start(top), typed=settings.types == "json", lists=settings.lists)
 
     def leaves(view: View, top: str | None = None) -> list[tuple[tuple[str, ...], str]]:
         if is_nested:
-            return documents.leaves(view, start(top), settings.layer_lists, settings.layer_names)
-        return list(model.leaves(view, start(top)))
+            return documents.leaves(own(view), start(top), settings.layer_lists, settings.layer_names)
+        return list(model.leaves(own(view), start(top)))
 
     def environment(view: View, top: str | None = None) -> str:
         """Write the keys below ``top`` as an environment file.
 
         Only secrets must be exact: in another value, ${NAME} may be meant for dotenv to replace.
         """
-        is_sensitive = any(template.sensitive for template in view.resource.templates)
+        templates = view.resource.templates
+        is_sensitive = any(each.sensitive and not each.src.startswith("database:") for each in templates)
 
         def is_exact(name: str) -> bool:
             return is_sensitive or bool(_SECRET.search(name))
@@ -139,6 +165,31 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         "tree_ini": lambda view, top=None: formats.to_ini(leaves(view, top), settings.section),
         "tree_env": environment,
     }
+
+
+@hookimpl
+def agent_adapt(
+    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes], snapshot: Snapshot
+) -> None:
+    """Refuse keys that would turn a list of the file in force into a map. It changes no file."""
+    settings = settings_of(resource)
+    changed = [dest for dest in files if dest in previous and files[dest] != previous[dest]]
+    if settings is None or not changed or not any(map(_NUMBERED.search, snapshot.entries)):
+        return
+    from . import lists  # slow to import
+
+    view, sources = View(resource, snapshot), {each.dest: each.src for each in resource.templates}
+    for dest in changed:
+        is_own = sources.get(dest, "").startswith(f"{NAME}:")
+        name = sources[dest].removeprefix(f"{NAME}:").removesuffix(".j2") if is_own else dest
+        if (form := name.rpartition(".")[2].replace("yml", "yaml")) not in _WRITERS:
+            continue
+        for path, missing in lists.gaps(form, previous[dest], files[dest]):
+            where = view.absolute(settings.top + path) if is_own else path
+            refuse_change(
+                f"the list {printable(where.encode(errors='replace'))} has no item {missing}, so {dest} "
+                "would get a map; number the items from 0 without a gap, as `etcd-pyctl apply --nested` does"
+            )
 
 
 @hookimpl
