@@ -5,7 +5,8 @@
 
 Keys are relative to the prefix (taken exactly as given, so end it with "/"). Keys and values are str,
 decoded as UTF-8; bytes that are not UTF-8 become surrogate escapes, so that nothing is lost and `bytes_of`
-gives back exactly what is stored. With `layers` instead of a prefix, a key of a later layer wins:
+gives back what is stored. Only the tag `!!plain`, with which `apply --nested` records a type, is left out.
+With `layers` instead of a prefix, a key of a later layer wins:
 
     LiveConfig(client, layers=["/app/default", "/app/env/%{env}", "/app/host/%H"], labels={"env": "staging"})
 
@@ -40,6 +41,7 @@ from etcd_client.errors import Closed, EtcdError, NotNow, SealError, ServerError
 from etcd_client.follow import BaseFollow, Listing
 from etcd_client.layers import LayeredFollow, spellings
 from etcd_client.types import BytesLike, EventKind, KeyValue, WatchBatch, to_bytes
+from etcd_common import literals
 
 logger = logging.getLogger(__name__)
 
@@ -344,13 +346,13 @@ class BaseLiveConfig(Scope, VersionedMapping):
         return True
 
     def _listed(self, listing: Listing) -> dict[str, str]:
-        return {self._relative(kv.key): _text(kv.value) for kv in listing.kvs if self._takes(kv)}
+        return {self._relative(kv.key): _value(kv.value) for kv in listing.kvs if self._takes(kv)}
 
     def _changed(self, before: Mapping[str, str], batch: WatchBatch) -> dict[str, str]:
         after = dict(before)
         for event in batch.events:
             if event.kind is EventKind.PUT and self._takes(event.kv):
-                after[self._relative(event.kv.key)] = _text(event.kv.value)
+                after[self._relative(event.kv.key)] = _value(event.kv.value)
             else:
                 after.pop(self._relative(event.kv.key), None)
         return after
@@ -389,6 +391,10 @@ async def _end(follow: BaseFollow | LayeredFollow) -> None:
     follow.cancel()
     if isinstance(follow, LayeredFollow):
         await follow.stop()
+
+
+def _value(stored: bytes) -> str:
+    return str(literals.restored(_text(stored)))
 
 
 def _text(stored: bytes) -> str:

@@ -6,12 +6,14 @@ with which loaders, shells and interpreters find code, unless the administrator 
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from etcd_agent.errors import GuardError
 from etcd_agent.model.results import Entry
+from etcd_common import literals
 
 # Case is ignored, because some programs ignore it: npm reads npm_config_script_shell.
 _LOADS_CODE = re.compile(
@@ -72,7 +74,7 @@ def variables(
             elif b"\0" in entry.value or len(name) + 1 + len(entry.value) > _MOST_BYTES:
                 raise GuardError(f"key {key!r}: expected a value without NUL, and shorter than 128 KiB")
             else:
-                values[name.encode()] = entry.value
+                values[name.encode()] = os.fsencode(literals.restored(os.fsdecode(entry.value)))
     # The kernel also counts "=", a NUL and a pointer for each variable.
     if sum(len(name) + len(value) + 10 for name, value in values.items()) > _MOST_TOTAL_BYTES:
         raise GuardError("the keys are too large for an environment: expected at most 1 MiB")

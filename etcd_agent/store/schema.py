@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from etcd_agent.errors import SchemaError, SealedValueError
 from etcd_agent.model.results import Entry, Snapshot
-from etcd_common.documents import literals
+from etcd_common import literals
 
 if TYPE_CHECKING:
     import jsonschema

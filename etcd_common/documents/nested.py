@@ -13,8 +13,9 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from etcd_common import literals
 from etcd_common.display import printable
-from etcd_common.documents import literals, placeholders
+from etcd_common.documents import placeholders
 from etcd_common.limits import MAX_DEPTH, MAX_KEYS, MAX_TOTAL_BYTES, TOO_DEEP, TOO_MANY_KEYS
 from etcd_common.textfiles import TextError
 

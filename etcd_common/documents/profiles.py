@@ -6,8 +6,8 @@ import re
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
+from etcd_common import literals
 from etcd_common.display import printable
-from etcd_common.documents import literals
 from etcd_common.documents.merging import Keys, merged, numbered_names, respelled, without_replaced_lists
 from etcd_common.textfiles import TextError
 

@@ -187,3 +187,7 @@ def test_any_key_is_one_variable_with_a_plain_name(name: str, value: bytes) -> N
     found = variables({f"/a/{name}": Entry(value, 1), f"/ab/{name}": Entry(b"other", 1)}, ["/a"])
     assert list(found.values.values()) == ([] if found.left_out else [value])
     assert all(each.replace(b"_", b"A").isalnum() for each in found.values)
+
+
+def test_a_variable_lacks_the_tag_of_an_imported_type() -> None:
+    assert variables({"/a/ratio": Entry(b"!!plain 0.50", 1)}, ["/a"]).values == {b"RATIO": b"0.50"}

@@ -71,3 +71,10 @@ def test_without_a_key_file_sealed_text_is_never_a_value(client: Client) -> None
         client.txn(success=[sealed("/c/password", "hunter2")])
         assert "give key_file" in str(wait_until(lambda: config.last_error, "the error"))
         assert dict(config) == {"password": "plain"}
+
+
+def test_the_tag_of_an_imported_type_is_never_a_part_of_a_value(client: Client) -> None:
+    client.put("/typed/ratio", "!!plain 0.50")
+    with LiveConfig(client, "/typed/") as config:
+        assert config.wait_for(client.put("/typed/debug", "!!plain no").revision, WAIT_S)
+        assert dict(config) == {"ratio": "0.50", "debug": "no"}
