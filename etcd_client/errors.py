@@ -225,7 +225,6 @@ _BY_TEXT: tuple[tuple[str, type[EtcdError]], ...] = (
     ("required revision is a future revision", FutureRevision),
     ("database space exceeded", NoSpace),
     ("no space left on device", NoSpace),
-    ("message larger than max", MessageTooLarge),
     ("rpc not supported for learner", AtLearner),
     # etcd gives these the code InvalidArgument; what is wrong is who asks.
     ("invalid user ID or password", Unauthenticated),
@@ -245,6 +244,9 @@ def from_status(code: int, text: str, *, endpoint: str | None, repeatable: bool)
     `repeatable` says that the request was a read (or otherwise harmless to send twice), so that there is
     no outcome which could be unknown.
     """
+    # With another code, the limit is the caller's own, and no retry can help.
+    if code == RESOURCE_EXHAUSTED and "message larger than max" in text:
+        return MessageTooLarge(text, code=code, endpoint=endpoint)
     for part, kind in _BY_TEXT:
         if part in text:
             return kind(text, code=code, endpoint=endpoint)

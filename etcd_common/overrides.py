@@ -6,8 +6,6 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Any, TypeVar
 
-import click
-
 F = TypeVar("F", bound=Callable[..., Any])
 
 TRAILER = "Etcd-Override"
@@ -43,6 +41,7 @@ OF_VALUES = (Override.PLAIN, Override.CIPHERTEXT, Override.FORCE)
 
 def override_options(*overrides: Override) -> Callable[[F], F]:
     """Add these options to a command, which gets them from `take_overrides`."""
+    import click  # The library's wheel has this module, and lacks click.
 
     def decorate(command: F) -> F:
         for each in reversed(overrides):

@@ -169,7 +169,7 @@ def check_resume(host: Host, allowed: list[dict[str, str]], step: str) -> None:
     assert host.reloads > reloads or not owed, f"the pending reload is missing: {step}"
 
 
-LASTING = {"manifest.json", "service.json", "generations", "leased", "versions"}
+LASTING = {"manifest.json", "service.json", "targets.json", "generations", "leased", "versions"}
 
 
 def each_kill(

@@ -41,7 +41,7 @@ def configure(folder: Path, server: Server, *names: str, kind: str = "etcd") -> 
     )
     for name in names:
         (folder / f"conf.d/{name}.toml").write_text(
-            f'[resource]\nkeys = ["/{name}"]\n[[template]]\ndest = "{folder}/{name}"\n'
+            f'[resource]\nkeys = ["/{name}"]\nallow_no_keys = true\n[[template]]\ndest = "{folder}/{name}"\n'
             f"""contents = '={{{{ getvs("/{name}/*") | join }}}}'"""
         )
     return load(str(folder / "agent.toml"))

@@ -221,16 +221,16 @@ def test_a_watch_behind_a_proxy_without_http2() -> None:
 
 def test_a_port_for_grpc_alone() -> None:
     """As that of an etcd with --listen-client-http-urls."""
-    puts = []
-    handler = grpcio.unary_unary_rpc_method_handler(lambda request, _: puts.append(request) or b"\n\0")
+    deletions = []
+    handler = grpcio.unary_unary_rpc_method_handler(lambda request, _: deletions.append(request) or b"\n\0")
     member = grpcio.server(ThreadPoolExecutor(1))
     member.add_generic_rpc_handlers(
-        [grpcio.method_handlers_generic_handler("etcdserverpb.KV", {"Put": handler})]
+        [grpcio.method_handlers_generic_handler("etcdserverpb.KV", {"DeleteRange": handler})]
     )
     port = member.add_insecure_port("127.0.0.1:0")
     member.start()
     try:
-        assert run_ctl(f"127.0.0.1:{port}", "put", "a", "1") == (0, "OK\n", "")
+        assert run_ctl(f"127.0.0.1:{port}", "del", "a") == (0, "0\n", "")
     finally:
         member.stop(0).wait()
-    assert puts == [b"\n\x01a\x12\x011"]
+    assert deletions == [b"\n\x01a"]

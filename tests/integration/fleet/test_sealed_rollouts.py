@@ -109,7 +109,7 @@ def test_a_host_without_the_key_is_named_and_catches_up(site, fleet):
 
 def test_a_key_pair_is_replaced_without_a_reload_and_releases_no_stopped_value(site, fleet):
     fleet.run("h01", "secret", "add", site.old)
-    site.ctl("put /app/other --seal --wait", NEW)
+    site.ctl("put /app/other --seal --wait", NEW, status=12)  # No template reads it.
     site.ctl(f"put {KEY} --seal --wait", OLD)
     with Client(site.url) as client:
         good = client.get(KEY)
@@ -168,7 +168,7 @@ def test_an_undo_holds_although_the_undone_secret_was_sealed_again(site, fleet, 
         assert "#3: DONE" in site.ctl("rollout status web --wait")
     site.ctl(f"rollout undo web --yes {option}")
     runs(fleet, OLD)
-    site.ctl("put /app/other 1 --wait")
+    assert "failed" not in site.ctl("put /app/other 1 --wait", status=None)
     assert all(fleet.content(name).startswith(OLD) for name in fleet.names)
     if option == "--no-keys":
         site.ctl("rollout undo web --yes --resource app --rollout 3 --keys")

@@ -45,6 +45,7 @@ $ etcd-py-agent adopt nginx --yes --start
 $ etcd-pyctl put {DATABASE} {DSN}
 $ etcd-py-agent init --plugin database --prefix /shop --target /etc/shop/env --reload shop.service --start
 """
+ADOPTED = "/etc/etcd-py-agent/conf.d/nginx.toml"
 AS_IF_BY_HAND = r"sed -i '/^\[probe]/d; /^compare/d' /etc/etcd-py-agent/conf.d/*.toml && etcd-py-agent reload"
 
 
@@ -80,7 +81,7 @@ def set_up(member, other):
     other.write("/srv/invitation", member.shell("etcd-pyctl invite agent m2 --group web 2>/dev/null"), 0o600)
     other.shell("etcd-py-agent join /srv/invitation && etcd-py-agent adopt nginx --yes --start")
     for host in (member, other):
-        host.shell(AS_IF_BY_HAND)
+        host.shell(f"cp {ADOPTED} /srv/adopted && {AS_IF_BY_HAND}")
     settle(member, other)
 
 
@@ -149,6 +150,6 @@ def test_there_and_back_again(hosts):
 
     upgrade_member(member)
     upgrade_agent(member, other)
-    member.shell("etcd-py-agent adopt nginx --undo --yes")
+    member.shell(f"cp /srv/adopted {ADOPTED} && etcd-py-agent adopt nginx --undo --yes")
     assert member.read("/etc/nginx/conf.d/example.conf") == SITE
     assert [set(host.read("/srv/answers").split()) for host in hosts] == [{"200"}] * 2
