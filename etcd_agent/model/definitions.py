@@ -34,18 +34,24 @@ def definition_of(resource: Resource) -> Definition:
 
 
 def _shaping_settings(template: Template) -> dict[str, Any]:
-    """Return a template's settings without that of its check, which earlier releases would refuse."""
+    """Return a template's settings without that of its check, which earlier releases would refuse.
+
+    An unset ``prune`` is saved as false, so that a definition has the same name in every release.
+    """
     settings = fields_of(template)
     del settings["check_certificates"]
-    return settings
+    return settings | {"prune": bool(template.prune)}
 
 
 def with_definition(resource: Resource, saved: Definition) -> Resource:
     """Return the resource with a saved definition in place of its own."""
     templates = []
     unchecked = {template.dest for template in resource.templates if not template.check_certificates}
+    pruned = {template.dest for template in resource.templates if template.prune is not False}
     for settings in saved["templates"]:
         shaping = {name: _with_tuples(value) for name, value in settings.items()}
+        if not shaping.get("prune") and settings["dest"] in pruned:
+            shaping["prune"] = None
         templates.append(Template(**shaping, check_certificates=settings["dest"] not in unchecked))
     return replace(
         resource,

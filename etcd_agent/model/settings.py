@@ -59,7 +59,8 @@ class Template:
     ``action``: used after a change of this file instead of the resource's ``reload.action``. ``contents``:
     the text of the template; ``src`` then only names it in messages. ``delimiters``: used instead of ``{{``
     and ``}}``, and if there are four, also instead of ``{%`` and ``%}``. ``check_certificates`` False: the
-    guard of certificates leaves its files alone.
+    guard of certificates leaves its files alone. ``prune`` None: the files of deleted keys are removed, but
+    not those of an earlier ``dest``.
     """
 
     src: str
@@ -68,7 +69,7 @@ class Template:
     group: str | int | None = None
     mode: int | None = None
     for_each: str | None = None
-    prune: bool = False
+    prune: bool | None = None
     sensitive: bool = False
     in_place: bool = False
     action: str | None = None

@@ -54,7 +54,7 @@ def _template_with(mark: int, resource: Resource, recorded: set[int]) -> Templat
     same_dest = [each for each in edited if mark_of(each) & _DEST_BITS == mark & _DEST_BITS]
     same_keys = [each for each in edited if mark_of(each) & _FOR_EACH_BITS == mark & _FOR_EACH_BITS]
     # In doubt, it is one that does not prune.
-    return min(same or same_dest or same_keys, key=lambda each: each.prune, default=None)
+    return min(same or same_dest or same_keys, key=lambda each: bool(each.prune), default=None)
 
 
 def _at_position(position: int, dest: str, resource: Resource) -> Template | None:
