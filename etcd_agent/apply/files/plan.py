@@ -343,13 +343,16 @@ def _removals(
     disk: Mapping[str, FileState | None],
     manifest: Manifest,
 ) -> list[Action]:
-    """Files of pruning templates whose key no longer exists, or whose ``dest`` was edited."""
+    """Files of ``for_each`` whose key no longer exists; with ``prune``, also those of an earlier ``dest``."""
     unwanted = manifest.owned.keys() - {file.dest for file in files}
     templates = owned_templates(resource, manifest) if unwanted else {}
     removals: list[Action] = []
     for dest in sorted(unwanted):
         template, before = templates.get(dest), disk.get(dest)
-        if template is None or not template.prune or before is None:
+        if template is None or before is None:
+            continue
+        is_of_deleted_key = template.for_each is not None and template.may_write(dest)
+        if not (is_of_deleted_key if template.prune is None else template.prune):
             continue
         # The template may have been sensitive before the edit of its `dest`.
         may_be_secret = not template.may_write(dest) and not before.mode & stat.S_IROTH
