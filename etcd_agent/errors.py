@@ -6,7 +6,7 @@
     |- ConfigError              agent.toml or a resource file is wrong            exit status 1
     |- LockedError              another agent works on the same state or file     exit status 1
     |- RenderError              a template or a value cannot be rendered          exit status 3
-    |  `- SealedValueError      a sealed value cannot be opened or written        exit status 3
+    |  `- SealedValueError      a sealed value cannot be opened or checked        exit status 3
     |- SchemaError              a value does not match its prefix's JSON Schema   exit status 3
     |- GuardError               a safety guard holds the new files back           exit status 3
     |  `- ProbeError            what the new files point to does not work yet     exit status 3
@@ -18,12 +18,14 @@
     `- StoreError               the store cannot be reached or answered nonsense  exit status 4
 
 A resource with one of these errors is FAILED (or ROLLED_BACK) and is tried again; the agent continues.
-Messages name the key but never contain a value from the store, which may be a secret.
+Messages name the key but never contain a value from the store, which may be a secret. They can quote the
+output of other programs, so each is a ``Message``, with a second text for a sensitive resource's reports.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Self
 
 from etcd_common.display import printable as printable
 
@@ -32,17 +34,62 @@ if TYPE_CHECKING:
 
 FILES_STAY = 6
 """The exit status in place of 5 if the reload or the health check has failed, and nothing was rolled back."""
+SEE_THE_LOG = "the agent's log on the host has the details"
+
+
+class Message(str):
+    """A text for the host's log. ``public`` is what may leave the host even if the resource has secrets.
+
+    ``public`` never depends on the text of a secret, so it needs no mask. Any operation of ``str`` drops it,
+    and reports then only refer to the log.
+    """
+
+    public: str
+
+    def __new__(cls, text: str, public: str = "") -> Self:
+        message = super().__new__(cls, text)
+        message.public = public
+        return message
+
+    def __str__(self) -> str:
+        return self
+
+
+def fit_for_all(text: str) -> Message:
+    """Return a text that has no value of a key and no output of a program, so that anyone may read it."""
+    return Message(text, text)
+
+
+def public_part(text: str) -> str:
+    """Return what anyone may read of a text; "" for nothing."""
+    return text.public if isinstance(text, Message) else ""
+
+
+def reworded(text: str, change: Callable[[str], str]) -> str:
+    """Return the text with a change made to it, and to its public part."""
+    public = public_part(text)
+    return Message(change(text[:]), change(public)) if public else change(text)
+
+
+def joined(texts: Iterable[str], start: str = "") -> Message:
+    """Return several texts as one, after ``start``, with the public parts of those that have one."""
+    texts = list(texts)
+    public = "; ".join(filter(None, map(public_part, texts)))
+    return Message(start + "; ".join(texts), public and start + public)
 
 
 class AgentError(Exception):
     """The root of the tree; ``exit_status`` is that of a command which ends with this error."""
 
     exit_status = 1
+    summary = ""
+    """What anyone may know of such an error, if its message has no public part."""
     held_parts: tuple[HeldPart, ...] | None = None
     """The parts that the rollout group holds, if the error ends a pass that knows them."""
 
     def __init__(self, message: str = "") -> None:
-        super().__init__(printable(message))
+        public = public_part(message) or (self.summary and message and f"{self.summary}; {SEE_THE_LOG}")
+        super().__init__(Message(printable(message[:]), printable(public)))
 
 
 def unexpected(error: Exception) -> AgentError:
@@ -78,22 +125,23 @@ class RenderError(AgentError):
     """A template cannot be rendered from the keys as they are."""
 
     exit_status = 3
+    summary = "the files cannot be rendered from these keys"
 
 
 class SealedValueError(RenderError):
-    """A sealed value cannot be opened, or its file would be public. The text is fit for any reader."""
+    """A sealed value cannot be opened or checked. The text is fit for any reader."""
 
-    LABEL = "sealed value: "
-    """Begins the text, by which reports know it."""
+    _START = "sealed value: "
 
     def __init__(self, message: str = "") -> None:
-        super().__init__(self.LABEL + message.removeprefix(self.LABEL))
+        super().__init__(fit_for_all(self._START + message.removeprefix(self._START)))
 
 
 class SchemaError(AgentError):
     """A value does not match the JSON Schema of its prefix, or that schema is invalid."""
 
     exit_status = 3
+    summary = "a value does not match its schema"
 
 
 class GuardError(AgentError):
@@ -133,20 +181,26 @@ class CheckError(AgentError):
     """A veto hook, the format check or the check command refused the staged files."""
 
     exit_status = 3
+    summary = "a check refuses the files"
 
 
 class FilesError(AgentError):
     """A file could not be staged, saved or swapped in."""
+
+    summary = "a file cannot be read or written"
 
 
 class ReloadError(AgentError):
     """The reload failed, ran out of time, or had no effect."""
 
     exit_status = 5
+    summary = "the service has failed at or after its reload"
 
 
 class NoEffectError(ReloadError):
     """The service has neither loaded the files nor refused them. That is no evidence against them."""
+
+    summary = "the service has not loaded the new files"
 
 
 class BusyError(ReloadError):
@@ -155,11 +209,14 @@ class BusyError(ReloadError):
     The files are not at fault: they stay, and the reload is retried.
     """
 
+    summary = "the service cannot be reloaded now"
+
 
 class HealthError(AgentError):
     """The service is not healthy after the reload. ``checks`` are the names of the checks at fault."""
 
     exit_status = 5
+    summary = "a health check fails"
     checks: tuple[str, ...] = ()
 
 

@@ -19,7 +19,7 @@ from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.record import Inherited
 from etcd_agent.disk.saved_versions import SavedVersions
 from etcd_agent.disk.state_folder import StateFolder
-from etcd_agent.errors import AgentError, GuardError, RenderError
+from etcd_agent.errors import AgentError, GuardError, RenderError, fit_for_all, reworded
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.definitions import own_template_name, template_name, urgent_patterns
 from etcd_agent.model.protection import NextChange
@@ -106,7 +106,7 @@ class NewRules:
             f"this release writes {', '.join(plan.changed[:_MOST_NAMED_FILES])}{more} differently; the next "
             f"change will do so, or now: etcd-py-agent apply --force {self.resource.name}"
         )
-        return replace(kept, warnings=(warning, *kept.warnings), next_change=NextChange.REWRITES)
+        return replace(kept, warnings=(fit_for_all(warning), *kept.warnings), next_change=NextChange.REWRITES)
 
     def _rendering_of_applied_keys(self, plan: Plan) -> str:
         """Return the hash of the files that this release makes of the applied keys; "" if it is unknown."""
@@ -228,4 +228,4 @@ def _with_refusal(plan: Plan, reason: str) -> Plan:
 
 def refusal_warning(reason: str) -> str:
     """Return the warning about keys in force that a rule refuses."""
-    return f"the next change will be refused: {masked(reason)}"
+    return reworded(masked(reason), "the next change will be refused: {}".format)

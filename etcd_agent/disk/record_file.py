@@ -25,6 +25,7 @@ from etcd_agent.disk.record import (
     ServiceRecord,
 )
 from etcd_agent.disk.release import RELEASE
+from etcd_agent.errors import Message, public_part
 from etcd_agent.model.blame import Baseline
 from etcd_agent.model.fields import fields_of
 from etcd_agent.model.service import Owed
@@ -80,6 +81,7 @@ def read_manifest(text: bytes) -> tuple[Manifest, ServiceRecord]:
 def service_text(manifest: Manifest, record: ServiceRecord) -> bytes:
     """Return the text of ``service.json``. It stays the same through an apply that needs no waiting."""
     hold = record.hold and {name: value for name, value in fields_of(record.hold).items() if name != "error"}
+    public_error = public_part(record.hold.error) if record.hold else ""
     document = {
         "owed": record.owed if record.owed in _OWED_AFTER_A_START else None,
         "reloaded": manifest.on_disk.hash if record.owed is Owed.RESULT else None,
@@ -89,6 +91,7 @@ def service_text(manifest: Manifest, record: ServiceRecord) -> bytes:
         "probations": record.probations or None,
         "earlier_restarts": record.earlier_restarts or None,
         "hold": hold,
+        "public_error": public_error or None,
         "attempts": record.attempts or None,
         "failed_reload": record.failed_reload,
         "proven_targets": sorted(record.proven_targets) or None,
@@ -116,7 +119,8 @@ def read_service(document: Document, manifest: Manifest, known: ServiceRecord) -
             earlier_restarts={
                 name: int(count) for name, count in document.get("earlier_restarts", {}).items()
             },
-            hold=known.hold and _hold(document.get("hold", {}), known.hold),
+            hold=known.hold
+            and _hold(document.get("hold", {}), known.hold, str(document.get("public_error", ""))),
             attempts={name: _attempts(each) for name, each in document.get("attempts", {}).items()},
             failed_reload=_failed_reload(failed_reload) if failed_reload else None,
             proven_targets=frozenset(map(str, document.get("proven_targets", ()))),
@@ -143,10 +147,11 @@ def _owed(document: Document, manifest: Manifest, in_manifest: Owed) -> Owed:
     return in_manifest
 
 
-def _hold(stored: Document, hold: Hold) -> Hold:
+def _hold(stored: Document, hold: Hold, public_error: str) -> Hold:
     """Return the manifest's hold with its further fields, if those are about the same hold."""
     if (stored.get("data_revision"), stored.get("hash")) != (hold.data_revision, hold.hash):
         return hold
+    hold = replace(hold, error=Message(hold.error, public_error))
     inputs = stored.get("inputs")
     return replace(hold, cause=HoldCause(stored["cause"]), inputs=None if inputs is None else dict(inputs))
 

@@ -8,9 +8,9 @@
     <prefix>/answer/<host>/<id>   {resources: [{name, diff, error}]}, with a lease of ``ANSWER_TTL_S``
                                   a resource has fails_anyway if it has the same error without the change
 
-A host whose resources do not read the key does not answer. No answer has a diff or an error text of a
-resource that shares keys with a sensitive one, except that of a probe. Declared secrets are masked. The host
-reads a proposal with its own permissions, because all agents can read a request.
+A host whose resources do not read the key does not answer. For a resource that shares keys with a
+sensitive one, an answer has no diff, and only the public part of an error. Declared secrets are masked. The
+host reads a proposal with its own permissions, because all agents can read a request.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, grant_command, read_resource
 from etcd_agent.store.keyspace import key_text
-from etcd_agent.store.public_errors import SENSITIVE, public_error
+from etcd_agent.store.public_errors import public_error
 from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing, PermissionDenied
 from etcd_client._tools.proposal_format import Proposal, decode, folder_of, stored_prefix
 from etcd_client.internal_keys import PROPOSALS
@@ -114,13 +114,14 @@ def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
     else:
         text = preview.diff(plan)
     omitted = len(text) - MAX_DIFF
-    text, error = text[:MAX_DIFF], error[:MAX_ERROR]
+    text = text[:MAX_DIFF]
+    if has_secrets:
+        error = public_error(error, sensitive=True, is_store_replaced=False)
+    error = error[:MAX_ERROR]
     if preview.undeclared:
         error = preview.undeclared.masked(error)
     if omitted > 0:
         text += f"\n# {omitted} more characters are not shown\n"
-    if has_secrets:
-        error = public_error(error, sensitive=True, is_store_replaced=False)
     return {
         "name": preview.resource.name,
         "diff": text,
@@ -255,9 +256,11 @@ class PlanResponder:
                     exclusion=exclusion,
                 )
                 preview = plan(change)
-                documents.append(document_of(preview, has_secrets=applier.has_secrets(preview.resource)))
-                if documents[-1]["error"] == SENSITIVE:  # The answer refers to the log.
-                    reason = str(preview.error or preview.held)
+                has_secrets = applier.has_secrets(preview.resource)
+                documents.append(document_of(preview, has_secrets=has_secrets))
+                if has_secrets and (
+                    reason := str(preview.error or preview.held)
+                ):  # The answer refers to the log.
                     for secrets in filter(None, (preview.hidden, preview.undeclared)):
                         reason = secrets.masked(reason)
                     logger.info("%s: a planned change is refused: %s", resource.name, reason)

@@ -3,7 +3,7 @@
 The states are those of OpAMP's remote configuration status. Only changes are written, and changes within
 ``settle_s`` are written together. report_pace.py says which changes wait longer; its periodic refresh comes
 every ``REVISION_S``. An idle agent writes nothing. A report contains no value from the store, and for a
-resource with a sensitive file not even the text of an error. The exception is the address of a failing probe.
+sensitive resource only the public part of an error. The exception is the address of a failing probe.
 
 The main loop passes each status on without waiting; a thread writes them. While the store is unreachable,
 the newest status of each resource is kept, and written afterwards. A store may also refuse reports, because
@@ -27,7 +27,7 @@ from dataclasses import asdict
 from importlib import metadata
 from typing import Any
 
-from etcd_agent.errors import ConfigError
+from etcd_agent.errors import ConfigError, public_part
 from etcd_agent.fleet.report_pace import Document, ReportPacer
 from etcd_agent.fleet.twins import Twins, has_missed_renewal
 from etcd_agent.model.key_use import KeyUse
@@ -59,10 +59,12 @@ _RETRY_AFTER_REFUSAL = Retry(backoff_s=1.0, max_backoff_s=60.0)
 
 
 def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
-    """Return the report of a resource, without the texts of a sensitive one."""
-    warnings = [warning[:MAX_ERROR] for warning in status.warnings[:_MOST_WARNINGS]]
+    """Return the report of a resource, with only the public parts of the texts of a sensitive one."""
+    shown = status.warnings[:_MOST_WARNINGS]
     if sensitive:
-        warnings = list(dict.fromkeys(each if each.startswith(LABELS) else SENSITIVE for each in warnings))
+        public = (each if each.startswith(LABELS) else public_part(each) or SENSITIVE for each in shown)
+        shown = tuple(dict.fromkeys(public))
+    warnings = [warning[:MAX_ERROR] for warning in shown]
     hides_error = sensitive and status.state is not State.WAITING_PROBE and status.error != status.held_text
     held = json.loads(json.dumps([asdict(part) for part in status.held]))  # with lists, as in the store
     return {

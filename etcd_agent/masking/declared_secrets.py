@@ -1,8 +1,8 @@
 """Masks what ``etcd-pyctl secret add`` has declared in the result of a pass, which other people can read.
 
 Private keys, the passwords of URLs and what is named like a secret count as declared.
-The declarations are read only for a result with an error or a warning, so a good pass costs no request.
-Neither does a leased write that leaves the files and the findings as they were.
+For this, the declarations are read only for a result with an error or a warning, and not after a leased write
+that leaves the files and the findings as they were.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from etcd_agent.errors import AgentError, ProbeError, SealedValueError, StoreError
+from etcd_agent.errors import AgentError, ProbeError, SealedValueError, StoreError, public_part
 from etcd_agent.masking import redact
 from etcd_agent.model.results import APPLIED, UNCHANGED, Entry, Findings, Snapshot
 from etcd_client._tools.sealed_text import has_sealed_text
@@ -24,7 +24,7 @@ class DeclaredSecrets:
     """``read`` returns the store's declarations, or raises StoreError."""
 
     def __init__(self, read: Callable[[], Secrets]) -> None:
-        self._read = read
+        self.read = read
         self._declared = Secrets({"/**": ()})  # Until the store has answered, any value may be a secret.
         self._latest: dict[str, Mapping[str, Entry]] = {}
         self._applied: dict[str, Mapping[str, Entry]] = {}
@@ -57,7 +57,8 @@ class DeclaredSecrets:
             return type(result)(text, result.targets, result.pause_s, failures, is_rejected=is_rejected)
         if isinstance(result, AgentError):
             text = masked(str(result))
-            return result if text == str(result) else type(result)(text)
+            is_same = (text, public_part(text)) == (str(result), public_part(str(result)))
+            return result if is_same else type(result)(text)
         if result.kind in (APPLIED, UNCHANGED):
             self._applied[name], self._findings[name] = tables[0], result.findings
         findings = result.findings
@@ -85,7 +86,7 @@ class DeclaredSecrets:
         """Yield the secret parts of the values, by the newest declarations that can be had."""
         if may_read:
             with suppress(StoreError):
-                self._declared = self._read().with_undeclared()
+                self._declared = self.read().with_undeclared()
         for entries in tables:
             for key, entry in entries.items():
                 if not has_sealed_text(entry.value):  # It is no secret, and it has the name of its key.

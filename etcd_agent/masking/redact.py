@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import html
 import itertools
 import json
 import re
@@ -32,7 +33,7 @@ from types import CodeType
 from typing import Any, TypeVar
 from urllib.parse import quote, quote_plus, unquote_plus
 
-from etcd_agent.errors import AgentError, ProbeError, SealedValueError, unexpected
+from etcd_agent.errors import AgentError, Message, ProbeError, SealedValueError, public_part, unexpected
 from etcd_agent.model.results import PassOutcome
 from etcd_common.display.escapes import readings
 
@@ -63,6 +64,9 @@ class Secrets:
     """``values``: values from the store, and files made from them. ``public``: names that may be shown.
 
     Both are only split when there is a text to mask, which is rare. ``index`` may have seen most values.
+
+    ``spares_public``: the public part of a ``Message`` stays as it is. It has none of these values by design,
+    and a mask in it would confirm a guess.
     """
 
     def __init__(
@@ -70,13 +74,21 @@ class Secrets:
         values: Callable[[], Iterable[bytes]],
         public: Callable[[], Iterable[str]],
         index: Index | None = None,
+        *,
+        spares_public: bool = False,
     ) -> None:
+        self._spares_public = spares_public
         self._values = values
         self._known = index or Index()
         self._names = public
 
     def masked(self, text: str) -> str:
         """``text`` with a mask in place of each part of a value."""
+        if public := public_part(text):
+            return Message(self._masked(text), public if self._spares_public else self._masked(public))
+        return self._masked(text)
+
+    def _masked(self, text: str) -> str:
         if not text:
             self._known.note(self._own_values)  # A later text may quote them.
             return text
@@ -303,6 +315,17 @@ def _forms(part: str) -> set[str]:
         own = encoded[(0, 2, 3)[before] : len(encoded) - bool((before + len(raw)) % 3)]
         written |= {own, own.translate(str.maketrans("+/", "-_"))}
     return written
+
+
+def spellings(secret: bytes) -> set[str]:
+    """Return the ways in which a file may have a secret, or a line of it, or a value in its JSON."""
+    text = secret.decode("utf-8", "surrogateescape").strip()
+    parts = {text, *text.splitlines()}
+    if text.startswith(("{", "[")):
+        with suppress(ValueError, RecursionError):  # not JSON after all
+            parts = set(_leaves(json.loads(text)))
+    parts = {part for part in map(str.strip, parts) if len(part) >= _SHORTEST and part.lower() not in _COMMON}
+    return {form for part in parts for form in (*_forms(part), html.escape(part))}
 
 
 def current_secrets() -> Secrets | None:

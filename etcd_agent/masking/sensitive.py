@@ -76,4 +76,4 @@ class SensitiveKeys:
 
         # Each pass logs a line. Without an index that lasts, that would cost more with each sealed value.
         index = self._indexes.setdefault(resource.name, Index()) if resource.secrecy.is_on and seen else None
-        return Secrets(values, public, index)
+        return Secrets(values, public, index, spares_public=True)

@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
+from etcd_agent.errors import Message
+
 _warnings: ContextVar[list[str]] = ContextVar("warnings")
 
 
@@ -14,19 +16,19 @@ def warn(line: str) -> None:
     _warnings.get([]).append(line)
 
 
-class Refusal(str):
+class Refusal(Message):
     """A line of ``refuse_change``. It travels among the warnings of a file."""
 
-    __slots__ = ()
 
-
-def refuse_change(line: str) -> None:
+def refuse_change(line: str, *, is_public: bool = False) -> None:
     """Refuse the keys from a function in a template or from ``agent_adapt``, and go on rendering.
 
     An ordinary change then fails with this line. A failover, a rollback, an undo and ``apply --force`` get
     the rendered files, with the line as a warning. Use it for a rule that existing keys may break.
+
+    With ``is_public``, the line has no part of any value, and so is shown even if the resource is sensitive.
     """
-    warn(Refusal(line))
+    warn(Refusal(line, line if is_public else ""))
 
 
 @contextmanager

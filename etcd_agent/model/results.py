@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Any
 
+from etcd_agent.errors import Message
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.protection import Protection
 from etcd_fleet.protocol.codes import State as State
@@ -87,6 +88,7 @@ class RenderedFile:
     None for mode, uid or gid: keep the file's value (0644 and the agent's user for a new file).
     ``own_part``: if others write the file too, the part of its content that comes from the keys.
     ``needs_keys`` is false if its template has listed no keys, and had a default for each value that it read.
+    ``has_secret``: it has an opened value, or is the copy of a private key. It is then ``sensitive`` too.
     """
 
     dest: str
@@ -99,6 +101,7 @@ class RenderedFile:
     warnings: tuple[str, ...] = ()
     own_part: bytes | None = None
     needs_keys: bool = field(default=True, compare=False)
+    has_secret: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,14 +189,18 @@ class Problem:
     """A plugin's refusal: one line for a person, and the key or file at fault.
 
     ``check`` names one of a plugin's several health checks, so that its failure does not hide another's.
+    ``public`` is what reports say of a failing health check if the resource is sensitive. It must have no
+    part of a value. By default, they name the check.
     """
 
     message: str
     where: str = ""
     check: str = ""
+    public: str = field(default="", compare=False, repr=False, kw_only=True)
 
     def __str__(self) -> str:
-        return f"{self.where}: {self.message}" if self.where else self.message
+        text = f"{self.where}: {self.message}" if self.where else self.message
+        return Message(text, self.public or (self.check and f"the check of {self.check} fails"))
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_agent.errors import SealedValueError
+from etcd_agent.errors import fit_for_all, public_part
 from etcd_agent.store.history import ACCEPT
 from etcd_fleet.protocol.records import MAX_ERROR
 
@@ -11,7 +11,7 @@ _REPLACED = f"another cluster answers, or an older copy of it. If that is meant:
 
 
 def public_error(error: str, *, sensitive: bool, is_store_replaced: bool) -> str:
-    """Return an error as one short line; for a sensitive resource, a fixed text in its place."""
-    if error and sensitive and not error.startswith(SealedValueError.LABEL):
-        return _REPLACED if is_store_replaced else SENSITIVE
-    return " ".join(error.split())[:MAX_ERROR]
+    """Return an error as one short line; for a sensitive resource, only its public part."""
+    if error and sensitive:
+        error = _REPLACED if is_store_replaced else public_part(error) or SENSITIVE
+    return fit_for_all(" ".join(error.split())[:MAX_ERROR])

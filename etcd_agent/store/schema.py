@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from etcd_agent.errors import SchemaError, SealedValueError
+from etcd_agent.errors import Message, SchemaError, SealedValueError
 from etcd_agent.model.results import Entry, Snapshot
 
 if TYPE_CHECKING:
@@ -90,7 +90,8 @@ def _check_value(key: str, value: bytes, prefix: str, schema: bytes) -> None:
     except Unresolvable as error:
         raise SchemaError(f"the schema of {prefix} refers to {error.ref!r}, which is not in it") from error
     if problem is not None:
-        raise SchemaError(f"the value of {key} does not match the schema of {prefix}: {_reason(problem)}")
+        mismatch = f"the value of {key} does not match the schema of {prefix}"
+        raise SchemaError(Message(f"{mismatch}: {_reason(problem)}", mismatch))
 
 
 def _reason(problem: jsonschema.ValidationError) -> str:

@@ -2,7 +2,8 @@
 
 Staged files are in a directory of the agent, each under its own name; no destination is touched. A preview
 and an apply use the same code. For a sensitive resource, a parser's error is not quoted, and in the output of
-the command everything that is in the files is masked.
+the command everything that is in the files is masked. Reports get only the summary of
+``masking/public_checks.py``.
 """
 
 from __future__ import annotations
@@ -23,9 +24,10 @@ from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.neighbours import Tree, among_neighbours
 from etcd_agent.disk.stage import Stage
-from etcd_agent.errors import CheckError, FilesError
+from etcd_agent.errors import CheckError, FilesError, Message
 from etcd_agent.hooks.builtin import environment
 from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.masking.public_checks import summary
 from etcd_agent.masking.redact import Secrets
 from etcd_agent.model.results import FileState, Snapshot, Staged, StagedFile
 from etcd_agent.model.settings import Command, Resource
@@ -67,15 +69,18 @@ class Checker:
         for file in staged.files if resource.check.format != "none" else ():
             reason = formats.problem(self.content(file.path), resource.check.format)
             if reason:
-                reason = f"not {resource.check.format}" if resource.sensitive else reason
-                raise CheckError(f"check: {file.dest}: {reason}")
+                kind = f"not {resource.check.format}"
+                public = summary(reason, self._contents(staged), checked=file.dest, kind=kind)
+                text = f"check: {file.dest}: {kind if resource.sensitive else reason}"
+                raise CheckError(Message(text, public))
         if self._plugins is None:
             return
         if container := ContainerService.of(resource):
             self._check_container(container, staged)
         refusals = self._plugins.veto("agent_validate", resource=resource, staged=staged, snapshot=snapshot)
         if refusals:
-            raise CheckError("check: " + "; ".join(map(str, refusals)))
+            text = "; ".join(map(str, refusals))
+            raise CheckError(Message(f"check: {text}", summary(text, self._contents(staged))))
         if resource.check.cmd is None:
             return
         if resource.check.mode == "overlay":
@@ -98,15 +103,16 @@ class Checker:
             raise FilesError(f"{path}: is missing")
         return state.content
 
+    def _contents(self, staged: Staged) -> dict[str, bytes]:
+        return {file.dest: self.content(file.path) for file in staged.files}
+
     def _check_staged(self, resource: Resource, staged: Staged, revision: int) -> None:
         """As in confd: the command runs once for each staged file if it uses ``{{src}}``, otherwise once."""
         command = resource.check.cmd
         assert command is not None
-        checked = (
-            staged.files
-            if commands.uses(command, "src") or commands.uses(command, "dest")
-            else staged.files[:1]
-        )
+        is_for_each = commands.uses(command, "src") or commands.uses(command, "dest")
+        checked = staged.files if is_for_each else staged.files[:1]
+        names_file = is_for_each or len(staged.files) == 1
         folder = os.path.realpath(os.path.dirname(resource.templates[0].dest)) if checked else ""
         with self._tree(command, staged) as tree:
             for file in checked:
@@ -114,7 +120,7 @@ class Checker:
                 variables = {**environment(resource, revision, file.dest), "AGENT_SRC": path}
                 variables["AGENT_FOLDER"] = tree.folders.get(folder, folder) if tree else folder
                 with commands.expanded(command, {"src": path, "dest": file.dest}) as expanded:
-                    self._run(resource, staged, expanded, variables, tree)
+                    self._run(resource, staged, expanded, variables, tree, file.dest if names_file else "")
 
     @contextmanager
     def _tree(self, command: Command, staged: Staged) -> Iterator[Tree | None]:
@@ -159,17 +165,19 @@ class Checker:
         command: Command,
         variables: Mapping[str, str],
         tree: Tree | None = None,
+        checked: str = "",
     ) -> None:
-        """Run the check command once. Raises CheckError with its output, masked."""
+        """Run the check command once, perhaps for one file. Raises CheckError with its output, masked."""
         self._files.step("before command", "check")
         result = commands.run(command, timeout_s=resource.check.timeout_s, env=variables)
         if result.ok:
             return
         output = tree.translate(result.output) if tree else result.output
+        contents = self._contents(staged)
+        public = summary(output, contents, checked=checked)
         if resource.sensitive:  # a check may quote the line that it refuses, whatever the template made it of
-            contents = (self.content(file.path) for file in staged.files)
-            output = Secrets(lambda: contents, lambda: (file.dest for file in staged.files)).masked(output)
+            output = Secrets(contents.values, contents.keys).masked(output)
         reason = replace(result, output=output).reason(
             resource.check.cmd or command, resource.check.timeout_s
         )
-        raise CheckError(f"check: {reason}")
+        raise CheckError(Message(f"check: {reason}", public))

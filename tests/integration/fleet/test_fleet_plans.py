@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_agent.daemon.passes import applier_of
-from etcd_agent.errors import ConfigError
+from etcd_agent.errors import SEE_THE_LOG, ConfigError
 from etcd_agent.fleet.permissions import needs
 from etcd_agent.fleet.plans import MAX_DIFF, PlanResponder, parse_request
 from etcd_agent.fleet.sharing import Services
@@ -23,7 +23,6 @@ from etcd_agent.model.settings import AgentConfig, ServiceCheck, ServiceConfig
 from etcd_agent.render.host_keys import add_keys
 from etcd_agent.render.sealed import key_folder
 from etcd_agent.store.follower import Store
-from etcd_agent.store.public_errors import SENSITIVE
 from etcd_client import Client
 from etcd_client._tools.secrets import Secrets
 from etcd_client.sealing import PrivateKey
@@ -98,7 +97,7 @@ def test_requests_are_answered_without_secrets_and_without_a_change(
         assert answer(client, "long")[0]["diff"][MAX_DIFF:].endswith("more characters are not shown\n")
         request(client, "secret", b"/db/host", b"BAD")
         resources = answer(client, "secret")
-        assert [each["error"] for each in resources] == [SENSITIVE] * 2
+        assert [each["error"].endswith(f".conf: refused; {SEE_THE_LOG}") for each in resources] == [True] * 2
         assert all("content not shown" in each["diff"] for each in resources) and "hunter2" not in str(
             resources
         )
@@ -167,7 +166,7 @@ def test_a_failing_check_tells_nothing_about_a_sealed_value(config: AgentConfig)
         responder.close()
         store.client.delete("/app/token")
         store.close()
-    assert right == wrong and right[0]["error"] == SENSITIVE and "hunter2" not in str(right)
+    assert right == wrong and SEE_THE_LOG in right[0]["error"] and "hunter2" not in str(right)
     assert not config.resources[0].sensitive  # The question has left no mark.
 
 
