@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 from etcd_agent.containers.service import ContainerService
 from etcd_agent.disk import mounts
-from etcd_agent.errors import BusyError, ReloadError, StoppedError
+from etcd_agent.errors import BusyError, Message, ReloadError, StoppedError
 from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Applied, Event, Problem
 from etcd_agent.model.service import Activity, Owed, ServiceState, are_left_alone, owed_after
@@ -131,13 +131,14 @@ class BuiltinPlugin:
         if health.http is not None:
             reason = http_problem(health.http, health.expect, health.timeout_s, health.host)
             if reason:
-                return Problem(reason, health.http)
+                return Problem(reason, health.http, public=f"health.http: {reason}")
         if health.cmd is not None:
             variables = environment(resource, applied.revision, changed=applied.changed, keys=applied.keys)
             result = commands.run(health.cmd, timeout_s=health.timeout_s, env=variables)
             result = replace(result, output="") if resource.sensitive else result
             if not result.ok:
-                return Problem(result.reason(health.cmd, health.timeout_s))
+                public = f"health.cmd: {replace(result, output='').ending(health.timeout_s)}"
+                return Problem(result.reason(health.cmd, health.timeout_s), public=public)
         container = ContainerService.of(resource)
         if container and (reason := container.health_problem(applied)):
             return Problem(reason, f"container {container.name}")
@@ -208,7 +209,8 @@ def _run_reload(
     if not result.timed_out and (line := excuse(result.output)):
         return line
     result = replace(result, output="") if resource.sensitive else result
-    raise ReloadError(f"reload: {result.reason(command, timeout_s)}")
+    public = f"reload.cmd: {replace(result, output='').ending(timeout_s)}"
+    raise ReloadError(Message(f"reload: {result.reason(command, timeout_s)}", public))
 
 
 def _excuse(

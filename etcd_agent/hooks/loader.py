@@ -26,7 +26,7 @@ import pluggy
 
 from etcd_agent.containers import surroundings
 from etcd_agent.disk import paths
-from etcd_agent.errors import AgentError, ConfigError, Interrupted, RenderError, described
+from etcd_agent.errors import AgentError, ConfigError, Interrupted, RenderError, described, joined
 from etcd_agent.hooks.origin import note_origin, noting_origin
 from etcd_agent.hooks.specs import HOOK_API, PROJECT, AgentSpecs, problems
 from etcd_agent.model.omissions import collected
@@ -197,7 +197,7 @@ class PluginSet:
             for refusal in self._refusals("agent_health", [(record, call)]):
                 check = getattr(refusal, "check", "")  # a plugin may have a class of its own
                 name = f"{record.name}:{check}" if check else record.name
-                failing[name] = f"{failing[name]}; {refusal}" if name in failing else str(refusal)
+                failing[name] = joined((failing[name], str(refusal))) if name in failing else str(refusal)
         return failing
 
     def has_foreign(self, hook: str, resource: Resource) -> bool:

@@ -74,10 +74,7 @@ def problems(resource: Resource, applied: Applied, requests: Mapping[Question, S
         }
     memory.failed_revision = applied.revision if worse and not applied.rollback else None
     by_site = {requests[each].name: each for each in sorted(worse, key=_path, reverse=True)}
-    return [
-        Problem(_reason(each, before[each][1], worse[each]), name, check=name)
-        for name, each in sorted(by_site.items())
-    ]
+    return [_problem(name, each, before[each][1], worse[each]) for name, each in sorted(by_site.items())]
 
 
 def stated_statuses(words: Iterable[str]) -> set[int]:
@@ -111,7 +108,11 @@ def _is_loop(question: Question, answer: Answer) -> bool:
     return bool(answer.location) and not answer.sets_cookie and not url.query and target == own
 
 
-def _reason(question: Question, before: Answer, now: Answer) -> str:
+def _problem(site: str, question: Question, before: Answer, now: Answer) -> Problem:
     text = f"redirects {question.request} to itself" if now.grade is Grade.GOOD else now.text
     advice = "; if that is meant, let a rule in the file give that status" * (400 <= now.status < 500)
-    return f"{text} on {question.address}, and answered {before.status} before{advice}"
+    change = f"and answered {before.status} before{advice}"
+    status = f"answers {now.status}" if now.status else "gives no answer"  # A sealed file may have the path.
+    return Problem(
+        f"{text} on {question.address}, {change}", site, check=site, public=f"{site}: {status}, {change}"
+    )

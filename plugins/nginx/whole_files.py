@@ -70,7 +70,8 @@ def unreadable_files(configuration: Configuration, applied: Applied, worker: int
         if user and user.uid and _is_closed(path, user.uid, {user.gid, *user.groups}):
             word = shlex.quote(path)
             cure = f"run `touch {word}; chmod 640 {word}; chgrp {user.gid} {word}` on each host, and retry"
-            yield Problem(f"nginx's workers may not read it: {cure}", path, check=f"password file {path}")
+            text = f"nginx's workers may not read it: {cure}"
+            yield Problem(text, path, check=f"password file {path}", public=f"{path}: {text}")
 
 
 def password_files(configuration: Configuration) -> dict[str, Directive]:

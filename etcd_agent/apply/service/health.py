@@ -13,7 +13,7 @@ from etcd_agent.apply.rules import parts
 from etcd_agent.apply.service import impatient
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Reloading, States
-from etcd_agent.errors import HealthError
+from etcd_agent.errors import HealthError, joined
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Applied
 from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
@@ -173,6 +173,6 @@ def _may_restart(command: Command) -> bool:
 
 def unhealthy(failing: Failing, at_fault: Collection[str] = ()) -> HealthError:
     """Return the error for these failing checks. ``at_fault``: the checks that did not fail before."""
-    error = HealthError("unhealthy: " + "; ".join(failing.values()))
+    error = HealthError(joined(failing.values(), "unhealthy: "))
     error.checks = parts.names_of(at_fault or failing)
     return error

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from etcd_agent.errors import AgentError, NoEffectError, ReloadError, described
+from etcd_agent.errors import AgentError, NoEffectError, ReloadError, described, joined
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Applied
 from etcd_agent.model.service import (
@@ -190,4 +190,4 @@ class Reloading:
 
 
 def _joined(*parts: str) -> str:
-    return "; ".join(filter(None, parts))
+    return joined(filter(None, parts))
