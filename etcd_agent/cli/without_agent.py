@@ -32,7 +32,7 @@ def group_applier(
     own = replace(config, resources=tuple(resources))  # the group must not wait for the others
     gate = open_gate(own, store.client, lambda name: None) if config.rollout.group else None
     try:
-        yield applier_of(config, gate, store if gate else None)
+        yield applier_of(config, gate, store)
     finally:
         if gate is not None:
             gate.close()

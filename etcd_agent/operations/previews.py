@@ -38,7 +38,7 @@ def preview_all(
 
     Raises ConfigError; all other errors are in the previews.
     """
-    applier = applier_of(config)
+    applier = applier_of(config, store=store)
     masks_secrets = not show_secrets and any(resource.ranges for resource in resources)
     try:
         declared = declared_secrets(store) if masks_secrets else None
