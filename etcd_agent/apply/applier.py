@@ -71,6 +71,7 @@ from etcd_agent.model.results import (
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource
 from etcd_agent.model.version import HostVersion
 from etcd_agent.selinux.denials import Denial, denials
+from etcd_client._tools.secrets import Secrets
 from etcd_fleet.protocol.holds import has_stopped_write, keys_of, wanted_with_write
 
 logger = logging.getLogger(__name__)
@@ -112,6 +113,8 @@ class ResourceApplier:
         self._other_parts: dict[str, PassOutcome | None] = {}
         self._announcer = Announcer(config.host_id, plugins, audit, context.manifest)
         self._planner = Planner(config, plugins, context)
+        if declared is not None:
+            self._planner.secret_files.read_declared = declared.read
         self._sensitive = SensitiveKeys(
             config.resources, context.files, context.manifest, self._planner.opener
         )
@@ -129,6 +132,10 @@ class ResourceApplier:
         than those applied.
         """
         self._planner.accept(cluster_id)
+
+    def declare(self, secrets: Secrets) -> None:
+        """Close the files with these declared secrets, which the caller has read from the store."""
+        self._planner.secret_files.read_declared = lambda: secrets
 
     def request_retry(self, resource: Resource) -> None:
         """Allow the resource another attempt after its last one, because a person has asked for it."""

@@ -19,12 +19,13 @@ from etcd_agent.apply.holds import Holds
 from etcd_agent.apply.known_values import KnownValues
 from etcd_agent.apply.modes import Override
 from etcd_agent.apply.new_rules import NewRules
+from etcd_agent.apply.secret_files import SecretFiles
 from etcd_agent.apply.service import certificate_guard
 from etcd_agent.containers import service as containers
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.record import Hold
-from etcd_agent.errors import RenderError, printable
+from etcd_agent.errors import RenderError, printable, reworded
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
 from etcd_agent.masking.sealed_resources import SealedResources, without_old_secrets
@@ -64,6 +65,9 @@ class Planner:
             host_id=config.host_id,
             labels=config.labels,
             error_on_missing_key=config.safety.error_on_missing_key,
+            sensitive_keys=[
+                top for each in config.resources if each.has_sensitive_template for top in each.ranges
+            ],
         )
         self._renderers: _Renderers = lru_cache(1 + 2 * len(config.resources))(
             lambda sources: new_renderer(sources=dict(sources) or None)
@@ -74,6 +78,7 @@ class Planner:
         self.opener = Opener(config)
         plugins.open_values = self.opener.partly_opened
         self._sealed = SealedResources(config.resources, context.files, self._state_folder)
+        self.secret_files = SecretFiles(plugins)
         self._holds = Holds(config, context.files)
         self._versions: dict[str, tuple[int, int]] = {}  # of each resource's keys in its last plan
 
@@ -180,6 +185,7 @@ class Planner:
         state = self._context.state(resource)
         if override is Override.ALL:
             self._cache.forget(resource)
+            self.secret_files.forget(resource)
         files, values, left_out = self._files_and_values(resource, snapshot)
         # A write through mmap, or by another host of a network file system, may not show in a signature.
         # So the periodic passes, for which no change waits, read every file.
@@ -190,7 +196,9 @@ class Planner:
         disk = self.survey(resource, (file.dest for file in files))
         manifest = state.manifest()
         files, adapted = self._adapted(resource, files, disk, snapshot)
-        lines = (*left_out, *(each for file in files for each in file.warnings), *adapted)
+        folder_groups = self._folder_groups(disk)
+        files, of_secrets = self.secret_files.closed(resource, snapshot, files, disk, manifest, folder_groups)
+        lines = (*left_out, *(each for file in files for each in file.warnings), *adapted, *of_secrets)
         refusals = _shown(line for line in lines if isinstance(line, Refusal))
         warnings = _shown(line for line in lines if not isinstance(line, Refusal))
         plan = make_plan(
@@ -204,7 +212,7 @@ class Planner:
             force=override is not Override.NONE,
             leased=state.leased(),
             of_programs=self._patterns_of_programs(resource, snapshot, manifest.current),
-            folder_groups=self._folder_groups(disk),
+            folder_groups=folder_groups,
         )
         if override is not Override.ALL:
             plan = guard_no_keys(resource, snapshot, plan, manifest)
@@ -255,7 +263,7 @@ class Planner:
             public = old.content if old and not resource.secrecy.may_be_in(old) else b""
             found = (secret for secret in secrets() if secret in file.content)
             is_new = any(secret not in before.content and secret not in public for secret in found)
-            return with_secret(file, resource.templates[file.template]) if is_new else file
+            return with_secret(file) if is_new else file
 
         return tuple(map(guarded, files, rendered)), warnings
 
@@ -353,7 +361,7 @@ class Planner:
 
 def _shown(lines: Iterable[str]) -> tuple[str, ...]:
     """Return each line once, without secrets."""
-    return tuple(dict.fromkeys(printable(masked(line)) for line in lines))
+    return tuple(dict.fromkeys(reworded(masked(line), printable) for line in lines))
 
 
 def _known_owner_ids(template: Template) -> tuple[int | None, int | None]:

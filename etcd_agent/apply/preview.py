@@ -110,6 +110,7 @@ def preview_of(
         snapshot, notes = _keys_after(change, stored, applier, resource, group_holds)
         on_disk = applier.manifest(resource).on_disk
         if declared is not None:
+            applier.declare(declared)
             hidden, hides_old = secrets_of_keys(declared, stored, snapshot, on_disk)
             preview = replace(preview, hidden=hidden, hides_old=hides_old)
         try:

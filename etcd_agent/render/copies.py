@@ -7,7 +7,7 @@ import stat
 from dataclasses import replace
 from pathlib import Path
 
-from etcd_agent.errors import RenderError
+from etcd_agent.errors import RenderError, fit_for_all
 from etcd_agent.model.results import RenderedFile
 from etcd_agent.model.settings import Template
 from etcd_agent.render.render_cache import ItemName, Output
@@ -28,7 +28,10 @@ def copy_of(
 ) -> Output:
     """Return one file of the template. Raises RenderError for a key that names no file of the folder."""
     key = template.copied_key + (name or "")
-    dest = template.dest if name is None else _destination(template, name, view.absolute(key))
+    try:
+        dest = template.dest if name is None else _destination(template, name, view.absolute(key))
+    except RenderError as error:  # It is about the key's name.
+        raise RenderError(fit_for_all(str(error))) from error
     with reads.recorded() as read:
         content = view.get_bytes(key)
         if (target := whole_files.link_target(content)) is not None:
@@ -70,10 +73,11 @@ def _private(file: RenderedFile) -> RenderedFile:
     try:
         status = os.stat(file.dest)
     except OSError:
-        return replace(file, sensitive=True, mode=file.mode and file.mode & ~stat.S_IRWXO)
+        return replace(file, sensitive=True, has_secret=True, mode=file.mode and file.mode & ~stat.S_IRWXO)
     return replace(
         file,
         sensitive=True,
+        has_secret=True,
         mode=(file.mode or stat.S_IMODE(status.st_mode)) & ~stat.S_IRWXO,
         uid=status.st_uid if file.uid is None else file.uid,
         gid=status.st_gid if file.gid is None else file.gid,

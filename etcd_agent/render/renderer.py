@@ -11,7 +11,7 @@ import grp
 import os
 import posixpath
 import pwd
-import stat
+import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -23,7 +23,7 @@ import jinja2
 from jinja2 import meta
 from jinja2.exceptions import SecurityError
 
-from etcd_agent.errors import RenderError, SealedValueError, described
+from etcd_agent.errors import SEE_THE_LOG, Message, RenderError, described, fit_for_all
 from etcd_agent.model import omissions
 from etcd_agent.model.results import RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
@@ -32,15 +32,17 @@ from etcd_agent.render import copies
 from etcd_agent.render.render_cache import Basis, ItemName, Offer, Output, Rendered, files_of
 from etcd_agent.render.sandbox import ADDRESS, Item, TemplateSandbox, printed
 from etcd_agent.render.template_check import mistakes
-from etcd_agent.store.keyspace import View
+from etcd_agent.store.keyspace import View, in_subtree
 from etcd_agent.templates import binary, reads
 from etcd_agent.templates.functions import FILTERS, FUNCTIONS, Function, functions_of
 from etcd_agent.templates.go_hint import explained
 from etcd_common import textfiles
+from etcd_fleet.protocol.subtrees import overlap
 
 _DELIMITERS = ("variable_start_string", "variable_end_string", "block_start_string", "block_end_string")
 MAX_FILE_BYTES = 64 * 1024 * 1024
 _MOST_PARSED = 4096
+_KEY = re.compile(r"""(?<![^\s'"])/[^\s:,;'"]+""")
 
 
 class _PluginLoader(jinja2.PrefixLoader):
@@ -88,6 +90,7 @@ class Renderer:
     """The templates of one configuration. ``plugin_templates`` maps plugin names to their templates.
 
     ``sources``: the texts of templates by name, as ``sources()`` has returned them. No file is read then.
+    ``sensitive_keys``: the subtrees that sensitive templates read. No error about their values is public.
     """
 
     def __init__(
@@ -99,7 +102,9 @@ class Renderer:
         labels: Mapping[str, str] | None = None,
         error_on_missing_key: bool = True,
         sources: Mapping[str, str] | None = None,
+        sensitive_keys: Sequence[str] = (),
     ) -> None:
+        self._sensitive_keys = sensitive_keys
         self._host_id = host_id
         self._labels = dict(labels or {})
         self._error_on_missing_key = error_on_missing_key
@@ -221,18 +226,35 @@ class Renderer:
             names, outputs, loaded = _item_names(template, view, known), {}, set(basis.templates)
             for name in (name for name in names if name not in known):
                 with reads.recorded() as read:
-                    file = self._render_file(index, template, compiled, name, view, context, basis.owner)
+                    try:
+                        file = self._render_file(index, template, compiled, name, view, context, basis.owner)
+                    except RenderError as error:
+                        has_secret = read.has_secret or (may_keep_secret and read.is_volatile)
+                        raise self._published(error, template, resource, snapshot, has_secret) from error
                 if not read.needs_keys:
                     file = replace(file, needs_keys=False)
                 # The function of a plugin may keep what it has read for one file, and use it for the next.
                 may_keep_secret = may_keep_secret or (read.has_secret and read.is_volatile)
                 if read.has_secret or (may_keep_secret and read.is_volatile):
-                    file = with_secret(file, template)
+                    file = with_secret(file)
                 subtrees = None if read.is_volatile else tuple(read.subtrees)
                 outputs[name] = Output(file, subtrees, tuple(read.searches))
                 loaded |= read.templates
             rendered.append(Rendered(basis._replace(templates=frozenset(loaded)), names, outputs))
         return rendered
+
+    def _published(
+        self, error: RenderError, template: Template, resource: Resource, snapshot: Snapshot, has_secret: bool
+    ) -> RenderError:
+        """Return the error with its public part: all of it if it comes from plain keys, or else its place."""
+        text, tops = str(error), self._sensitive_keys
+        if not has_secret and not any(overlap(top, own) for top in tops for own in resource.ranges):
+            return RenderError(fit_for_all(text))
+        names = (prefix + name for name in _KEY.findall(text) for prefix in ("", *resource.prefixes))
+        key = next((name for name in names if any(in_subtree(each, name) for each in snapshot.entries)), "")
+        place = _position(template.src, error.__cause__ or error)
+        cause = f"the key {key} is not as expected" if key else "it cannot be rendered from these keys"
+        return RenderError(Message(text, f"{place}: {cause}; {SEE_THE_LOG}"))
 
     def _still_holds(self, template: Template, earlier: Basis, now: Basis) -> bool:
         """Whether the basis of an earlier rendering is unchanged.
@@ -348,14 +370,9 @@ def _copied(index: int, template: Template, offer: Offer | None, view: View) -> 
     )
 
 
-def with_secret(file: RenderedFile, template: Template) -> RenderedFile:
-    """Return a file with an opened value as sensitive. Raises SealedValueError if all users could read it."""
-    if template.mode is not None and template.mode & stat.S_IROTH:
-        raise SealedValueError(
-            f"{template.dest} would have a secret, and its mode {template.mode:04o} lets all users read it: "
-            'set mode = "0640" and the service\'s group in its template'
-        )
-    return replace(file, sensitive=True)
+def with_secret(file: RenderedFile) -> RenderedFile:
+    """Return the file as one that has an opened value."""
+    return replace(file, sensitive=True, has_secret=True)
 
 
 def _references(environment: TemplateSandbox, text: str, name: str | None) -> tuple[str | None, ...]:

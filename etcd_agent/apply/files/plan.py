@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from etcd_agent.apply.files.origins import mark_of, owned_templates
 from etcd_agent.disk.manifest import Content, FileRecord, Manifest
 from etcd_agent.disk.record import Inherited
-from etcd_agent.errors import GuardError, ReplacedStoreError
+from etcd_agent.errors import GuardError, ReplacedStoreError, fit_for_all
 from etcd_agent.model.protection import NextChange
 from etcd_agent.model.results import Action, ActionKind, FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Safety
@@ -112,7 +112,7 @@ def make_plan(
             records[file.dest] = record
             continue
         known = before or _remembered(record)
-        owner = _owner_of_new(known, default_owner, (folder_groups or {}).get(file.dest))
+        owner = owner_of_new(known, default_owner, (folder_groups or {}).get(file.dest))
         after = wanted_state(file, known, owner)
         records[file.dest] = record_of(after, mark)
         kind = kind_of(before, after)
@@ -232,7 +232,8 @@ def guard_removed(
         # A registration must not make up for a lost setting.
         snapshot = replace(snapshot, entries=split_urgent(snapshot.entries, of_programs).staged)
     if reason := vanished(lasting, snapshot, max_ratio):
-        raise GuardError(f"{reason}; if that is meant: etcd-py-agent apply --force {manifest.resource}")
+        cure = f"if that is meant: etcd-py-agent apply --force {manifest.resource}"
+        raise GuardError(fit_for_all(f"{reason}; {cure}"))
 
 
 def vanished(known: Collection[str], snapshot: Snapshot, max_ratio: float) -> str:
@@ -268,14 +269,15 @@ def guard_no_keys(resource: Resource, snapshot: Snapshot, plan: Plan, manifest: 
     for action in plan.actions:
         has_content = action.before is not None and action.before.content.strip()
         if action.kind is ActionKind.REPLACE and has_content and action.dest not in manifest.owned:
-            raise GuardError(f"{finding}, so {action.dest}, which the agent has not written, stays; {advice}")
+            effect = f"{action.dest}, which the agent has not written, stays"
+            raise GuardError(fit_for_all(f"{finding}, so {effect}; {advice}"))
     return plan
 
 
 def guard_empty(dest: str, before: FileState | None, after: FileState) -> None:
     """Refuse to empty a file that has content."""
     if before is not None and before.content.strip() and not after.content.strip():
-        raise GuardError(f"{dest} would become empty (safety.refuse_empty)")
+        raise GuardError(fit_for_all(f"{dest} would become empty (safety.refuse_empty)"))
 
 
 def wanted_state(file: RenderedFile, before: FileState | None, default_owner: tuple[int, int]) -> FileState:
@@ -295,7 +297,7 @@ def wanted_state(file: RenderedFile, before: FileState | None, default_owner: tu
     )
 
 
-def _owner_of_new(known: FileState | None, agent: tuple[int, int], folder_gid: int | None) -> tuple[int, int]:
+def owner_of_new(known: FileState | None, agent: tuple[int, int], folder_gid: int | None) -> tuple[int, int]:
     """The owner of a new file. A sensitive file gets it with each apply, but does not move to the folder's
     group if it has another one.
     """
@@ -316,10 +318,9 @@ def _kept_of_secret(
     if file.mode is not None and (file.gid is not None or not file.mode & stat.S_IRGRP):
         return None
     if before.uid not in (0, default_owner[0], file.uid) and before.gid != file.gid:
-        raise GuardError(
-            f"{file.dest}: the sensitive file belongs to user {before.uid}, "
-            f"and group {before.gid} can read it; set `owner`, `group` and `mode` in its template"
-        )
+        finding = f"the sensitive file belongs to user {before.uid}, and group {before.gid} can read it"
+        cure = "set `owner`, `group` and `mode` in its template"
+        raise GuardError(fit_for_all(f"{file.dest}: {finding}; {cure}"))
     return FileState(b"", SENSITIVE_FILE_MODE | stat.S_IRGRP, default_owner[0], before.gid)
 
 

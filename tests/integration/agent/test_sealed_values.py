@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import re
 import stat
 import subprocess
@@ -42,6 +43,7 @@ cmd = "! grep REFUSED {{src}}"
 [reload]
 cmd = "echo >>FOLDER/reloads; ! grep FAILS FOLDER/login.conf"
 """
+WITH_OWNER = RESOURCE.replace("[[template]]", f"[[template]]\nowner = {os.geteuid()}")
 PLUGIN = """
 from etcd_agent import Problem, hookimpl
 
@@ -128,6 +130,8 @@ def test_a_public_file_becomes_private_when_its_value_is_sealed(host: Host) -> N
         )
     applier.stop()
     host.client.put("/app/port", value)
+    assert "set group in its template" in host.run("once", status=3) and mode(host.public) == 0o644
+    host.configure(WITH_OWNER)
     host.run("once")
     assert mode(host.public) == 0o600
 
@@ -302,6 +306,7 @@ def agent_adapt(files, snapshot):
 
 @pytest.mark.parametrize(("key", "wanted"), [("/app/password", 0o600), ("/app/port", 0o644)])
 def test_a_file_is_private_if_a_plugin_adds_a_secret(host: Host, key: str, wanted: int) -> None:
+    host.configure(WITH_OWNER)
     write_tree(host.folder, {"plugins.d/adapter.py": ADAPTER.replace("KEY", key)})
     host.run("plan", status=6)
     for _ in range(2):

@@ -370,10 +370,20 @@ def test_no_key_chooses_a_path_outside_of_the_folder(host, client, name):
     assert (host.folder / "outside").read_text() == "root's"
 
 
+def name_the_owner(host):
+    """Say who reads the files with secrets, because the folder has no service that could tell."""
+    path = host.folder / "etc/conf.d/edge.toml"
+    path.write_text(path.read_text().replace("[[template]]", f"[[template]]\nowner = {os.geteuid()}"))
+
+
 def test_a_private_key_is_not_readable_by_all_and_in_no_diff(host):
     write_tree(host.files, {"old.pem": SECRET, "group.pem": SECRET, "a": ""})
     (host.files / "group.pem").chmod(0o640)
+    status, said = host.adopt()
+    assert status and "old.pem would have a secret" in said and "close the file to others yourself" in said
+    (host.files / "old.pem").chmod(0o600)
     said = host.begin()
+    name_the_owner(host)
     assert "would be stored unsealed" in said
     private = PrivateKey()
     write_tree(host.folder, {"etc/agent.keys/edge.key": private.file_text()})
@@ -393,6 +403,7 @@ def test_a_private_key_is_not_readable_by_all_and_in_no_diff(host):
 
 def test_no_plain_private_key_reaches_a_prefix_with_a_key_pair(host, client):
     write_tree(host.files, {"tls.pem": SECRET, "a": ""})
+    (host.files / "tls.pem").chmod(0o600)
     pair = run_ctl(host.url, "secret", "keygen", PREFIX).stdout
     status, said = host.adopt()
     assert status and "secret add" in said and not client.get_prefix(PREFIX).kvs
@@ -415,6 +426,7 @@ def test_only_a_certain_private_key_is_refused(host):
     write_tree(host.files, {"a": ""})
     write_tree(host.folder, {"etc/agent.keys/edge.key": run_ctl(host.url, "secret", "keygen", PREFIX).stdout})
     host.begin()
+    name_the_owner(host)
     write_tree(host.git, {"jwt.key": SECRET.replace("PRIVATE", "PUBLIC"), "trust.jks": "certificates"})
     applied = host.apply("--yes")
     assert applied.returncode == 0 and "trust.jks may have a private key" in applied.stderr
@@ -422,7 +434,7 @@ def test_only_a_certain_private_key_is_refused(host):
     assert [(host.files / name).stat().st_mode & 0o777 for name in ("jwt.key", "trust.jks")] == [0o644, 0o600]
 
 
-def test_the_log_has_the_reason_for_a_refused_check_beside_a_private_key(nginx):
+def test_a_refused_check_beside_a_private_key_names_its_place(nginx):
     write_tree(nginx.folder, {"etc/agent.keys/edge.key": (private := PrivateKey()).file_text()})
     (nginx.git / "tls.pem").write_bytes(private.public.seal(f"{PREFIX}tls.pem", SECRET))
     assert nginx.apply("--yes", "--force").returncode == 0
@@ -431,10 +443,14 @@ def test_the_log_has_the_reason_for_a_refused_check_beside_a_private_key(nginx):
     nginx.agent.start()
     try:
         nginx.agent.wait_status("edge", state="APPLIED")
-        for text in ("retrun 200;", f"include {nginx.files}/tls.pem;"):
+        for text, error in (
+            ("retrun 200;", "conf.d/new.conf:1: unknown directive"),
+            (f"include {nginx.files}/tls.pem;", "tls.pem:4: unexpected end of file"),
+        ):
             write_tree(nginx.git, {"conf.d/new.conf": text})
             refused = nginx.apply("--check", "--dry-run")
-            assert "see the agent's log" in refused.stdout + refused.stderr
+            said = refused.stdout + refused.stderr
+            assert error in said and SECRET.split()[3] not in said
         assert "conf.d/new.conf:1" in nginx.agent.log and SECRET.split()[3] not in nginx.agent.log
     finally:
         nginx.agent.close()

@@ -59,6 +59,8 @@ def site(tmp_path):
 def fleet(site, tmp_path):
     """Two hosts with a plain value, of which h00 has the private key."""
     with AgentFleet(tmp_path, 2, [site.url], "plan.enabled = true\n") as fleet:
+        for path in tmp_path.glob("h*/conf.d/app.toml"):
+            path.write_text(path.read_text().replace("[[template]]", '[[template]]\nmode = "0600"'))
         fleet.run("h00", "secret", "add", site.old)
         site.ctl(f"put {KEY} plain")
         fleet.start(*fleet.names)

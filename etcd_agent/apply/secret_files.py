@@ -1,0 +1,146 @@
+"""Closes the rendered files that have a secret. It gathers the facts for ``files/closed_files.py``.
+
+The store's declarations and the service's users are asked for once after each write without a lease. So a
+heartbeat, a failover and a rollback wait for neither.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+from etcd_agent.apply import service_users
+from etcd_agent.apply.files.closed_files import SecretFile
+from etcd_agent.apply.files.plan import owner_of_new
+from etcd_agent.disk.manifest import FileRecord, Manifest
+from etcd_agent.errors import StoreError
+from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.masking.file_secrets import declared_parts, secrets_in
+from etcd_agent.model.omissions import Refusal
+from etcd_agent.model.readers import Reader
+from etcd_agent.model.results import FileState, RenderedFile, Snapshot
+from etcd_agent.model.settings import Resource
+from etcd_client._tools.secrets import Secrets
+from etcd_common.whole_files import has_private_key
+
+
+@dataclass(slots=True)
+class _Known:
+    """What has been asked for one resource, when its keys were those of this cluster and revision."""
+
+    cluster_id: int
+    revision: int
+    readers: dict[tuple[bool, bool], Sequence[Reader]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class _Searched:
+    """The latest search of a resource's files for the ``declared`` secrets: content and result of each."""
+
+    declared: frozenset[bytes] = frozenset()
+    files: Mapping[str, tuple[bytes, frozenset[bytes]]] = field(default_factory=dict)
+
+
+class SecretFiles:
+    """Closes the files of all resources, for one thread per resource.
+
+    ``read_declared`` returns the store's declarations, or raises StoreError.
+    """
+
+    def __init__(self, plugins: PluginSet, read_declared: Callable[[], Secrets] = Secrets) -> None:
+        self.read_declared = read_declared
+        self._plugins = plugins
+        self._declared = Secrets()
+        self._known: dict[str, _Known] = {}
+        self._searched: dict[str, _Searched] = {}
+
+    def forget(self, resource: Resource) -> None:
+        """Ask for the declarations and for the resource's users again."""
+        self._known.pop(resource.name, None)
+
+    def closed(
+        self,
+        resource: Resource,
+        snapshot: Snapshot,
+        files: Sequence[RenderedFile],
+        disk: Mapping[str, FileState | None],
+        manifest: Manifest,
+        folder_groups: Mapping[str, int],
+    ) -> tuple[tuple[RenderedFile, ...], list[str]]:
+        """Return the files with the modes and groups that their secrets need, and warnings and refusals."""
+        known = self._up_to_date(resource, snapshot)
+        searched = self._search(resource, files, declared_parts(self._declared, snapshot.entries))
+        closed, lines = [], []
+        for file in files:
+            secrets, on_disk = searched.files[file.dest][1], disk[file.dest]
+            if not (secrets or file.sensitive):
+                closed.append(file)
+                continue
+            before = _as_left(on_disk, manifest.on_disk.files.get(file.dest))
+            old = on_disk.content if on_disk else b""
+            is_changed = bool(secrets) and old != file.content
+            result, line = SecretFile(
+                file=file,
+                template=resource.templates[file.template],
+                before=before,
+                new_owner=owner_of_new(before, (os.geteuid(), os.getegid()), folder_groups.get(file.dest)),
+                has_plain_secret=bool(secrets),
+                is_secret_new=is_changed and not secrets <= secrets_in(old, searched.declared),
+                is_first_apply=not manifest.current.hash,
+                readers=partial(self._readers, resource, known, file),
+            ).closed()
+            closed.append(result)
+            lines += [line] if line else []
+        if any(isinstance(line, Refusal) for line in lines):  # The service may be running at the next pass.
+            known.readers.clear()
+        return tuple(closed), lines
+
+    def _up_to_date(self, resource: Resource, snapshot: Snapshot) -> _Known:
+        """Return what is known of the resource. A new write without a lease makes it ask again."""
+        known = self._known.get(resource.name)
+        if known is not None and known.cluster_id == snapshot.cluster_id:
+            revision = known.revision
+            if all(each.mod_revision <= revision or each.leased for each in snapshot.entries.values()):
+                return known
+        if snapshot.entries:
+            with contextlib.suppress(StoreError):  # The earlier declarations are the best that there is.
+                self._declared = self.read_declared()
+        known = self._known[resource.name] = _Known(snapshot.cluster_id, snapshot.revision)
+        return known
+
+    def _search(
+        self, resource: Resource, files: Sequence[RenderedFile], declared: frozenset[bytes]
+    ) -> _Searched:
+        """Find the plain secrets in each file that has changed since the latest search."""
+        latest = self._searched.get(resource.name, _Searched())
+        earlier, found = latest.files if latest.declared == declared else {}, {}
+        for file in files:
+            content, kept = file.content if file.own_part is None else file.own_part, earlier.get(file.dest)
+            found[file.dest] = (
+                kept if kept and kept[0] == content else (content, secrets_in(content, declared))
+            )
+        searched = self._searched[resource.name] = _Searched(declared, found)
+        return searched
+
+    def _readers(
+        self, resource: Resource, known: _Known, file: RenderedFile, asks_processes: bool
+    ) -> Sequence[Reader]:
+        is_key = asks_processes and has_private_key(file.dest, file.content)
+        if (asks_processes, is_key) not in known.readers:
+            known.readers[asks_processes, is_key] = (
+                service_users.of_processes(resource, self._plugins, has_private_key=is_key)
+                if asks_processes
+                else service_users.of_units(resource)
+            )
+        return known.readers[asks_processes, is_key]
+
+
+def _as_left(on_disk: FileState | None, record: FileRecord | None) -> FileState | None:
+    """Return the file on disk, or its recorded access if someone has deleted it or opened it to all users."""
+    if record is None or (on_disk is not None and not on_disk.mode & ~record.mode & stat.S_IROTH):
+        return on_disk
+    return replace(on_disk or FileState(b"", 0, 0, 0), mode=record.mode, uid=record.uid, gid=record.gid)
