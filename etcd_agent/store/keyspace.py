@@ -311,6 +311,10 @@ class View:
         entry = self._entry(key)
         return self._value(self._stored.get(self._watched(key), entry))
 
+    def is_sealed(self, key: str) -> bool:
+        """Whether the store has the value of one key sealed. RenderError if it does not exist."""
+        return id(self._entry(key)) in self._secret_entries
+
     def has_lease(self, key: str) -> bool:
         """Whether one key expires with a lease or a TTL. RenderError if it does not exist."""
         return self._entry(key).leased

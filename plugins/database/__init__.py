@@ -33,6 +33,7 @@ from etcd_agent import (
     View,
     attached,
     hookimpl,
+    refuse_change,
     tables,
     templates_beside,
     units,
@@ -307,7 +308,12 @@ def agent_adapt(
         is_shared = _shares_users(settings, present)
         old = other_users.own(present) if is_shared else present
         former, notes = _former_users(
-            settings, View(resource, snapshot), dest, files, {**previous, dest: old}
+            settings,
+            View(resource, snapshot),
+            dest,
+            files,
+            {**previous, dest: old},
+            is_foreign=dest in foreign,
         )
         warnings += notes
         if is_shared:
@@ -347,7 +353,13 @@ def _shares_users(settings: Settings, present: bytes) -> bool:
 
 
 def _former_users(
-    settings: Settings, view: View, dest: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+    settings: Settings,
+    view: View,
+    dest: str,
+    files: Mapping[str, bytes],
+    previous: Mapping[str, bytes],
+    *,
+    is_foreign: bool,
 ) -> tuple[bytes, list[str]]:
     """The lines to add to a pool's list of users, and the warnings about that list."""
     resource = view.resource
@@ -370,9 +382,12 @@ def _former_users(
         if entries == old_entries:  # So no change waits for a login, and no proposed address gets a password.
             ask = partial(_is_out_of_use, settings, view)
             kept = [each for each in kept if not former_users.has_ended(dest, each, ask)]
-        if former_users.has_new_password(users, old_users):
-            warnings.append(
-                "the pool's clients need the user's new password; keys below /clients would spare them"
+        is_connected = partial(_is_connected, settings, resource)
+        if former_users.locked_out(users, old_users, is_connected, is_foreign=is_foreign):
+            refuse_change(
+                "the pool's clients log in with a password that this change replaces, and would be locked "
+                f"out: first put the password that they use into {view.absolute('/clients')}/USER",
+                is_public=True,
             )
     warnings += (f"the pool admits a former user of /databases/{each.database} {end}" for each in kept)
     return os.fsencode("".join(each.line for each in kept)), [_LOGINS + each for each in warnings]

@@ -15,6 +15,7 @@ from . import differences, pool
 
 _QUOTED = r'"((?:[^"\n]|"")*)"'
 _LINE = re.compile(rf"^{_QUOTED} {_QUOTED}(?: ;; former user of (\S+))?$", re.MULTILINE)
+_HASH = re.compile(r"md5[0-9a-f]{32}|SCRAM-SHA-256\$.*")
 _ASK_AGAIN_S = 60.0
 
 
@@ -48,10 +49,17 @@ def replaced(users: str, old_users: str, ini: str, old_ini: str) -> list[Former]
     return sorted(each for each in found if each.database in entries and each.user not in listed)
 
 
-def has_new_password(users: str, old_users: str) -> bool:
-    """Whether a user stays with another password. The list has room for only one."""
-    old = {user: password for user, password, database in _lines(old_users) if not database}
-    return any(old.get(user, password) != password for user, password, _ in _lines(users))
+def locked_out(users: str, old_users: str, is_connected: Callable[[str], bool], *, is_foreign: bool) -> bool:
+    """Whether clients lose their login because a user gets another password. The list has room for only one.
+
+    A former user counts only while it is connected. A hash in a foreign list may be that of the new password.
+    """
+    new = {user: password for user, password, _ in _lines(users)}
+    return any(
+        not (is_foreign and _HASH.fullmatch(password)) and (not database or is_connected(user))
+        for user, password, database in _lines(old_users)
+        if new.get(user, password) != password
+    )
 
 
 def has_ended(dest: str, former: Former, ask: Callable[[Former], bool]) -> bool:

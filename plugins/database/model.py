@@ -14,12 +14,12 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
 
-from etcd_agent import RenderError, View, last_known, syntax, warn
+from etcd_agent import RenderError, View, last_known, refuse_change, syntax, warn
 
 from ..common import patroni
 from ..common.extra_lines import Extra, Lines
 from ..common.key_reader import HOST, NAME, Reader, choice, matching, port, shown
-from . import urls
+from . import sealed_url, urls
 
 PLUGIN = "database"
 POSTGRESQL, MYSQL, REDIS, MONGODB = "postgresql", "mysql", "redis", "mongodb"
@@ -84,6 +84,8 @@ class Database:
     """The names of the parameters of a ``jdbc:`` URL. Their values are in ``options`` or ``jdbc``."""
     may_be_standby: bool = field(default=False, compare=False)
     """Whether the keys ask Patroni for other members than its leader."""
+    is_sealed: bool = field(default=False, compare=False)
+    """Whether its address and its password are one sealed value."""
 
     @property
     def stated_port(self) -> str:
@@ -253,6 +255,12 @@ class _Reader(Reader):
         self.names(top, data, (*_FIELDS, *GROUPS))
         has_url, has_host_field = "url" in data, "host" in data
         of_url, written = self.field(top, data, "url", _url) if has_url else ({}, urls.Notation())
+        is_sealed = (
+            self._view.is_sealed(top) if self.exists(top) else has_url and self._view.is_sealed(f"{top}/url")
+        )
+        if is_sealed and not self.exists(top):
+            data = self._beside_sealed_url(top, data, of_url)
+            has_host_field = "host" in data
         url_options = tuple(of_url.get("options", ()))
         data, notation = self._with_url(top, data) if has_url else (data, urls.Notation())
         named = self.field(top, data, "engine", choice(tuple(urls.ENGINES)), POSTGRESQL)
@@ -291,8 +299,28 @@ class _Reader(Reader):
             url_options=url_options,
             jdbc_parameters=written.parameters if written.is_of_jdbc else (),
             may_be_standby=data.get("role", "leader") != "leader",
+            is_sealed=is_sealed,
             **groups,
         )
+
+    def _beside_sealed_url(
+        self, top: str, data: Mapping[str, Any], of_url: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """Refuse the keys that override the address or the TLS of a sealed URL, and return the fields.
+
+        No refusal stops a key with a lease, so such a key is left out.
+        """
+        kept = {name: dict(value) if isinstance(value, dict) else value for name, value in data.items()}
+        for path in sealed_url.overriding(of_url, data):
+            key = "/".join((top, *path))
+            refuse_change(
+                f"key {self._view.absolute(key)} could send the password of the sealed URL beside it "
+                f"elsewhere, or weaken its TLS: delete the key, or {sealed_url.CURE}",
+                is_public=True,
+            )
+            if self._view.has_lease(key):
+                del (kept[path[0]] if path[1:] else kept)[path[-1]]
+        return kept
 
     def _with_url(self, top: str, data: Mapping[str, Any]) -> tuple[dict[str, Any], urls.Notation]:
         """The fields of the URL, with those beside it in their place. ``engine`` replaces its notation."""

@@ -21,7 +21,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import lru_cache
 
-from etcd_agent import ReloadError, RenderError, commands, idle, warn
+from etcd_agent import ReloadError, RenderError, commands, idle, refuse_change, warn
 
 from . import differences, libpq, pool_tls
 from .model import FALLBACK, MARKER, POSTGRESQL, Database, Pool
@@ -73,6 +73,7 @@ def ini(databases: Iterable[Database], pool: Pool, *, has_console: bool = False)
         if database.engine == POSTGRESQL:
             database.need_address("pgbouncer")
             pooled.append(_on_one_port(database.without_default_socket("pgbouncer")))
+    _refuse_borrowed_passwords(pooled, pool)
     pool, comments = pool_tls.secured(pooled, pool, has_console=has_console)
     sections = {
         "pgbouncer": [f"{name} = {value}" for name, value in sorted(pool.settings.items())],
@@ -91,6 +92,28 @@ def ini(databases: Iterable[Database], pool: Pool, *, has_console: bool = False)
     lines += pool.extra["databases"]
     lines.append(f"{MARKER} = host=127.0.0.1 port=1 dbname={_hash(_canonical(pooled, pool))} pool_size=1")
     return "\n".join(lines) + "\n"
+
+
+def _refuse_borrowed_passwords(databases: Sequence[Database], pool: Pool) -> None:
+    """Refuse an entry for which pgbouncer would send a sealed password to another server.
+
+    For an entry without a password, it takes that of the user from userlist.txt.
+    """
+    for sealed in (each for each in databases if each.is_sealed and each.password and not pool.clients):
+        for other in databases:
+            users = (
+                other.user or sealed.user,
+                other.pgbouncer.get("auth_user"),
+                pool.settings.get("auth_user"),
+            )
+            has_own_login = other.password is not None and other.pgbouncer.get("auth_user") != sealed.user
+            if sealed.user in users and not has_own_login and not set(other.hosts) <= set(sealed.hosts):
+                refuse_change(
+                    f"/databases/{other.name}: pgbouncer could log in there with the sealed password of "
+                    f"/databases/{sealed.name}; give it a user and a password of its own, or give the pool's "
+                    "clients keys below /clients",
+                    is_public=True,
+                )
 
 
 def _on_one_port(database: Database) -> Database:

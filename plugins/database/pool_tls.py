@@ -50,6 +50,9 @@ def secured(databases: Sequence[Database], pool: Pool, *, has_console: bool) -> 
     database, wanted = max(strict, key=lambda pair: _REQUIRING.index(pair[1][MODE]))
     extra = differences.sections("\n".join(("[pgbouncer]", *pool.extra["pgbouncer"])))["pgbouncer"]
     given = {**pool.settings, **extra}
+    for each, settings in strict:
+        if each.is_sealed:
+            _refuse_other_trust(each, settings, pool)
     if MODE in given:
         if not suffices(given[MODE], wanted[MODE]):
             database.refuse(f"the option 'sslmode' needs a stricter {MODE} of pgbouncer; or {_LEAVE_OUT}")
@@ -70,6 +73,17 @@ def secured(databases: Sequence[Database], pool: Pool, *, has_console: bool) -> 
         )
     added = {name: value for name, value in wanted.items() if name not in given}
     return replace(pool, settings={**pool.settings, **added}), []
+
+
+def _refuse_other_trust(database: Database, wanted: Mapping[str, str], pool: Pool) -> None:
+    """Refuse a key of the pool that replaces the CA which a sealed URL names."""
+    setting = _SETTINGS["sslrootcert"]
+    if setting in wanted and pool.settings.get(setting, wanted[setting]) != wanted[setting]:
+        refuse_change(
+            f"/pgbouncer/{setting} differs from the option 'sslrootcert' in the sealed URL of "
+            f"/databases/{database.name}: name the same file in both",
+            is_public=True,
+        )
 
 
 def _needs(database: Database) -> Mapping[str, str]:

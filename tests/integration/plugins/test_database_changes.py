@@ -18,7 +18,6 @@ from etcd_agent.config.agent_file import load
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import ProbeError, RenderError
 from etcd_agent.fleet.plans import document_of
-from etcd_agent.model.probe import LABELS
 from tests import postgres
 from tests.limits import REQUEST_S, with_agent_limits
 from tests.plugin_support import plugin_module, snapshot_of
@@ -181,15 +180,16 @@ def test_a_pool_keeps_the_former_user_until_the_database_refuses_it(servers, tmp
     assert not host.apply(host.url("writer"), clients__web="own") and "writer" not in users.read_text()
 
 
-def test_the_writer_of_a_new_password_learns_that_the_pools_clients_need_it(servers, tmp_path):
+def test_a_new_password_needs_a_key_for_the_pools_clients(servers, tmp_path):
     host = Host(tmp_path, servers, "pgbouncer.ini", "userlist.txt")
     host.apply(host.url("caller"))
     servers["primary"].execute("ALTER ROLE caller PASSWORD 'next one'")
     try:
-        warning = host.apply(host.url("caller", password="next%20one"))
+        with pytest.raises(RenderError, match="would be locked out"):
+            host.apply(host.url("caller", password="next%20one"))
+        assert not host.apply(host.url("caller", password="next%20one"), clients__caller="right")
     finally:
         servers["primary"].execute("ALTER ROLE caller PASSWORD 'right'")
-    assert "need the user's new password" in warning and warning.startswith(LABELS)
 
 
 def test_a_further_user_of_a_pool_is_announced_once(servers, tmp_path):
