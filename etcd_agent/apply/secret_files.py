@@ -6,9 +6,9 @@ heartbeat, a failover and a rollback wait for neither.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import stat
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -19,7 +19,7 @@ from etcd_agent.apply.files.plan import owner_of_new
 from etcd_agent.disk.manifest import FileRecord, Manifest
 from etcd_agent.errors import StoreError
 from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.masking.file_secrets import declared_parts, secrets_in
+from etcd_agent.masking.file_secrets import SecretFinder
 from etcd_agent.model.omissions import Refusal
 from etcd_agent.model.readers import Reader
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot
@@ -34,15 +34,9 @@ class _Known:
 
     cluster_id: int
     revision: int
+    has_failed: bool = False
+    """The store has not given its declarations. Any later write shows that it answers again."""
     readers: dict[tuple[bool, bool], Sequence[Reader]] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True)
-class _Searched:
-    """The latest search of a resource's files for the ``declared`` secrets: content and result of each."""
-
-    declared: frozenset[bytes] = frozenset()
-    files: Mapping[str, tuple[bytes, frozenset[bytes]]] = field(default_factory=dict)
 
 
 class SecretFiles:
@@ -54,9 +48,8 @@ class SecretFiles:
     def __init__(self, plugins: PluginSet, read_declared: Callable[[], Secrets] = Secrets) -> None:
         self.read_declared = read_declared
         self._plugins = plugins
-        self._declared = Secrets()
         self._known: dict[str, _Known] = {}
-        self._searched: dict[str, _Searched] = {}
+        self._finders: defaultdict[str, SecretFinder] = defaultdict(SecretFinder)
 
     def forget(self, resource: Resource) -> None:
         """Ask for the declarations and for the resource's users again."""
@@ -72,11 +65,12 @@ class SecretFiles:
         folder_groups: Mapping[str, int],
     ) -> tuple[tuple[RenderedFile, ...], list[str]]:
         """Return the files with the modes and groups that their secrets need, and warnings and refusals."""
-        known = self._up_to_date(resource, snapshot)
-        searched = self._search(resource, files, declared_parts(self._declared, snapshot.entries))
+        known, finder = self._up_to_date(resource, snapshot), self._finders[resource.name]
+        contents = {file.dest: file.content if file.own_part is None else file.own_part for file in files}
+        found = finder.search(snapshot.entries, contents)
         closed, lines = [], []
         for file in files:
-            secrets, on_disk = searched.files[file.dest][1], disk[file.dest]
+            secrets, on_disk = found[file.dest], disk[file.dest]
             if not (secrets or file.sensitive):
                 closed.append(file)
                 continue
@@ -89,7 +83,7 @@ class SecretFiles:
                 before=before,
                 new_owner=owner_of_new(before, (os.geteuid(), os.getegid()), folder_groups.get(file.dest)),
                 has_plain_secret=bool(secrets),
-                is_secret_new=is_changed and not secrets <= secrets_in(old, searched.declared),
+                is_secret_new=is_changed and not secrets <= finder.secrets_in(old),
                 is_first_apply=not manifest.current.hash,
                 readers=partial(self._readers, resource, known, file),
             ).closed()
@@ -103,28 +97,15 @@ class SecretFiles:
         """Return what is known of the resource. A new write without a lease makes it ask again."""
         known = self._known.get(resource.name)
         if known is not None and known.cluster_id == snapshot.cluster_id:
-            revision = known.revision
-            if all(each.mod_revision <= revision or each.leased for each in snapshot.entries.values()):
+            new = (each for each in snapshot.entries.values() if each.mod_revision > known.revision)
+            if not any(known.has_failed or not each.leased for each in new):
                 return known
-        if snapshot.entries:
-            with contextlib.suppress(StoreError):  # The earlier declarations are the best that there is.
-                self._declared = self.read_declared()
         known = self._known[resource.name] = _Known(snapshot.cluster_id, snapshot.revision)
+        try:
+            self._finders[resource.name].declare(self.read_declared() if snapshot.entries else Secrets())
+        except StoreError:  # The earlier declarations are the best that there is.
+            known.has_failed = True
         return known
-
-    def _search(
-        self, resource: Resource, files: Sequence[RenderedFile], declared: frozenset[bytes]
-    ) -> _Searched:
-        """Find the plain secrets in each file that has changed since the latest search."""
-        latest = self._searched.get(resource.name, _Searched())
-        earlier, found = latest.files if latest.declared == declared else {}, {}
-        for file in files:
-            content, kept = file.content if file.own_part is None else file.own_part, earlier.get(file.dest)
-            found[file.dest] = (
-                kept if kept and kept[0] == content else (content, secrets_in(content, declared))
-            )
-        searched = self._searched[resource.name] = _Searched(declared, found)
-        return searched
 
     def _readers(
         self, resource: Resource, known: _Known, file: RenderedFile, asks_processes: bool

@@ -23,25 +23,63 @@ _VARIABLE = re.compile(rb"\$\{?\w+\}?|%\(\w+\)s|\{\{?[\w. ]+\}\}?|<[\w -]+>")
 _MOST_KEPT = 4096
 
 
-def declared_parts(declared: Secrets, entries: Mapping[str, Entry]) -> frozenset[bytes]:
-    """Return what the declarations cover of these values. Sealed text is no secret."""
-    if not declared.declared:
-        return frozenset()
-    only_declared = Secrets(declared.declared)
-    parts = (
-        part for key, entry in entries.items() for part in only_declared.parts(to_bytes(key), entry.value)
-    )
-    return frozenset(filter(may_be_secret, parts))
+class SecretFinder:
+    """Searches the files of one resource. It keeps its results, so that a pass pays only for its changes."""
+
+    def __init__(self) -> None:
+        self._declarations = Secrets()
+        self._parts: Mapping[str, tuple[bytes, list[bytes]]] = {}
+        """The value of each key, and what the declarations cover of it."""
+        self._declared: frozenset[bytes] = frozenset()
+        self._found: Mapping[str, tuple[bytes, frozenset[bytes], frozenset[bytes]]] = {}
+        """The content of each file, with the certain and the declared secrets in it."""
+
+    def declare(self, declarations: Secrets) -> None:
+        """Use these declarations from now on."""
+        if declarations.declared != self._declarations.declared:
+            self._declarations, self._parts = Secrets(declarations.declared), {}
+
+    def search(
+        self, entries: Mapping[str, Entry], contents: Mapping[str, bytes]
+    ) -> dict[str, frozenset[bytes]]:
+        """Return the secrets in each of the files that were made of these keys, by destination."""
+        declared = self._declared_parts(entries)
+        added, found = declared - self._declared, {}
+        for dest, content in contents.items():
+            searched, certain, known = self._found.get(dest, (None, frozenset(), frozenset()))
+            if searched == content:
+                found[dest] = content, certain, known & declared | _among(added, content)
+            else:
+                found[dest] = content, _certain(content), _among(declared, content)
+        self._declared, self._found = declared, found
+        return {dest: certain | known for dest, (_, certain, known) in found.items()}
+
+    def secrets_in(self, content: bytes) -> frozenset[bytes]:
+        """Return the secrets in another file, by the keys of the latest search."""
+        return _certain(content) | _among(self._declared, content)
+
+    def _declared_parts(self, entries: Mapping[str, Entry]) -> frozenset[bytes]:
+        """Return what the declarations cover of these values. Sealed text is no secret."""
+        parts = {}
+        for key, entry in entries.items() if self._declarations.declared else ():
+            value, covered = self._parts.get(key, (None, []))
+            if value != entry.value:
+                covered = list(filter(may_be_secret, self._declarations.parts(to_bytes(key), entry.value)))
+            parts[key] = entry.value, covered
+        self._parts = parts
+        return frozenset(part for _, covered in parts.values() for part in covered)
 
 
-def secrets_in(content: bytes, declared: Collection[bytes]) -> frozenset[bytes]:
-    """Return the private keys and the passwords of URLs in a file, and those of ``declared`` that it has."""
-    certain = (content[start:end] for start, end, _ in certain_places(content))
-    found = {secret for secret in certain if not _VARIABLE.fullmatch(secret)}
-    if declared:
-        letters = _letters(content)
-        found.update(secret for secret in declared if _is_in(secret, content, letters))
-    return frozenset(found)
+def _certain(content: bytes) -> frozenset[bytes]:
+    """Return the private keys and the passwords of URLs in a file."""
+    found = (content[start:end] for start, end, _ in certain_places(content))
+    return frozenset(secret for secret in found if not _VARIABLE.fullmatch(secret))
+
+
+def _among(secrets: Collection[bytes], content: bytes) -> frozenset[bytes]:
+    """Return those of the secrets that a file has."""
+    letters = _letters(content) if secrets else b""
+    return frozenset(secret for secret in secrets if _is_in(secret, content, letters))
 
 
 def _is_in(secret: bytes, content: bytes, letters: bytes) -> bool:

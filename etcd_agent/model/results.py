@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Any
 
-from etcd_agent.errors import Message
+from etcd_agent.errors import SEE_THE_LOG, Message, public_part
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.protection import Protection
 from etcd_fleet.protocol.codes import State as State
@@ -280,8 +280,11 @@ class Findings:
     @property
     def service_problem(self) -> str:
         """One line about ``service`` for a person; "" if there is no problem."""
+        if not self.service:
+            return ""
         cause = f": {self.unhealthy}" if self.unhealthy else ""
-        return f"the files are written, but {self.service}{cause}" if self.service else ""
+        public = public_part(self.unhealthy) or f"a service is stopped or has failed; {SEE_THE_LOG}"
+        return Message(*(f"the files are written, but {each}" for each in (self.service + cause, public)))
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from etcd_agent.errors import CheckError, FilesError, printable
 from etcd_agent.hooks.loader import BROKEN, PluginSet
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, PluginsConfig
+from etcd_client._tools.secrets import Secrets
 from tests.unit.agent.support import Host, configure, load_config, snapshot, write_tree
 
 ENDINGS = {
@@ -48,6 +49,7 @@ def once(
 ) -> tuple[int, str]:
     """The exit status and standard error of ``etcd-py-agent once``."""
     monkeypatch.setattr("etcd_agent.cli.support.Store", lambda config: OneStore(found))
+    monkeypatch.setattr("etcd_agent.daemon.passes.declared_secrets", lambda store: Secrets())
     monkeypatch.setattr("etcd_agent.daemon.logs.set_up", lambda level, form: None)
     with pytest.raises(SystemExit) as ended:
         cli.main(["--config", config.source, "once"])

@@ -226,6 +226,13 @@ def test_a_declared_secret_is_found_in_other_spellings(tmp_path, expression, mod
     assert ("base64" in expression) is (base64.b64encode(b"open:sesame").decode() in host.file.read_text())
 
 
+def test_a_new_declaration_closes_the_file_with_its_next_change(tmp_path):
+    host = Host(tmp_path, {"User": APP.pw_name}, first={"code": "opensesame"})
+    host.applier.declare(Secrets({"/app/code": ()}))
+    assert host.put().kind == "unchanged" and host.access == (0o644, 0)
+    assert host.put(port="81").kind == "applied" and host.access == (0o640, APP.pw_gid)
+
+
 def test_a_leased_write_asks_neither_the_store_nor_for_users(tmp_path, monkeypatch):
     host = Host(tmp_path, {}, first={"dsn": URL})
     host.put(port="80")
@@ -237,7 +244,7 @@ def test_a_leased_write_asks_neither_the_store_nor_for_users(tmp_path, monkeypat
 @pytest.mark.parametrize("has_unit", [True, False])
 def test_an_upgrade_closes_no_file_before_its_next_change(tmp_path, monkeypatch, has_unit):
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr("etcd_agent.apply.secret_files.secrets_in", lambda *_: frozenset())
+        earlier_release.setattr("etcd_agent.masking.file_secrets._certain", lambda _: frozenset())
         host = Host(tmp_path, {"User": APP.pw_name} if has_unit else None, first={"dsn": URL})
     record = tmp_path / "state/resources/app/service.json"
     record.write_text(json.dumps(json.loads(record.read_text()) | {"release": "0.0.1"}))

@@ -100,7 +100,7 @@ def test_a_list_of_users_keeps_those_that_no_key_names(tmp_path):
     host.apply({MAIN: "postgres://blue:1@a/d"})
     assert host.roll_back() == present
     for password in "23":
-        text = host.apply({MAIN: f"postgres://blue:{password}@a/d"})
+        text = host.apply({MAIN: f"postgres://blue:{password}@a/d", "/clients/blue": password})
         assert users_in(text) == [("admin", "mine"), ("blue", password)]
     assert users_in(host.roll_back()) == [("admin", "mine"), ("blue", "2")]
 
