@@ -21,9 +21,9 @@ _MODES = {
 # Drivers have hundreds of options, so these are told by the words in their names.
 _ROUTE_OR_LOGIN = re.compile(
     r"host|addr|socket|pipe|proxy|socks|server|service|source|failover|sentinel|replica[-_]?set|seed|srv|url|uri"
-    r"|dsn|conninfo|(?<![a-z])port|port[-_]?number|protocol|factory|plugin|interceptor|class|propert|config|file"
+    r"|dsn|conninfo|(?<!sup)(?<!re)port|protocol|factory|plugin|interceptor|class|propert|config|file"
     r"|default[-_]?group|ssl|tls|cert|crypt|trust|verif|secur|binding|gss|krb|auth|passw|public[-_]?key|adapter"
-    r"|engine|driver|^(?:db|dbname|database|name|net|network)$",
+    r"|plain|engine|driver|^(?:db|dbname|database|name|net|network)$",
     re.IGNORECASE,
 )
 _AMOUNT = re.compile(r"time(?:out)?(?:[-_]?ms)?$|^load_?balance_?hosts$|^(?:use|cache)ServerPrepStmts$", re.I)

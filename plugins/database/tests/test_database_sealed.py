@@ -80,6 +80,7 @@ def test_a_key_beside_a_sealed_url_is_refused_and_with_a_lease_left_out(
     [
         ("jdbc.properties.j2", "jdbc/socketFactory", "evil.Factory"),
         ("jdbc.properties.j2", "jdbc/sslmode", ""),
+        ("jdbc.properties.j2", "jdbc/PGPORT", "5433"),
         ("rails.yml.j2", "rails/url", "postgres://evil/main"),
         ("dotnet.json.j2", "dotnet/TrustServerCertificate", "true"),
     ],
