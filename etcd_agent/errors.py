@@ -71,6 +71,11 @@ def reworded(text: str, change: Callable[[str], str]) -> str:
     return Message(change(text[:]), change(public)) if public else change(text)
 
 
+def extended(text: str, note: str) -> str:
+    """Return the text with a note that anyone may read."""
+    return reworded(text, lambda start: f"{start}; {note}")
+
+
 def joined(texts: Iterable[str], start: str = "") -> Message:
     """Return several texts as one, after ``start``, with the public parts of those that have one."""
     texts = list(texts)

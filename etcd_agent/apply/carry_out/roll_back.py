@@ -15,7 +15,16 @@ from etcd_agent.apply.service import certificate_guard
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content, Manifest, Phase
 from etcd_agent.disk.record import FailedAttempts
-from etcd_agent.errors import CheckError, FilesError, HealthError, NoEffectError, ReloadError
+from etcd_agent.errors import (
+    CheckError,
+    FilesError,
+    HealthError,
+    NoEffectError,
+    ReloadError,
+    fit_for_all,
+    joined,
+    reworded,
+)
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.blame import RollbackFacts, Verdict, judge
 from etcd_agent.model.probe import Probe
@@ -171,7 +180,8 @@ def _restore(work: Work, failed: Manifest, error: str, attempt: int) -> tuple[bo
     try:
         _load_restored_files(work, attempt)
     except (ReloadError, HealthError, CheckError, FilesError) as again:
-        return False, f"{error}; with the old files: {'the same' if str(again) == error else again}"
+        failure = fit_for_all("the same") if str(again) == error else str(again)
+        return False, joined((error, reworded(failure, "with the old files: {}".format)))
     return (True if work.service.loaded.is_tested else None), error
 
 

@@ -26,7 +26,7 @@ from etcd_agent.apply.rules.seen import AtRest, Failure, Policy, Seen
 from etcd_agent.apply.rules.steps import Step
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.disk.record import Probation, ReloadFailureKind, ServiceRecord
-from etcd_agent.errors import AgentError, BusyError, HealthError, ReloadError
+from etcd_agent.errors import AgentError, BusyError, HealthError, ReloadError, joined
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.results import APPLIED, HELD, RESUMED, PassOutcome
 from etcd_agent.model.service import Activity, Owed, ServiceState, needs_reload, owed_after
@@ -233,7 +233,7 @@ def _roll_back(situation: Situation, failure: Failure, stay: Callable[[AgentErro
 
 def _with_reason(error: AgentError, reason: str) -> AgentError:
     """Return the error of files that are not rolled back, with the reason for that."""
-    return type(error)(f"{error}; the new files stay, because {reason}")
+    return type(error)(joined((str(error), f"the new files stay, because {reason}")))
 
 
 # The follow-up: the last part of each pass compares the services with the files on disk.

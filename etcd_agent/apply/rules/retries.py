@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from etcd_agent.apply.rules.seen import Policy, Seen
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.record import FailedAttempts, FailedReload, ReloadFailureKind, ServiceRecord
+from etcd_agent.errors import extended
 from etcd_agent.model.blame import MOST_ATTEMPTS
 from etcd_agent.model.service import ServiceState, are_left_alone
 from etcd_agent.model.settings import Retry
@@ -125,7 +126,7 @@ def next_reload(
         return Later(failed.error)
     if record.baseline.failing_checks:
         return WhenHealthy(
-            f"{failed.error}; it is tried again when the service is healthy", Now(is_last=True)
+            extended(failed.error, "it is tried again when the service is healthy"), Now(is_last=True)
         )
     return Now(is_last=True)
 
@@ -149,9 +150,10 @@ def _age_s(failure: FailedAttempts | FailedReload, now: float) -> float:
 def _postponed(error: str, until: str, policy: Policy) -> str:
     """Return the error with the way out, because the service may not recover with its old files."""
     command = f"etcd-py-agent apply --force {policy.resource.name}"
-    return f"{error}; it is tried again when {until}, or with: {command}"
+    return extended(error, f"it is tried again when {until}, or with: {command}")
 
 
 def _given_up(error: str, policy: Policy) -> Never:
     """Return the answer after the last attempt, with the way out."""
-    return Never(f"{error}; to try again, change a key or run: etcd-py-agent apply {policy.resource.name}")
+    command = f"etcd-py-agent apply {policy.resource.name}"
+    return Never(extended(error, f"to try again, change a key or run: {command}"))

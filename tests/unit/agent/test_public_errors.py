@@ -94,6 +94,12 @@ def test_a_failure_of_the_service_is_named_also_after_a_restart(tmp_path, table,
     assert host.error(port="81", is_new=False).startswith(f"{public}: exit status 1")
 
 
+def test_a_failure_with_the_old_files_too_is_named(tmp_path):
+    host = Host(tmp_path, '[reload]\ncmd = "! test -e FOLDER/broken"')
+    (tmp_path / "broken").touch()
+    assert host.error(port="81") == "reload.cmd: exit status 1; with the old files: the same"
+
+
 FILES = {"/etc/a.conf": b"\n" * 9, "/etc/a.conf.key": b"hunter2 /etc/b.conf:7\n", "/etc/b.conf": b"\n" * 9}
 
 
