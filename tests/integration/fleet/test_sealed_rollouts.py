@@ -111,7 +111,7 @@ def test_a_host_without_the_key_is_named_and_catches_up(site, fleet):
 
 def test_a_key_pair_is_replaced_without_a_reload_and_releases_no_stopped_value(site, fleet):
     fleet.run("h01", "secret", "add", site.old)
-    site.ctl("put /app/other --seal --wait", NEW)
+    site.ctl("put /app/other --seal", NEW)
     site.ctl(f"put {KEY} --seal --wait", OLD)
     with Client(site.url) as client:
         good = client.get(KEY)
