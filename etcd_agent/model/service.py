@@ -6,6 +6,8 @@ import enum
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from etcd_agent.errors import Message, public_part
+
 DEFAULT_START_TIMEOUT_S = 90.0
 """systemd's default, also for services whose own limit is not known."""
 LONGEST_START_TIMEOUT_S = 1800.0
@@ -148,14 +150,14 @@ class Owed(enum.StrEnum):
     """The files have not passed the health check: the service was stopped, or failed it before them."""
 
 
-class FailedCheck(str):
+class FailedCheck(Message):
     """The message of a failing health check. ``is_starting`` is that of its ``Problem``."""
 
     is_starting: bool | None = None
 
     @classmethod
     def of(cls, message: str, *, is_starting: bool | None) -> FailedCheck:
-        made = cls(message)
+        made = cls(message, public_part(message))
         made.is_starting = is_starting
         return made
 

@@ -17,7 +17,7 @@ from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Reloading, States
 from etcd_agent.disk.state_folder import StateFolder
-from etcd_agent.errors import AgentError
+from etcd_agent.errors import AgentError, Message, fit_for_all
 from etcd_agent.hooks.builtin import environment
 from etcd_agent.masking.redact import Secrets, concealed, current_secrets
 from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
@@ -94,7 +94,7 @@ class Traffic:
                 if not (may_wait and self._wait(_ASK_AGAIN_S)):
                     break
         except EtcdError as error:
-            self._warn(f"{keys} was not drained for the restart: {with_remedy(error)}")
+            self._warn(fit_for_all(f"{keys} was not drained for the restart: {with_remedy(error)}"))
             return None
         if isinstance(answer, Refusal):
             logger.info("%s: %s is not drained for the restart: %s", name, keys, answer.value)
@@ -175,7 +175,11 @@ class Traffic:
         result = commands.run(command, timeout_s=timeout_s, env=variables)
         if not result.ok:
             shown = replace(result, output="") if self._resource.sensitive else result
-            self._warn(f"reload.{setting}: {shown.reason(command, timeout_s)}")
+            self._warn(
+                Message(
+                    f"reload.{setting}: {shown.reason(command, timeout_s)}", f"reload.{setting} has failed"
+                )
+            )
         return result.ok
 
     def _warn(self, warning: str) -> None:

@@ -59,6 +59,8 @@ def site(tmp_path):
 def fleet(site, tmp_path):
     """Two hosts with a plain value, of which h00 has the private key."""
     with AgentFleet(tmp_path, 2, [site.url], "plan.enabled = true\n") as fleet:
+        for path in tmp_path.glob("h*/conf.d/app.toml"):
+            path.write_text(path.read_text().replace("[[template]]", '[[template]]\nmode = "0600"'))
         fleet.run("h00", "secret", "add", site.old)
         site.ctl(f"put {KEY} plain")
         fleet.start(*fleet.names)
@@ -109,7 +111,7 @@ def test_a_host_without_the_key_is_named_and_catches_up(site, fleet):
 
 def test_a_key_pair_is_replaced_without_a_reload_and_releases_no_stopped_value(site, fleet):
     fleet.run("h01", "secret", "add", site.old)
-    site.ctl("put /app/other --seal --wait", NEW, status=12)  # No template reads it.
+    site.ctl("put /app/other --seal", NEW)
     site.ctl(f"put {KEY} --seal --wait", OLD)
     with Client(site.url) as client:
         good = client.get(KEY)
