@@ -42,6 +42,11 @@ class Target:
     """What to ask the addresses for ``probe.compare``, in the plugin's own form. Not part of ``digest``."""
 
     @property
+    def sites(self) -> list[str]:
+        """The sites that pass requests to it. Their requests have names that begin with "site "."""
+        return [name for name in self.requests if name.startswith("site ")]
+
+    @property
     def digest(self) -> str:
         """Differs whenever a probe would reach something else, or in another way."""
         login = self.login and dict(self.login)

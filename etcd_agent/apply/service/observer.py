@@ -82,7 +82,7 @@ class Observer:
             if (is_over or idle_s >= _LONGEST_PAUSE_S) and (errors := earlier.new_errors()):
                 raise ReloadError(_joined(failure, errors))
             if is_over:
-                raise NoEffectError(_joined(f"{failure} after {waited_s:.0f} s", each.detail or _NO_ERROR))
+                raise NoEffectError(_joined(failure, each.detail or f"{_NO_ERROR} in {waited_s:.0f} s"))
             self._sleep(pause_s)
             waited_s += pause_s
             pause_s = min(1.5 * pause_s, _LONGEST_PAUSE_S)

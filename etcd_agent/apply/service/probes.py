@@ -86,6 +86,8 @@ class Probed:
     required: Collection[str]
     losses: Mapping[str, str]
     """For each replaced target, a warning about rights whose loss may be intended, or ""."""
+    successors: Collection[str] = ()
+    """The targets that take over requests of a proven one. They count as proven for this decision."""
 
 
 def depends_on_old(old: Target, new: Target, probe: Probe, needs_reference: bool) -> bool:
@@ -218,6 +220,16 @@ def decide(
         elif probe.cause:
             warnings.append(str(probe))
     return Decision(tuple(obstacles), tuple(warnings))
+
+
+def taking_over(old: Mapping[str, Target], new: Mapping[str, Target], proven: Collection[str]) -> set[str]:
+    """Return the names of the new targets that begin to get requests of a site which a proven one serves."""
+    served = {site for name in old.keys() & proven for site in old[name].sites}
+    return {
+        name
+        for name, target in new.items()
+        if served.intersection(target.sites).difference(old[name].sites if name in old else ())
+    }
 
 
 def compared_with(earlier: Sequence[Probe | None], probe: Probe, target: Target) -> Probe:

@@ -347,3 +347,17 @@ def test_a_plan_tells_whether_the_server_in_use_is_as_dead(site: Site) -> None:
     site.b.close()
     plan = site.plan_through_store(servers(site, a=dead()))
     assert plan.waits and plan.is_no_worse
+
+
+@pytest.mark.parametrize("site", ["nginx"], indirect=True)
+def test_a_route_of_a_working_site_waits_for_its_upstream(site: Site) -> None:
+    def route(name: str, upstream: str, path: str = "/") -> dict[str, Any]:
+        return {"/servers/web/": {f"locations/{name}": {"path": path, "upstream": upstream}}}
+
+    waits(site, route("all", "shpo"), "upstream shpo: it has no server")
+    waits(site, route("api", "api", "/api") | {"/upstreams/api/servers/a": dead()}, "upstream api")
+    site.change({"/upstreams/next/servers/a": dead()})
+    waits(site, route("all", "next"), "upstream next")
+    serves(site, "a")
+    site.change(route("all", "next") | {"/upstreams/next/servers/a": origin(site, 200)})
+    serves(site, "200")
