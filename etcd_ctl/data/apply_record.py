@@ -44,6 +44,8 @@ class Record:
     is_of_file: bool = False
     note: str = field(default="", compare=False)
     """The commit that was written at `revision`, for the log of a store that keeps no notes."""
+    committed_at: int = 0
+    """The time of the first of `commits`, in seconds since the epoch."""
 
     @classmethod
     def parse(cls, text: bytes) -> Record:
@@ -61,6 +63,7 @@ class Record:
                         frozenset(str(document.get("unread", "")).split()),
                         bool(document.get("is_of_file")),
                         str(document.get("note", "")),
+                        int(str(document.get("committed_at", 0))),
                     )
         return cls()
 
@@ -73,6 +76,7 @@ class Record:
                 "note": self.note,
                 "is_of_file": self.is_of_file,
                 "commits": " ".join(self.commits),
+                "committed_at": self.committed_at,
                 "unread": " ".join(sorted(self.unread)),
                 "keys": " ".join(hashes),
                 "values": " ".join(self.values[each] for each in hashes),
@@ -103,6 +107,13 @@ class Record:
         else:
             is_same_in_files = recorded == _fingerprint(change.key, change.value)
         return is_same_in_files and bool(self.is_changed_by_others(change))
+
+    def lineage_before(self, lineage: Sequence[str], committed_at: int) -> Sequence[str]:
+        """Return the recorded commits, and a shallow clone's own if only its time shows it to be earlier."""
+        is_unrelated = bool(self.commits) and self.commits[0] not in lineage
+        return (
+            (*self.commits, lineage[0]) if is_unrelated and committed_at < self.committed_at else self.commits
+        )
 
     def lineage_after(self, lineage: Sequence[str], most: int) -> tuple[str, ...]:
         """Return a commit's lineage with the recorded ancestors, which a shallow clone lacks."""

@@ -33,6 +33,8 @@ class Commit:
     folder: Path
     lineage: tuple[str, ...]
     title: str
+    committed_at: int
+    is_shallow: bool
 
     @property
     def id(self) -> str:
@@ -70,6 +72,8 @@ def commit_of(path: Path) -> Commit | None:
             return None
         # The commit itself names its parents, also in a shallow clone.
         header, _, message = _git(folder, "cat-file", "commit", ids[0]).partition("\n\n")
+        committed_at = int(_git(folder, "log", "-1", "--no-show-signature", "--format=%ct", ids[0], "--"))
+        is_shallow = _git(folder, "rev-parse", "--is-shallow-repository").strip() == "true"
         is_edited = bool(_git(folder, "status", "--porcelain", "--", name))
     except _GitError as error:
         _warn(folder, error)
@@ -77,7 +81,8 @@ def commit_of(path: Path) -> Commit | None:
     ids += re.findall(r"(?m)^parent (\w+)$", header)
     lineage = tuple(dict.fromkeys(each[:_ID_LENGTH] for each in ids))
     subject = printable(message.partition("\n")[0][:_SUBJECT_LENGTH])
-    return Commit(folder, lineage, f"commit {lineage[0]}{' with local changes' * is_edited}: {subject}")
+    title = f"commit {lineage[0]}{' with local changes' * is_edited}: {subject}"
+    return Commit(folder, lineage, title, committed_at, is_shallow)
 
 
 def _git(folder: Path, *words: str) -> str:

@@ -100,7 +100,10 @@ class LastApply:
         dry_run: bool,
     ) -> None:
         """Ask the guard. A dry run may compare any commit with the store. Raises Failure."""
-        commits = {self._selection.prefix: self.record.commits} if self._is_kept and not dry_run else {}
+        known = self.record.commits
+        if self._commit and self._commit.is_shallow:
+            known = self.record.lineage_before(self._commit.lineage, self._commit.committed_at)
+        commits = {self._selection.prefix: known} if self._is_kept and not dry_run else {}
         commit = self._commit.id if self._commit else ""
         self.delivery.guard(self._client, changes, read_prefixes, commits, commit=commit, unread=unread)
 
@@ -186,6 +189,7 @@ class LastApply:
                 frozenset(unread),
                 self._is_of_file,
                 self._commit.title if self._commit and revision else "",
+                self._commit.committed_at if self._commit else self.record.committed_at,
             )
             if record != self.record:
                 saving = [put(self._key, record.text())]

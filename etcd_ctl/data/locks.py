@@ -18,6 +18,7 @@ from etcd_client.admin.gateway import Message, call
 from etcd_client.client import Client
 from etcd_client.errors import EtcdError
 from etcd_client.recipes.lock import Lock
+from etcd_common.display import printable
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.data import lock_guard
 from etcd_ctl.data.watch import message_of
@@ -54,7 +55,16 @@ def lock(settings: Settings, *, name: str, command: tuple[str, ...], ttl_s: int)
       etcd-pyctl lock deploy
     """
     with settings.client() as client, interrupted_by(_SIGNALS) as received:
+        _refuse_other_keys(client, name)
         _hold(client, settings, Lock(client, name, ttl_s=ttl_s, timeout_s=None), received, command)
+
+
+def _refuse_other_keys(client: Client, name: str) -> None:
+    """Raise Failure for a name with keys that never expire. Each would count as the holder of the lock."""
+    for kv in client.get_prefix(f"{name}/", keys_only=True).kvs:
+        if not kv.lease:
+            cause = f"the lock would wait for ever for the key {printable(kv.key)}"
+            raise Failure(f"{cause}; expected a name without keys below it, such as /locks/NAME")
 
 
 def _hold(

@@ -240,7 +240,7 @@ class _Resealer:
         keyring: Keyring,
         pinned: PublicKey | None,
     ) -> None:
-        self._keyring, self._pinned = keyring, pinned
+        self._keyring, self._pinned, self._stored = keyring, pinned, stored
         self._published = published(client, is_pinned=pinned is not None)
         self._unsettled = unsettled_keys(client, delivery, stored.values())
         self._skipped = 0
@@ -253,12 +253,30 @@ class _Resealer:
             key_pair, public = parse(key, line).key_pair, public_key_for(key, self._published, self._pinned)
             if key_pair == public.id:
                 return line
-            if key not in self._unsettled:
+            if key in self._unsettled:
+                self.skip(f"{printable(key)}: its write waits or is stopped {self._unsettled[key]}")
+            elif self._is_replaced(key, line):
+                self.skip(
+                    f"{printable(key)}: the store has another value, which a commit of the new line would "
+                    "take back; put the stored line into the file, or apply the file first"
+                )
+            else:
                 return public.seal(key, self._keyring.open(key, line))
-            self.skip(f"{printable(key)}: its write waits or is stopped {self._unsettled[key]}")
         except SealError as error:
             self.skip(str(error))
         return line
+
+    def _is_replaced(self, key: bytes, line: bytes) -> bool:
+        """Whether the store may have another secret than this line of a file, as after an emergency."""
+        stored, secret = self._stored.get(key), self._keyring.open(key, line)
+        try:
+            return (
+                stored is not None
+                and stored.value != line
+                and self._keyring.open(key, stored.value) != secret
+            )
+        except SealError:
+            return True
 
     def skip(self, reason: str) -> None:
         self._skipped += 1

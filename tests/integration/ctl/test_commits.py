@@ -21,9 +21,9 @@ JOBS = {"keys": "production -R --nested", "files": "production --files"}
 RECORD = "/_agents/applied/shop/"
 
 
-def git(line):
+def git(line, **variables):
     command = ["git", "-c", "user.name=Ann", "-c", "user.email=ann@example.com", *shlex.split(line)]
-    variables = {"PATH": os.environ["PATH"]}
+    variables["PATH"] = os.environ["PATH"]
     done = subprocess.run(command, check=True, capture_output=True, text=True, timeout=WAIT_S, env=variables)
     return done.stdout.strip()
 
@@ -187,6 +187,17 @@ def test_a_late_job_is_refused(either, depth):
     either.job(clone="../0")
     either.job(clone="../1")
     assert either.keys() == {"rate": "1"}
+
+
+def test_the_times_of_commits_decide_where_shallow_clones_know_no_order(repository):
+    for number in range(5):
+        repository.commit(f"Set {number}", rate=number)
+        git("commit --amend --no-edit", GIT_COMMITTER_DATE=f"2026-01-01T12:0{number}:00Z")
+        git(f"clone --depth 1 file://{Path.cwd()} ../{number}")
+    repository.job(clone="../2")
+    assert "give --allow-older-commit" in repository.job(status=7, clone="../0")
+    repository.job(clone="../4")
+    assert repository.keys() == {"rate": "4"}
 
 
 def test_a_job_fails_if_another_has_run_since_its_plan(repository, monkeypatch):

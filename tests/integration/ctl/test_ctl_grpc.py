@@ -103,6 +103,13 @@ def test_the_limits_of_sizes(server: Server) -> None:
     assert "expected a number of 64 bits" in ctl(server, "lease", "revoke", "1" * 17, *everything[3:]).stderr
 
 
+def test_a_lock_refuses_a_name_with_ordinary_keys(server: Server) -> None:
+    ctl(server, "put", "/upstreams/app/servers/a", "10.0.0.1:80")
+    refused = ctl(server, "lock", "/upstreams/app", "true")
+    assert refused.returncode == 1 and "for the key /upstreams/app/servers/a" in refused.stderr
+    assert ctl(server, "lock", "/upstreams/ap", "true").returncode == 0
+
+
 def test_a_range_in_parts(server: Server) -> None:
     requests = "".join(f"put /parts/{number} {number}\n" for number in range(100))
     assert ctl(server, "txn", stdin=f"\n{requests}\n\n".encode()).returncode == 0

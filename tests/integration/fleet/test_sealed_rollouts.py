@@ -228,3 +228,16 @@ def test_files_are_sealed_anew_and_keep_all_other_bytes(site):
     assert file.read_bytes().decode() == text.format(resealed) and line in hidden.read_text()
     assert Keyring(new).open(KEY, resealed) == OLD.encode()
     assert "has no sealed value" in site.ctl(f"secret reseal /ap/ --private-key {site.old}", status=1)
+
+
+def test_a_line_is_not_sealed_anew_after_an_emergency_change_of_its_key(site):
+    line = site.ctl(f"secret seal {KEY}", OLD).strip()
+    file = write(site, "git/app.yaml", f"value: {line}\n")
+    site.ctl(f"put {KEY} --seal", NEW)
+    site.keygen("new.key", "--replace")
+    reseal = f"secret reseal /app/ --private-key {site.old} --files {file.parent} --yes"
+    assert "the store has another value" in site.ctl(reseal, status=6) and line in file.read_text()
+    stored = site.ctl(f"get {KEY} --print-value-only").strip()
+    file.write_text(f"value: {stored}\n")
+    site.ctl(reseal)
+    assert stored not in file.read_text()
