@@ -85,7 +85,7 @@ def install_application(computer):
     computer.write("/etc/shop/settings.yaml", SETTINGS)
     computer.write("/etc/shop/database.env", f"DATABASE_URL={dsn('app_blue', 'main')}\n", 0o600)
     save(computer, *blocks("1. Prepare the application"))
-    computer.shell("chmod 755 /srv/shop /etc/shop && systemctl enable --now shop")
+    computer.shell("chmod 755 /srv/shop /etc/shop && systemctl enable --now shop nginx")
     computer.shell("firewall-cmd --add-port 8080/tcp && firewall-cmd --permanent --add-port 8080/tcp")
     computer.wait_for("curl -fs 127.0.0.1:8080/healthz")
 
