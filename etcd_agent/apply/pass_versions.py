@@ -42,6 +42,8 @@ class PassVersions:
     def with_parts(self, resource: Resource) -> Resource:
         """Return the resource with the parts that its plugin names. Other templates may mix any keys."""
         owners = set(map(_plugin_of, resource.templates))
+        if owners == {"files", "database"}:  # An application's settings must not wait for a wrong DSN.
+            owners = {"database"}
         if resource.trigger or len(owners) != 1 or not owners.isdisjoint(("", "files")):
             return resource
         try:

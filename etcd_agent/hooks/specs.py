@@ -110,7 +110,8 @@ class AgentSpecs:
         together belong to one part. Give a part the name of its ``Target`` and of its ``Problem.check``.
 
         Called in every pass, if all templates of the resource are those of one plugin and it has no trigger.
-        The answer must depend only on the resource's settings, so that all hosts agree.
+        Those of the plugin files may stand beside those of the plugin database. The answer must depend
+        only on the resource's settings, so that all hosts agree.
         """
 
     @hookspec

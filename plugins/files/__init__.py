@@ -188,7 +188,8 @@ def agent_adapt(
             where = view.absolute(settings.top + path) if is_own else path
             refuse_change(
                 f"the list {printable(where.encode(errors='replace'))} has no item {missing}, so {dest} "
-                "would get a map; number the items from 0 without a gap, as `etcd-pyctl apply --nested` does"
+                "would get a map; number the items from 0 without a gap, as `etcd-pyctl apply --nested` does",
+                is_public=is_own,  # It names only keys.
             )
 
 

@@ -34,7 +34,7 @@ def load_new_files(
     is_urgent = _is_by_programs(work, manifest) and not (work.urgent and work.urgent.has_taken_turn)
     work.memory.urgent_hash = target.hash if is_urgent else ""
     overrides = work.urgent.overrides(manifest.current, target) if work.urgent else ()
-    is_undo = seen.is_restore or record.is_held_by_hand or _is_put_back(work, target)
+    is_undo = seen.is_restore or _is_put_back(work, target)
     try:
         detail = work.service.load_new_files(
             manifest, is_urgent=is_urgent, is_undo=is_undo, overrides=overrides

@@ -16,7 +16,7 @@ from etcd_agent.apply.service.loading import Load, Loaded
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Reloading, States
 from etcd_agent.apply.service.reloads import Reloads
-from etcd_agent.apply.service.traffic import Traffic
+from etcd_agent.apply.service.traffic import Leaving, Traffic
 from etcd_agent.disk.manifest import Content, Manifest, changed_keys
 from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.disk.state_folder import StateFolder
@@ -76,7 +76,7 @@ class Service(Protocol):
     ) -> str:
         """Reload with the manifest's target and check health, also for the bake time.
 
-        The host first leaves its load balancers, unless the change is urgent, an undo or a repair.
+        The host first leaves its load balancers, as far as the kind of change allows.
         Returns a line for the log. Raises ReloadError, HealthError or BakeInterruptedError.
         """
 
@@ -306,8 +306,10 @@ class ManagedService(Service):
         load = self._begin_load(
             manifest, keys=keys, is_rollback=False, is_urgent=is_urgent, overrides=overrides
         )
-        is_hurried = is_urgent or is_undo or self._is_repair(manifest)
-        return load.run(self._gate, self._evidence, may_drain=not is_hurried)
+        leaving = Leaving.AT_ONCE if is_undo else Leaving.IN_TIME
+        if is_urgent or self._is_repair(manifest) or self._state.record().is_held_by_hand:
+            leaving = Leaving.NOT  # A rollback by hand needs no store.
+        return load.run(self._gate, self._evidence, leaving=leaving)
 
     def _is_repair(self, manifest: Manifest) -> bool:
         """Whether the new files only undo an edit, or the service fails with the files that they replace."""

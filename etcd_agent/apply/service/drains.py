@@ -31,6 +31,7 @@ class Refusal(enum.Enum):
 
     NOT_SERVING = "they get no requests anyway"
     LAST = "no other instance serves"
+    OTHERS_DRAINED = "a person has drained the other instances"
     OTHERS_RESTART = "the other instances are drained for their own restarts"
 
 
@@ -102,8 +103,9 @@ class Drains:
                 if not marks:
                     return Refusal.NOT_SERVING
                 if not (others := listing.serving(folder, without=own)):
-                    restarting = {*listing.marks} - {*by_hand, *own}
-                    return Refusal.OTHERS_RESTART if restarting else Refusal.LAST
+                    if {*listing.marks} - {*by_hand, *own}:
+                        return Refusal.OTHERS_RESTART
+                    return Refusal.OTHERS_DRAINED if by_hand else Refusal.LAST
                 lease = lease or client.lease(max(each.ttl_s for each in services) + _EXTRA_TTL_S)
                 # One other instance is proof enough. A compare of the whole folder would let only one
                 # host of a large service succeed in each round.

@@ -19,7 +19,7 @@ from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.memory import Memory
 from etcd_agent.apply.service.observer import Reloading, States
 from etcd_agent.apply.service.reloads import Reloads
-from etcd_agent.apply.service.traffic import Traffic
+from etcd_agent.apply.service.traffic import Leaving, Traffic
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import AgentError, ReloadError, StoppedError, described
@@ -97,7 +97,9 @@ class Load:
         self._left_failing = set(self._memory.failing_checks)
         self._baked_s = 0.0
 
-    def run(self, gate: Gate | None, evidence: Evidence | None = None, *, may_drain: bool = False) -> str:
+    def run(
+        self, gate: Gate | None, evidence: Evidence | None = None, *, leaving: Leaving = Leaving.NOT
+    ) -> str:
         """Reload and check health; with a ``gate``, also for the bake time of its group.
 
         Returns a line for the log. Raises ReloadError, HealthError or BakeInterruptedError.
@@ -110,8 +112,8 @@ class Load:
             reloading.look_before()
             reloading.after = reloading.before
         else:
-            if may_drain and self._traffic.is_managed:
-                self._leave_load_balancers()
+            if leaving is not Leaving.NOT and self._traffic.is_managed:
+                self._leave_load_balancers(leaving)
             detail = self._reload_in_turn()
         if reloading.is_skipped:
             self._owed = reloading.owed(())
@@ -176,13 +178,17 @@ class Load:
 
     # The reload.
 
-    def _leave_load_balancers(self) -> None:
+    def _leave_load_balancers(self, leaving: Leaving) -> None:
         """Take the host out of the traffic, unless no running service is about to be disturbed."""
         reloading = self.reloading
         reloading.look_before()
         action = reloading.applied.action or self._resource.reload.action
-        if action != "none" and not are_down(reloading.before):
+        if action == "none" or are_down(reloading.before):
+            return
+        if leaving is Leaving.IN_TIME:
             self._traffic.take_out(reloading, is_restart=will_restart(reloading))
+        elif will_restart(reloading):
+            self._traffic.drain_without_waiting(reloading)
 
     def _reload_in_turn(self) -> str:
         """Reload when the agent is ready, and no other reload of the service is running."""

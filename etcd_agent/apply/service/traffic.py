@@ -5,6 +5,7 @@ A file in the resource's state folder says that the host is out, so that the age
 
 from __future__ import annotations
 
+import enum
 import itertools
 import logging
 import threading
@@ -15,7 +16,7 @@ from dataclasses import replace
 from etcd_agent.apply.service.drains import Drains, Refusal
 from etcd_agent.apply.service.inspector import Inspector
 from etcd_agent.apply.service.memory import Memory
-from etcd_agent.apply.service.observer import Reloading, States
+from etcd_agent.apply.service.observer import Reloading
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import AgentError, Message, fit_for_all
 from etcd_agent.hooks.builtin import environment
@@ -33,6 +34,14 @@ FOLLOW_S = 8.0
 right to write, and an agent may not read the reports of other hosts."""
 _STEP_S = 0.25
 _ASK_AGAIN_S, _QUICK_ATTEMPTS, _ASK_LATER_S = 1.0, 90, 5.0
+
+
+class Leaving(enum.Enum):
+    """How a host leaves its load balancers before a reload."""
+
+    NOT = "a failover or a repair must not even wait for the store"
+    AT_ONCE = "an undo drains the instance, and does not wait for the proxies"
+    IN_TIME = "the reload waits until no more requests arrive"
 
 
 class Traffic:
@@ -70,22 +79,37 @@ class Traffic:
         folders = self._drains.served_by(self._resource, states) if self._drains and is_restart else []
         if not folders and not reload.before and not reload.after:
             return
-        with self._memory.traffic_lock:
-            self._memory.returning = None
-            keys = {service.key for folder in folders for service in folder}
-            self._state.save_drained(keys.union(self._state.drained() or ()))
-        drained_at = [at for folder in folders if (at := self._drain(folder, states)) is not None]
+        self._note_out(folders)
+        start_s = max((state.start_timeout_s for state in states), default=0.0) or DEFAULT_START_TIMEOUT_S
+        # Another host may need one start for the new files, and one for its rollback.
+        drains = (self._drain(folder, longest_s=FOLLOW_S + 2 * start_s) for folder in folders)
+        drained_at = [at for at in drains if at is not None]
         self._run("before", reload.before)
         if drained_at:
             self._wait(max(drained_at) + FOLLOW_S - time.monotonic())
 
-    def _drain(self, services: Sequence[ServiceConfig], states: States) -> float | None:
+    def drain_without_waiting(self, reloading: Reloading) -> None:
+        """Drain the instances that the restart of an undo interrupts, and go on at once.
+
+        Otherwise nginx would still shun this instance for its failures when the next host restarts.
+        """
+        if folders := self._drains.served_by(self._resource, reloading.before) if self._drains else []:
+            self._note_out(folders)
+            for folder in folders:
+                self._drain(folder, longest_s=0.0)
+
+    def _note_out(self, folders: Sequence[Sequence[ServiceConfig]]) -> None:
+        """Store that the host is about to leave the traffic, and stop an earlier attempt to put it back."""
+        with self._memory.traffic_lock:
+            self._memory.returning = None
+            keys = {service.key for folder in folders for service in folder}
+            self._state.save_drained(keys.union(self._state.drained() or ()))
+
+    def _drain(self, services: Sequence[ServiceConfig], *, longest_s: float) -> float | None:
         """Drain instances as soon as another one serves. Returns since when they are drained, or None."""
         assert self._drains is not None
         name, keys = self._resource.name, ", ".join(service.key for service in services)
-        start_s = max((state.start_timeout_s for state in states), default=0.0) or DEFAULT_START_TIMEOUT_S
-        # Another host may need one start for the new files, and one for its rollback.
-        ends_at = time.monotonic() + FOLLOW_S + 2 * start_s
+        ends_at = time.monotonic() + longest_s
         try:
             while True:
                 with workers.idle():
@@ -95,6 +119,9 @@ class Traffic:
                     break
         except EtcdError as error:
             self._warn(fit_for_all(f"{keys} was not drained for the restart: {with_remedy(error)}"))
+            return None
+        if answer in (Refusal.OTHERS_DRAINED, Refusal.OTHERS_RESTART):
+            self._warn(fit_for_all(f"{keys} was restarted in the traffic: {answer.value}"))
             return None
         if isinstance(answer, Refusal):
             logger.info("%s: %s is not drained for the restart: %s", name, keys, answer.value)
@@ -147,7 +174,11 @@ class Traffic:
         if self._drains:
             self._drains.undrain(self._resource.name, keys or ())
         if keys:
-            logger.info("%s: %s gets requests again", self._resource.name, ", ".join(keys))
+            logger.info(
+                "%s: the restart of %s is over, so the agent no longer drains it",
+                self._resource.name,
+                ", ".join(keys),
+            )
             self._state.save_drained(())
         if keys is not None and not self._run("after", self._resource.reload.after):
             return False

@@ -119,6 +119,22 @@ def test_a_new_dsn_is_probed_as_in_a_resource_of_its_own(host: Host) -> None:
     assert "the probe fails: database: " in host.agent("once")[1]
 
 
+def test_a_setting_does_not_wait_for_a_wrong_dsn(host: Host, client: Client) -> None:
+    assert host.init("--no-plan")[0] == 0
+    host.count_reloads()
+    probe = {
+        "probe.enabled": True,
+        "probe.cmd": f"! grep -rq wrong-password {host.config().state_dir}/resources/*/stage",
+    }
+    host.resource_file.write_text(with_settings(host.resource_file.read_text(), probe, ""))
+    assert host.agent("once")[0] == 0
+    client.put(DATABASE, DSN.format("wrong-password"))
+    assert host.agent("once")[0] != 0
+    client.put("/shop/rate", "50")
+    host.agent("once")
+    assert "rate: 50" in host.loaded()[-1] and "first-password" in host.loaded()[-1]
+
+
 def test_the_plan_shows_both_files_and_no_password(host: Host, client: Client) -> None:
     said = host.init()[1]
     assert str(host.settings) in said and str(host.login) in said and "first-password" not in said

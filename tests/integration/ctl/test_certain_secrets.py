@@ -52,6 +52,7 @@ def test_commands_mask_them(store: Store, form: str, tmp_path: Path) -> None:
 def test_the_plan_of_a_host_masks_them(store: Store, form: str, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(logs, "set_up", lambda *_: None)  # it would outlast the command
     (dest := tmp_path / "app.conf").write_text(f"port 80\n{form.format(OLD)}\n")
+    dest.chmod(0o600)
     resource = f'[resource]\nkeys = ["{store.top}k"]\n[[template]]\nsrc = "a.j2"\ndest = "{dest}"\n'
     template = f"port 81\n{{{{ getv('{store.top}k') }}}}\n"
     config = load_config(tmp_path, {"app": resource}, {"a.j2": template}, f'nodes = ["{store.url}"]\n')

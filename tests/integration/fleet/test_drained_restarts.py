@@ -131,8 +131,8 @@ def test_only_the_restarted_service_is_drained(shop, reload, service, serving):
 def test_the_last_instance_is_never_drained(shop):
     a, _ = shop.host("a"), shop.host("b")
     shop.ctl("drain", "b")
-    a.apply("good")
-    assert a.restarts == [("good", "a", False)]
+    (warning,) = a.apply("good").findings.warnings
+    assert a.restarts == [("good", "a", False)] and "restarted in the traffic" in warning
 
 
 def test_the_last_instance_waits_for_the_restart_of_another(shop):
@@ -172,7 +172,14 @@ def test_a_change_of_a_failing_service_waits_for_no_drain(shop):
     assert (a.apply("good").kind, a.restarts) == (APPLIED, [("good", "ab", False)])
 
 
-def test_an_undo_waits_for_no_drain(shop):
+def test_an_undo_is_drained_without_a_wait(shop, monkeypatch):
+    a, _ = shop.host("a"), shop.host("b")
+    a.apply("wrong")
+    monkeypatch.setattr("etcd_agent.apply.carry_out.load._is_put_back", lambda work, content: True)
+    assert (a.apply("first").kind, a.restarts, shop.serving) == (APPLIED, [("first", "b", False)], "ab")
+
+
+def test_a_rollback_by_hand_waits_for_no_drain(shop):
     a, _ = shop.host("a"), shop.host("b")
     a.apply("wrong")
     a.restarts, a.slept_s = [], 0.0

@@ -12,6 +12,7 @@ keys = ["/app"]
 [[template]]
 contents = "{{ getv('/app/value') }}"
 dest = "HOST/app.conf"
+mode = "0600"
 [probe]
 """
 
