@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from hashlib import sha256
 
+from etcd_client._tools.sealed_text import LINE
 from etcd_client.changeset import KeyChange
 
 _ABSENT = "-"
@@ -24,7 +25,17 @@ def hash_of(name: bytes) -> str:
 
 
 def _fingerprint(key: bytes, value: bytes | None) -> str:
-    return _ABSENT if value is None else sha256(b"%b\0%b" % (key, value)).hexdigest()[:4]
+    """Return 16 bits of a hash of the value. For a sealed value, the start of its key pair's ID follows."""
+    if value is None:
+        return _ABSENT
+    sealed = LINE.fullmatch(value.strip())
+    return sha256(b"%b\0%b" % (key, value)).hexdigest()[:4] + (f"/{sealed[1][:4].decode()}" if sealed else "")
+
+
+def _is_sealed_anew(recorded: str, fingerprint: str) -> bool:
+    """Whether both are of sealed values with different key pairs, as after `secret reseal --files`."""
+    old_pair, new_pair = (each.partition("/")[2] for each in (recorded, fingerprint))
+    return bool(old_pair and new_pair) and old_pair != new_pair
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,8 +55,8 @@ class Record:
     is_of_file: bool = False
     note: str = field(default="", compare=False)
     """The commit that was written at `revision`, for the log of a store that keeps no notes."""
-    committed_at: int = 0
-    """The time of the first of `commits`, in seconds since the epoch."""
+    times: tuple[int, ...] = ()
+    """Those of the first of `commits`, as in `Commit`."""
 
     @classmethod
     def parse(cls, text: bytes) -> Record:
@@ -63,7 +74,7 @@ class Record:
                         frozenset(str(document.get("unread", "")).split()),
                         bool(document.get("is_of_file")),
                         str(document.get("note", "")),
-                        int(str(document.get("committed_at", 0))),
+                        tuple(map(int, str(document.get("times", "")).split())),
                     )
         return cls()
 
@@ -76,7 +87,7 @@ class Record:
                 "note": self.note,
                 "is_of_file": self.is_of_file,
                 "commits": " ".join(self.commits),
-                "committed_at": self.committed_at,
+                "times": " ".join(map(str, self.times)),
                 "unread": " ".join(sorted(self.unread)),
                 "keys": " ".join(hashes),
                 "values": " ".join(self.values[each] for each in hashes),
@@ -105,15 +116,14 @@ class Record:
         if recorded == _UNKNOWN:
             is_same_in_files = change.value is not None
         else:
-            is_same_in_files = recorded == _fingerprint(change.key, change.value)
+            wanted = _fingerprint(change.key, change.value)
+            is_same_in_files = recorded == wanted or _is_sealed_anew(recorded, wanted)
         return is_same_in_files and bool(self.is_changed_by_others(change))
 
-    def lineage_before(self, lineage: Sequence[str], committed_at: int) -> Sequence[str]:
+    def lineage_before(self, lineage: Sequence[str], times: tuple[int, ...]) -> Sequence[str]:
         """Return the recorded commits, and a shallow clone's own if only its time shows it to be earlier."""
         is_unrelated = bool(self.commits) and self.commits[0] not in lineage
-        return (
-            (*self.commits, lineage[0]) if is_unrelated and committed_at < self.committed_at else self.commits
-        )
+        return (*self.commits, lineage[0]) if is_unrelated and times < self.times else self.commits
 
     def lineage_after(self, lineage: Sequence[str], most: int) -> tuple[str, ...]:
         """Return a commit's lineage with the recorded ancestors, which a shallow clone lacks."""

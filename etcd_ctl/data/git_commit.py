@@ -33,7 +33,8 @@ class Commit:
     folder: Path
     lineage: tuple[str, ...]
     title: str
-    committed_at: int
+    times: tuple[int, ...]
+    """When it was committed, and when it was written: a rebase gives several commits the same first time."""
     is_shallow: bool
 
     @property
@@ -72,7 +73,7 @@ def commit_of(path: Path) -> Commit | None:
             return None
         # The commit itself names its parents, also in a shallow clone.
         header, _, message = _git(folder, "cat-file", "commit", ids[0]).partition("\n\n")
-        committed_at = int(_git(folder, "log", "-1", "--no-show-signature", "--format=%ct", ids[0], "--"))
+        times = _git(folder, "log", "-1", "--no-show-signature", "--format=%ct %at", ids[0], "--").split()
         is_shallow = _git(folder, "rev-parse", "--is-shallow-repository").strip() == "true"
         is_edited = bool(_git(folder, "status", "--porcelain", "--", name))
     except _GitError as error:
@@ -82,7 +83,7 @@ def commit_of(path: Path) -> Commit | None:
     lineage = tuple(dict.fromkeys(each[:_ID_LENGTH] for each in ids))
     subject = printable(message.partition("\n")[0][:_SUBJECT_LENGTH])
     title = f"commit {lineage[0]}{' with local changes' * is_edited}: {subject}"
-    return Commit(folder, lineage, title, committed_at, is_shallow)
+    return Commit(folder, lineage, title, tuple(map(int, times)), is_shallow)
 
 
 def _git(folder: Path, *words: str) -> str:

@@ -79,6 +79,10 @@ class LastApply:
             None
         }
         keys -= {each.key for each in staying if each.value is None and list_of(each.key) in shortened}
+        # So would an item that the files append, if somebody has deleted an earlier one.
+        appended = (each for each in planned if not each.mod_revision and each.key not in keys)
+        extended = {list_of(each.key) for each in appended} - {None}
+        keys -= {each.key for each in staying if not each.mod_revision and list_of(each.key) in extended}
         self.staying = [each for each in staying if each.key in keys]
         return [each for each in planned if each.key not in keys]
 
@@ -102,7 +106,7 @@ class LastApply:
         """Ask the guard. A dry run may compare any commit with the store. Raises Failure."""
         known = self.record.commits
         if self._commit and self._commit.is_shallow:
-            known = self.record.lineage_before(self._commit.lineage, self._commit.committed_at)
+            known = self.record.lineage_before(self._commit.lineage, self._commit.times)
         commits = {self._selection.prefix: known} if self._is_kept and not dry_run else {}
         commit = self._commit.id if self._commit else ""
         self.delivery.guard(self._client, changes, read_prefixes, commits, commit=commit, unread=unread)
@@ -189,7 +193,7 @@ class LastApply:
                 frozenset(unread),
                 self._is_of_file,
                 self._commit.title if self._commit and revision else "",
-                self._commit.committed_at if self._commit else self.record.committed_at,
+                self._commit.times if self._commit else self.record.times,
             )
             if record != self.record:
                 saving = [put(self._key, record.text())]

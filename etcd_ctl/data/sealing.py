@@ -260,6 +260,8 @@ class _Resealer:
                     f"{printable(key)}: the store has another value, which a commit of the new line would "
                     "take back; put the stored line into the file, or apply the file first"
                 )
+            elif (stored := self._stored.get(key)) and parse(key, stored.value).key_pair == public.id:
+                return stored.value  # The store is done already, so the commit has nothing to write.
             else:
                 return public.seal(key, self._keyring.open(key, line))
         except SealError as error:

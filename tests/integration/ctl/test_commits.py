@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from etcd_client import Client
+from etcd_client.sealing import PrivateKey
 from tests.ctl import run_ctl
 from tests.markdown import blocks, read
 from tests.servers import start_server
@@ -189,15 +190,34 @@ def test_a_late_job_is_refused(either, depth):
     assert either.keys() == {"rate": "1"}
 
 
-def test_the_times_of_commits_decide_where_shallow_clones_know_no_order(repository):
+@pytest.mark.parametrize("minute", ["{}", "9"], ids=["one by one", "rebased together"])
+def test_the_times_of_commits_decide_where_shallow_clones_know_no_order(repository, minute):
     for number in range(5):
         repository.commit(f"Set {number}", rate=number)
-        git("commit --amend --no-edit", GIT_COMMITTER_DATE=f"2026-01-01T12:0{number}:00Z")
+        written, committed = (f"2026-01-01T12:0{each}:00Z" for each in (number, minute.format(number)))
+        git(f"commit --amend --no-edit --date {written}", GIT_COMMITTER_DATE=committed)
         git(f"clone --depth 1 file://{Path.cwd()} ../{number}")
     repository.job(clone="../2")
     assert "give --allow-older-commit" in repository.job(status=7, clone="../0")
     repository.job(clone="../4")
     assert repository.keys() == {"rate": "4"}
+
+
+def test_a_commit_that_only_seals_anew_leaves_an_emergency_password(repository):
+    old, new = PrivateKey().public, PrivateKey().public
+    repository.merge(password=old.seal("/shop/password", "stolen").decode())
+    repository.client.put("/shop/password", emergency := new.seal("/shop/password", "fresh"))
+    assert "it stays" in repository.merge(password=new.seal("/shop/password", "stolen").decode())
+    assert repository.keys() == {"password": emergency.decode()}
+    repository.merge(password=(later := new.seal("/shop/password", "later").decode()))
+    assert repository.keys() == {"password": later}
+
+
+def test_an_appended_item_follows_no_gap(repository):
+    repository.merge(hosts=["a", "b"])
+    repository.client.delete("/shop/hosts/1")
+    repository.merge(hosts=["a", "b", "c"])
+    assert list(repository.keys()) == ["hosts/0", "hosts/1", "hosts/2"]
 
 
 def test_a_job_fails_if_another_has_run_since_its_plan(repository, monkeypatch):

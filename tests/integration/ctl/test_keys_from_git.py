@@ -257,7 +257,7 @@ def test_the_pipeline_of_the_page(client, url, tmp_path):
         fleet.run("h00", "secret", "add", "shop.key")
         start_host(fleet, tmp_path, "{{ getv('/shop/pool') }}")
         wait_until(lambda: run_ctl(url, "fleet").stdout.endswith("1 APPLIED\n"), "the report")
-        command, file = export.strip().split(" > ")
+        command, file = export.splitlines()[-1].split(" > ")
         write({file.removeprefix("production/"): run(command)})
         run(nightly)
         run("git init")
