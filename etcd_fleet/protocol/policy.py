@@ -86,3 +86,20 @@ class Rollout:
         """Whether canaries or a wave get a change before all hosts do."""
         has_wave = any((wave.hosts, wave.is_percent) != (100, True) for wave in self.waves)
         return bool(self.canary or self.canaries or has_wave)
+
+
+EVERY_HOST = Wave(100, is_percent=True)
+
+
+def stages_of(policy: Rollout) -> tuple[Wave, ...]:
+    """Return the stages: the canaries, the waves, and all hosts unless the last wave is that already."""
+    stages = []
+    if policy.canary:
+        stages.append(Wave(1))  # The size counts only if another host stands in for the named ones.
+    elif policy.canaries:
+        stages.append(Wave(policy.canaries))
+    stages += policy.waves
+    ends_with_every_host = stages and stages[-1].is_percent and stages[-1].hosts == 100
+    if not ends_with_every_host:
+        stages.append(EVERY_HOST)
+    return tuple(stages)

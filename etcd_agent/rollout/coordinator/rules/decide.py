@@ -23,7 +23,8 @@ from etcd_agent.rollout.coordinator.rules import (
 )
 from etcd_agent.rollout.coordinator.rules.advance import advance
 from etcd_agent.rollout.coordinator.rules.decision import Decision, DecisionContext
-from etcd_agent.rollout.coordinator.rules.waves import size_of, stages_of
+from etcd_agent.rollout.coordinator.rules.waves import size_of
+from etcd_fleet.protocol.policy import stages_of
 from etcd_fleet.state import earlier_records
 from etcd_fleet.state.group import Group
 

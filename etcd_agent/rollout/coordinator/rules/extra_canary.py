@@ -12,7 +12,8 @@ from collections.abc import Iterable
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.stage import PresentStage
-from etcd_agent.rollout.coordinator.rules.waves import size_of, stages_of
+from etcd_agent.rollout.coordinator.rules.waves import size_of
+from etcd_fleet.protocol.policy import stages_of
 from etcd_fleet.protocol.records import Version
 from etcd_fleet.protocol.subtrees import any_overlap, root_of
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.undo import is_unaware
-from etcd_agent.rollout.coordinator.rules.waves import stages_of
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
+from etcd_fleet.protocol.policy import stages_of
 from etcd_fleet.protocol.records import Grant, HostFailure, RolloutRequest, describe_rollback
 
 

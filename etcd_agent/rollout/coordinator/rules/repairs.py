@@ -10,9 +10,9 @@ from collections.abc import Sequence
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
-from etcd_agent.rollout.coordinator.rules.waves import stages_of
 from etcd_fleet.protocol.codes import Reason, RolloutPhase
 from etcd_fleet.protocol.parts import keys_by_part
+from etcd_fleet.protocol.policy import stages_of
 
 _MOST_TRIES = 10
 """A value that so many hosts cannot use is wrong."""

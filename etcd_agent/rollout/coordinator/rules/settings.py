@@ -10,9 +10,9 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from etcd_agent.rollout.coordinator.rules.waves import EVERY_HOST, size_of
+from etcd_agent.rollout.coordinator.rules.waves import size_of
 from etcd_fleet.protocol.group_policy import DEFAULT_POLICY, SETTINGS, values_of
-from etcd_fleet.protocol.policy import Rollout, Wave
+from etcd_fleet.protocol.policy import EVERY_HOST, Rollout, Wave
 from etcd_fleet.protocol.records import MOST_NAMES, SettingsInForce
 from etcd_fleet.protocol.template_names import text_hash
 from etcd_fleet.state.group import Group

@@ -8,7 +8,7 @@ from etcd_agent.rollout.coordinator.rules.admission import Admission
 from etcd_agent.rollout.coordinator.rules.canaries import AbsentCanary, CanaryState
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
-from etcd_agent.rollout.coordinator.rules.waves import stages_of
+from etcd_fleet.protocol.policy import stages_of
 from etcd_fleet.state.group import Group
 
 
