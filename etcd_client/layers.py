@@ -22,7 +22,7 @@ from etcd_client.types import RangeResult, prefix_range_end, to_bytes
 logger = logging.getLogger(__name__)
 
 _MOST_READS = 200
-_PLACEHOLDER = re.compile(r"%(?:\{([^{}]*)\}|(.?))", re.DOTALL)
+PLACEHOLDER = re.compile(r"%(?:\{([^{}]*)\}|(.?))", re.DOTALL)
 
 
 def expanded(layer: str, host: str, labels: Mapping[str, str], *, as_written: bool = False) -> str:
@@ -41,7 +41,7 @@ def expanded(layer: str, host: str, labels: Mapping[str, str], *, as_written: bo
             raise ValueError(f"{layer}: {found[0]} has no value; labels: {', '.join(labels) or 'none'}")
         return text if as_written else quote(text, safe="@:+=,")
 
-    return _PLACEHOLDER.sub(value, layer)
+    return PLACEHOLDER.sub(value, layer)
 
 
 def spellings(layer: str, host: str, labels: Mapping[str, str]) -> tuple[str, ...]:

@@ -1,7 +1,6 @@
 """Finds what is a secret whatever its key is called: a private key in PEM, and the password of a URL.
 
-Pure, and linear in the size of the value. The console has the same rules
-(console/src/model/secretPlaces.ts), and both run the cases of tests/data/secrets.json.
+Pure, and linear in the size of the value.
 """
 
 from __future__ import annotations

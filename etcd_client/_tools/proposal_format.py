@@ -3,8 +3,7 @@
     /_proposals/FOLDER/ID    {"format":1,"note":NOTE,"changes":[[KEY,MOD_REVISION,VALUE],...]}
 
 NOTE, KEY and VALUE are base64, and a VALUE of null deletes the key. Proposers can write any bytes there, so
-`decode` trusts nothing. console/src/model/proposals.ts has the same rules, and both run
-tests/data/proposals.json.
+`decode` trusts nothing.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Where the secrets are within a value. Pure, and linear in the size of the value.
 
-A part is masked only where its end is certain; otherwise the whole value is. The console has the same rules
-(console/src/model/secretPlaces.ts), and both run the cases of tests/data/secrets.json.
+A part is masked only where its end is certain; otherwise the whole value is.
 """
 
 from __future__ import annotations

@@ -76,14 +76,14 @@ class Secrets:
         """The value as it may be shown."""
         shown: list[bytes] = []
         at = 0
-        for start, end, mask in self._places(key, value):
+        for start, end, mask in self.places(key, value):
             shown += (value[at:start], mask)
             at = end
         return b"".join((*shown, value[at:]))
 
     def parts(self, key: bytes, value: bytes) -> list[bytes]:
         """What `masked` hides."""
-        return [value[start:end] for start, end, _ in self._places(key, value)]
+        return [value[start:end] for start, end, _ in self.places(key, value)]
 
     def covers(self, key: bytes) -> bool:
         """Whether a value of this key can have a secret."""
@@ -99,7 +99,8 @@ class Secrets:
                 found.append(() if is_field else fields)
         return found
 
-    def _places(self, key: bytes, value: bytes) -> list[Place]:
+    def places(self, key: bytes, value: bytes) -> list[Place]:
+        """Return where the secrets of a value are, in ascending order."""
         if not (value and (self._patterns or self.masks_undeclared)):
             return []
         if key.startswith(_COPIES):

@@ -38,17 +38,14 @@ Keys = dict[bytes, KeyValue]
 
 
 class SharedSecrets(Secrets):
-    """Masks by the name below some prefixes: what is a secret below one of them is masked below all.
-
-    The console's table has the same rule, and both run the cases of tests/data/layers.json.
-    """
+    """Masks by the name below some prefixes: what is a secret below one of them is masked below all."""
 
     def __init__(self, secrets: Secrets, prefixes: Sequence[bytes]) -> None:
         super().__init__(secrets.declared, masks_undeclared=secrets.masks_undeclared)
         self._prefixes = prefixes
 
-    def _places(self, key: bytes, value: bytes) -> list[Place]:
-        places = super()._places
+    def places(self, key: bytes, value: bytes) -> list[Place]:
+        places = super().places
         found = {tuple(places(prefix + key, value)) for prefix in self._prefixes} - {()}
         return whole(value) if len(found) > 1 else [place for each in found for place in each]
 
