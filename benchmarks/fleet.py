@@ -27,10 +27,12 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from itertools import pairwise
 from multiprocessing.connection import Connection
 from pathlib import Path
+from typing import NamedTuple
 
 import requests
 
@@ -75,10 +77,24 @@ def _total(member: SecuredMember, name: str, label: str = "") -> float:
     return sum(float(value) for labels, value in samples if label in labels)
 
 
-def measure(
-    binary: Binary, folder: Path, size: int, rollouts: int, idle_s: float = 0.0, *, only_idle: bool = False
-) -> Iterator[tuple[str, float]]:
-    """The figures of one size. rollouts: how many follow the restart. idle_s: for each idle figure."""
+class Fleet(NamedTuple):
+    """A member and its hosts. `client` is root's, and `path` that of the hosts' agent.toml."""
+
+    server: Server
+    member: SecuredMember
+    client: Client
+    path: Path
+    pipes: Sequence[Connection]
+
+
+@contextmanager
+def running_fleet(
+    binary: Binary,
+    folder: Path,
+    size: int,
+    before_hosts: Callable[[Server, SecuredMember, Sequence[str]], object] = lambda *_: None,
+) -> Iterator[Fleet]:
+    """Start a member, and hosts that have applied the first value. before_hosts: gets their passwords."""
     server = Server(binary, folder / "data", places(["bench"]), certificates=Certificates.create(folder))
     (folder / "archive").mkdir()
     server.flags["--archive-dir"] = str(folder / "archive")
@@ -92,9 +108,7 @@ def measure(
         with member.root_client() as client:
             client.put("/app/value", "first")
             passwords = member.add_hosts(size)
-            if not only_idle:
-                yield "CPU of the member for a login, ms", _login_ms(server, member, passwords)
-                yield "light hosts back after a restart, s", _light_hosts_back_s(server, folder, passwords)
+            before_hosts(server, member, passwords)
             # The first host becomes the coordinator, and has a process of its own.
             for first, end in pairwise([0, *range(1, size, HOSTS_OF_A_PROCESS), size]):
                 some = {number: passwords[number] for number in range(first, end)}
@@ -103,18 +117,34 @@ def measure(
                 processes.append(_SPAWN.Process(target=fleet_hosts.serve, args=(str(path), some, theirs)))
                 processes[-1].start()
                 seconds_until(partial(have_reported, client, end), "the first value")
-            if only_idle:
-                time.sleep(idle_s)  # The first rollout ends meanwhile.
-            else:
-                yield from _figures(server, member, client, path, size, pipes)
-                yield from _after_a_restart(server, member, client, size, rollouts)
-            if idle_s:
-                yield from _idle(server, member, pipes, idle_s)
+            yield Fleet(server, member, client, path, pipes)
     finally:
         for process in processes:
             process.kill()
             process.join()
         server.stop()
+
+
+def measure(
+    binary: Binary, folder: Path, size: int, rollouts: int, idle_s: float = 0.0, *, only_idle: bool = False
+) -> Iterator[tuple[str, float]]:
+    """The figures of one size. rollouts: how many follow the restart. idle_s: for each idle figure."""
+    of_logins: dict[str, float] = {}
+
+    def log_in(server: Server, member: SecuredMember, passwords: Sequence[str]) -> None:
+        if not only_idle:
+            of_logins["CPU of the member for a login, ms"] = _login_ms(server, member, passwords)
+            of_logins["light hosts back after a restart, s"] = _light_hosts_back_s(server, folder, passwords)
+
+    with running_fleet(binary, folder, size, log_in) as (server, member, client, path, pipes):
+        yield from of_logins.items()
+        if only_idle:
+            time.sleep(idle_s)  # The first rollout ends meanwhile.
+        else:
+            yield from _figures(server, member, client, path, size, pipes)
+            yield from _after_a_restart(server, member, client, size, rollouts)
+        if idle_s:
+            yield from _idle(server, member, pipes, idle_s)
 
 
 def _login_ms(server: Server, member: SecuredMember, passwords: Sequence[str]) -> float:
@@ -159,7 +189,7 @@ def _slowest_login_s(member: SecuredMember, ended: threading.Event) -> float:
     return max(durations_s)
 
 
-def _roll_out(client: Client, size: int, value: str) -> float:
+def roll_out(client: Client, size: int, value: str) -> float:
     """Change the hosts' key; returns the seconds until all of them have applied it."""
     wanted = (client.put("/app/value", value).revision, RolloutResult.COMPLETED, size)
 
@@ -186,7 +216,7 @@ def _figures(
 
     time.sleep(2)
     before, first_history, first_archive = totals(), history_bytes(), archive_bytes()
-    yield "rollout, s", _roll_out(client, size, "second")
+    yield "rollout, s", roll_out(client, size, "second")
     seconds_until(partial(have_reported, client, size), "the reports")
     calls, events = ((after - earlier) / size for after, earlier in zip(totals(), before, strict=True))
     yield "calls for each host", calls
@@ -237,7 +267,7 @@ def _after_a_restart(
     with subprocess.Popen(_BUSY) as busy:
         try:
             for number in range(rollouts):
-                yield "rollout beside a busy core, s", _roll_out(client, size, f"further {number}")
+                yield "rollout beside a busy core, s", roll_out(client, size, f"further {number}")
         finally:
             busy.kill()
 

@@ -132,7 +132,7 @@ export function App() {
           ))}
         </nav>
         <span class="quiet" title={t("The member that this page uses")}>
-          {who?.name && <bdi>{who.name} @ </bdi>}
+          {who?.name && <bdi>{who.name} @</bdi>}
           {new URL(useCell(endpoint)).host}
         </span>
         <select

@@ -150,7 +150,6 @@ export const CHINESE = {
   "Put before each key": "添加到每个键之前的前缀",
   "The store has these values already.": "存储中已是这些值。",
   "{key} is not UTF-8, so a file cannot name it.": "{key} 不是 UTF-8，无法写入文件。",
-  "A key has changed since the comparison.": "比较之后有键被修改。",
   "Keys written: {done} of {total}.": "已写入 {done} 个键，共 {total} 个。",
 
   "Without the internal keys below {prefixes}.": "不包括 {prefixes} 下的内部键。",
@@ -260,7 +259,6 @@ export const CHINESE = {
   Canaries: "金丝雀",
   Policy: "策略",
   "Earlier rollouts": "更早的发布",
-  "The group has no record of the state before this rollout.": "该组没有此次发布之前状态的记录。",
   "All hosts return at once to the state before #{number}. The keys stay as they are.":
     "所有主机立即回到 #{number} 之前的状态。键保持不变。",
   "as in agent.toml": "以 agent.toml 为准",
@@ -286,7 +284,6 @@ export const CHINESE = {
     "{hosts} 可能仍在运行它。其他主机仍在使用上一次正常的值。",
   "Sent to all hosts at once by": "立即发布到所有主机，操作人",
   "the last good value": "上一次正常的值",
-  "A newer change has replaced this rollout. Review it first.": "此发布已被更新的变更取代，请先查看。",
   "Proposal {number} is closed, or you may not read it.": "提案 {number} 已关闭，或您无权查看。",
   paused: "等待推进",
   done: "已完成",
@@ -357,11 +354,6 @@ export const CHINESE = {
     "{host} 的剩余观察时间：重启后至少 {time}，重载后至少 {shorter}。",
   "These hosts have no running agent, and may have an older version: {hosts}":
     "这些主机没有运行中的代理，可能仍是旧版本：{hosts}",
-  "In {group}, these hosts have other templates for {resource}: {hosts}":
-    "在 {group} 中，这些主机的 {resource} 模板与其他主机不同：{hosts}",
-  "Not up to date: {hosts}": "未同步：{hosts}",
-  "The group {name} has no canary.": "分组 {name} 没有金丝雀。",
-  "Neither a probe nor a health check protects {names}.": "{names} 既没有探测，也没有健康检查。",
   "What the hosts run": "主机实际运行的值",
   "the stored value": "存储中的值",
   "the value of revision {revision}": "修订号 {revision} 的值",
@@ -433,72 +425,8 @@ export const CHINESE = {
   "Members whose keys were compared: {count}.": "已比较键的成员：{count}。",
   "Voters that answer: {running} of {total}; failures that the cluster survives: {survives}.":
     "有响应的投票成员：{running}/{total}；集群还能承受 {survives} 个成员故障。",
-  "the cluster has no quorum: it refuses reads and writes": "集群已失去多数派：读写均被拒绝",
-  "{name} does not answer ({error})": "{name} 没有响应（{error}）",
-  "the disk of {name} is full: it refuses writes": "{name} 的磁盘已满：写入被拒绝",
-  "{name} reports: {error}": "{name} 报告：{error}",
-  "{name} is cut off from the leader": "{name} 与领导者失去联系",
-  "{name} is {count} entries behind": "{name} 落后 {count} 条日志",
-  "{name} is a learner, and has no vote": "{name} 是学习者，没有投票权",
-  "{name} runs, but does not serve ({error})": "{name} 在运行，但无法提供服务（{error}）",
-  "the versions differ: {versions}": "成员版本不一致：{versions}",
-  "the keys of {names} differ, and no majority agrees": "{names} 的键不一致，且没有多数派一致",
-  "the keys of {name} differ from those of other members": "{name} 的键与其他成员不一致",
-  "the alarm {name} refuses writes": "告警 {name} 导致写入被拒绝",
-  "{name} has deleted history early to stay within its quota": "{name} 为了不超出配额，已提前删除历史",
-  "{name} uses {used} of its quota of {quota}": "{name} 已使用 {used}，配额为 {quota}",
-  "the history has over {count} revisions, and is not compacted": "历史记录超过 {count} 个修订号，且未压缩",
-  "{name}: {slow} of {syncs} syncs of the log took over {limit} s":
-    "{name}：{syncs} 次日志同步中有 {slow} 次超过 {limit} 秒",
-  "{name} uses {used} of its {limit} file descriptors": "{name} 已使用 {used} 个文件描述符，上限为 {limit}",
-  "the clock of {name} is {n} s ahead of the others": "{name} 的时钟比其他成员快 {n} 秒",
-  "the clock of {name} is {n} s behind the others": "{name} 的时钟比其他成员慢 {n} 秒",
-  "{name}: {file} expires in {n} days": "{name}：{file} 将在 {n} 天后过期",
-  "the service has failed or keeps crashing: {names}": "服务已失败或反复崩溃：{names}",
-  "a served certificate has expired: {names}": "服务使用的证书已过期：{names}",
-  "a served certificate was not renewed (days left: {n}): {names}":
-    "服务使用的证书尚未续期（剩余 {n} 天）：{names}",
-  "a certificate of these agents expires within {n} days: {names}":
-    "这些代理的证书将在 {n} 天内过期：{names}",
-  "{name}: {file} has expired": "{name}：{file} 已过期",
-  "{name} cannot write its archive": "{name} 无法写入归档",
-  "the archive of {name} is {n} minutes behind": "{name} 的归档落后 {n} 分钟",
-  "the daily backup job of {name} has failed": "{name} 的每日备份任务失败",
-  "the daily backup job of {name} has made no base copy for {n} days":
-    "{name} 的每日备份任务已有 {n} 天没有生成基础副本",
-  "the data of {names} are not encrypted, unlike those of other members":
-    "{names} 的数据未加密，与其他成员不同",
-  "a key file of {name} has changed: after a restart, it cannot read what it has written":
-    "{name} 的密钥文件已更改：重启后将无法读取已写入的数据",
-  "the data of {name} are encrypted, but its archive is not": "{name} 的数据已加密，但其归档未加密",
-  "there is no archive, and no snapshot since the members' start": "没有归档，成员启动后也没有保存过快照",
-  "the last snapshot is {n} hours old": "最近一次快照是 {n} 小时前",
-  "authentication is off: whoever reaches a member may read and change everything":
-    "未启用认证：能连上成员的任何人都可以读写所有内容",
-  "{count} of {total} agents are stopped, cut off or locked out: {names}":
-    "{total} 个代理中有 {count} 个已停止、失联或被拒绝访问：{names}",
-  "{name} on {host}": "{host} 上的 {name}",
-  "failed or rolled back: {names}": "失败或已回滚：{names}",
-  "the service fails during a change: {names}": "服务在变更期间出现故障：{names}",
-  "the group {group} is halted: {error}": "分组 {group} 已中止：{error}",
-  "the hosts of {group} disagree on the rollout settings of {name}; these are overruled: {names}":
-    "{group} 的主机对 {name} 的发布设置不一致；以下主机的设置被覆盖：{names}",
-  "these hosts of {group} have an agent of an earlier release: {names}":
-    "{group} 的以下主机运行旧版代理：{names}",
-  "these agents have refused their new configuration or templates: {names}":
-    "这些代理拒绝了新的配置或模板：{names}",
-  "two agents have the same id, and hide each other's reports: {names}":
-    "两个代理的 ID 相同，其报告互相覆盖：{names}",
-  "by an operator": "由运维人员中止",
-  "the rollout of {name} in {group} is {state}: {reason}": "{group} 中 {name} 的发布{state}：{reason}",
   "its disk has not synced a new entry for {n} s": "其磁盘已有 {n} 秒未同步新日志",
-  "{name}, which this browser cannot reach": "{name}（本浏览器无法访问）",
-  "the metrics of {name}": "{name} 的指标",
-  "agents and rollouts": "代理和发布",
   "Not checked: {what}.": "未检查：{what}。",
-  "{name} turns new clients away: it has too few file descriptors": "{name} 拒绝新的客户端：文件描述符不足",
-  "{name} runs with --force-new-cluster, so its next start removes all other members":
-    "{name} 带 --force-new-cluster 运行，下次启动时会移除所有其他成员",
   "Latest changes": "最近的变更",
   Revert: "还原",
   "Revert revision {revision}?": "还原修订号 {revision}？",
@@ -509,16 +437,12 @@ export const CHINESE = {
   "It has a lease, and stays.": "带有租约，保持不变。",
   "It was changed since, and stays.": "此后又被修改，保持不变。",
   "There is nothing to undo.": "没有可撤销的内容。",
-  "This change has been compacted.": "该变更已被压缩。",
   "Keys found: {found}; searched: {read}.": "找到 {found} 个键；已搜索 {read} 个。",
   "There may be more: give a longer text, or a prefix.": "可能还有更多：请输入更长的文本或前缀。",
   sealed: "已加密封存",
   "Only the holders of the private key can open this value.": "只有持有私钥者才能解开此值。",
   "This value is sealed. Paste the line that `etcd-pyctl secret seal` prints, not the secret.":
     "此值已加密封存。请粘贴 `etcd-pyctl secret seal` 输出的那一行，而不是机密本身。",
-  "Replace a sealed value with plain text?": "用明文替换已加密封存的值？",
-  "Plain text replaces a sealed value, and stays in the history and in backups: {keys}":
-    "明文将替换已加密封存的值，并会留在历史记录和备份中：{keys}",
   "Show secrets": "显示机密",
   "Last change": "最近变更",
   "{time} by {user}": "{time}，由 {user}",
@@ -527,10 +451,6 @@ export const CHINESE = {
   "Save anyway": "仍然保存",
   "The plan has shown that these hosts refuse it: {hosts}": "预演显示以下主机拒绝该值：{hosts}",
   "Show the agents' own traffic": "显示代理自身的流量",
-  "Changed since the comparison: {keys}.": "比较之后已被修改：{keys}。",
-  "{count} keys would change: one transaction takes at most {most}.":
-    "将修改 {count} 个键，而一个事务最多 {most} 个。",
-  "Other keys between those of the change keep changing.": "这些键之间的其他键一直在变化。",
   "no such key": "键不存在",
   empty: "空值",
   "A secret differs.": "机密内容有变化。",
@@ -546,12 +466,25 @@ export const CHINESE = {
   "Save this value?": "保存此值？",
   "Match case": "区分大小写",
   "a comparison did not hold": "比较条件不成立",
+  "Most keys of {key} would be deleted.": "{key} 下的大部分键将被删除。",
+  "{key} is sealed, and would become plain text.": "{key} 已密封，此次写入会使其变为明文。",
+  "{key} has a private key that must not be stored in plain text.": "{key} 含有不得以明文存储的私钥。",
+  "{key} would get a placeholder instead of its content.": "{key} 将得到占位内容，而不是真正的内容。",
+  "The sealed text cannot be opened as the value of {key}.": "该密封文本无法作为 {key} 的值解封。",
+  "{key} is sealed for a key pair that was replaced.": "密封 {key} 所用的密钥对已被替换。",
+  "Hosts lack the key pair that opens {key}.": "有主机缺少解封 {key} 所需的密钥对。",
+  "cannot be opened": "无法解封",
+  "Choose the writes to take back. The others stay in the store.":
+    "请选择要撤回的写入。其余写入保留在存储中。",
+  "runs the last good version": "运行上一个正常版本",
+  "In place of the folder": "替换的原目录",
+  "This value is not UTF-8. It is shown and saved as Latin-1.": "该值不是 UTF-8，按 Latin-1 显示和保存。",
+  "Latin-1 lacks the character {character}.": "Latin-1 中没有字符 {character}。",
   // Proposals
+  "This proposal cannot be approved:": "无法批准此提案：",
   Propose: "提交审批",
   "Propose this change?": "将此变更提交审批？",
   "Proposal {number} waits for approval.": "提案 {number} 正在等待审批。",
-  "You may not propose for all of {folder}.": "你无权对整个 {folder} 提交提案。",
-  "{count} proposals are open, which is the limit.": "已有 {count} 个待审批的提案，达到上限。",
   "Open proposals": "待审批的提案",
   "Proposal {number}": "提案 {number}",
   Number: "编号",
@@ -559,7 +492,6 @@ export const CHINESE = {
   "cannot be verified": "无法核实",
   invalid: "无效",
   outdated: "已过时",
-  "{name} was deleted at revision {revision} by {who}.": "{name} 已被 {who} 删除，修订号 {revision}。",
   Review: "审阅",
   Approve: "批准",
   Reject: "驳回",
@@ -574,18 +506,8 @@ export const CHINESE = {
   "Approve it although its proposer cannot be verified. The log says so.":
     "无法核实提案人，仍然批准。日志会记录这一点。",
   "This proposal is invalid.": "此提案无效。",
-  "This proposal is outdated, and must be made again.": "此提案已过时，需要重新提交。",
   "These keys keep their leases: {keys}": "这些键将保留其租约：{keys}",
-  "{name} has changed.": "{name} 已被修改。",
-  "{name} was changed at revision {revision} by {who}.": "{name} 已被 {who} 修改，修订号 {revision}。",
   "Nothing was written.": "未写入任何内容。",
-  "It is not in the format of a proposal.": "它不符合提案的格式。",
-  "A proposal has at most {keys} keys, and {bytes} bytes of keys and values.":
-    "一个提案最多包含 {keys} 个键，键和值合计最多 {bytes} 字节。",
-  "It has a key outside its folder.": "它包含其目录之外的键。",
-  "It has a key of etcd-py itself.": "它包含 etcd-py 的内部键。",
-  "It depends on a revision after its own.": "它依赖于晚于其自身的修订号。",
-  "Several proposals have this number.": "有多个提案使用此编号。",
   NOT_RUNNING: "服务未运行",
   UNKNOWN: "未知",
   PENDING: "待应用",
@@ -610,6 +532,11 @@ export function setLanguage(language: string): void {
   isChinese = language === "zh";
 }
 
-export function t(text: Text, values: Record<string, string | number | bigint> = {}): string {
-  return (isChinese ? CHINESE[text] : text).replace(/\{(\w+)\}/g, (_, name) => String(values[name]));
-}
+export const speaksChinese = () => isChinese;
+
+type Values = Record<string, unknown>;
+
+export const filled = (text: string, values: Values) =>
+  text.replace(/\{(\w+)\}/g, (_, name) => String(values[name]));
+
+export const t = (text: Text, values: Values = {}) => filled(isChinese ? CHINESE[text] : text, values);

@@ -1,24 +1,7 @@
 import { expect, test } from "vitest";
-import cases from "../../tests/data/change_sets.json";
 import { type Bytes, fromText, toText } from "../src/model/bytes";
-import { guardRanges, MAX_CHANGES, MAX_TXN_OPS, NESTED_OPS, RANGES } from "../src/model/changeSet";
-import { INTERNAL, leftOut, RECORDS } from "../src/model/internalKeys";
 import { excerpt, patternOf } from "../src/model/search";
-import { below } from "../src/model/spans";
 import { comparable } from "../src/model/values";
-
-test("the limits and the internal keys are those of the library", () => {
-  expect({ MAX_CHANGES, MAX_TXN_OPS, NESTED_OPS, RANGES }).toEqual(cases.limits);
-  expect(INTERNAL).toEqual(cases.internal);
-  expect(RECORDS).toEqual(cases.records);
-  for (const [prefix, count] of Object.entries(cases.left_out))
-    expect(leftOut(below(fromText(prefix))), prefix).toHaveLength(count);
-});
-
-test.each(cases.guards)("the guards of $keys beside $others", ({ keys, others, most, ranges }) => {
-  const found = guardRanges(keys.map(fromText), others.map(fromText), most);
-  expect(found.map(({ key, end }) => [toText(key), toText(end)])).toEqual(ranges);
-});
 
 test.each([
   [

@@ -1,10 +1,7 @@
 import { expect, test } from "vitest";
 import { decode, encode } from "../src/api/codec";
-import { type Bytes, fromText } from "../src/model/bytes";
-import { follows, hostsOf, isWell } from "../src/model/fleet";
 import { parseSample, quantile, rate } from "../src/model/metrics";
 import { tolerance, votersOf } from "../src/model/quorum";
-import { groupsOf, withoutErrors } from "../src/model/rollouts";
 import { duration, hexId, size } from "../src/model/units";
 
 test("messages keep 64 bits, and get their zero values", () => {
@@ -54,32 +51,6 @@ test("learners do not count for the quorum", () => {
   expect(tolerance({ total: 2, running: 1 })).toBe(-1);
 });
 
-test("reports become hosts and groups, whatever they contain", () => {
-  const pairs = (documents: Record<string, unknown>) =>
-    Object.entries(documents).map(([key, document]) => ({
-      key: key as Bytes,
-      value: fromText(JSON.stringify(document)),
-    }));
-  const hosts = hostsOf(
-    "s/" as Bytes,
-    pairs({
-      "s/a%2Fb": { group: "w/(e):b" },
-      "s/a%2Fb/app": { state: "APPLIED", keys: ["/app"] },
-      "s/dead/app": { state: {}, drift: 1, since: 1e300 },
-      "s/null": null,
-    }),
-  );
-  expect(
-    hosts.map((host) => [host.name, isWell(host), follows(host, "/app/x"), follows(host, "/apple")]),
-  ).toEqual([
-    ["a/b", true, true, false],
-    ["dead", false, false, false],
-    ["null", true, false, false],
-  ]);
-  const groups = groupsOf("r/" as Bytes, pairs({ "r/w%2F%28e%29:b/halt": "no document" }), hosts);
-  expect(groups).toMatchObject([{ name: "w/(e):b", hosts: [{ name: "a/b" }], halt: { host: "" } }]);
-});
-
 test("numbers have units", () => {
   expect([
     size(1023),
@@ -90,16 +61,4 @@ test("numbers have units", () => {
     duration(-1),
     hexId(-1n),
   ]).toEqual(["1023 B", "1.5 KiB", "2.0 GiB", "3 min 12 s", "2 h", "0 s", "ffffffffffffffff"]);
-});
-
-test("a reason loses the error that it quotes, and nothing else", () => {
-  const long = "x".repeat(500);
-  expect(withoutErrors("h1 rolled back: a: 1; h2 cannot go back", ["", "a: 1"])).toBe(
-    "h1 rolled back; h2 cannot go back",
-  );
-  expect(withoutErrors(`h1: ${long.slice(0, 300)}; done`, [long])).toBe("h1; done");
-  expect([withoutErrors("back", ["back"]), withoutErrors("rolled back", ["back"])]).toEqual([
-    "",
-    "rolled back",
-  ]);
 });

@@ -48,7 +48,7 @@ _HASH_S = 60.0
 _ELECTION_S = 3.0
 _POLL_S = 0.1
 _PAGE_KEYS = 1000
-_GROUP_KINDS = (["state"], ["halt"], ["held"], ["coordinator"], ["policy"], ["settings"])
+GROUP_KINDS = (["state"], ["halt"], ["held"], ["coordinator"], ["policy"], ["settings"])
 _FAILED = (State.FAILED, State.ROLLED_BACK)
 
 
@@ -298,7 +298,7 @@ def _examine_keys(settings: Settings, client: Client, cluster: Cluster, scope: S
     with _checking(cluster, "agents"):
         reports = (kv for _, kv in _below(client, scope.report_prefix))
         hosts = hosts_of(scope.report_prefix.removesuffix("/"), reports)
-        cluster.agents, cluster.held = _agents(hosts), held_in(hosts)
+        cluster.agents, cluster.held = agents_of(hosts), held_in(hosts)
     with _checking(cluster, "sealed values"):
         cluster.missing_key_pairs = missing_key_pairs(
             client, hosts, lambda top: (kv for _, kv in _below(client, top))
@@ -340,7 +340,7 @@ def _below(client: Client, prefix: str, *, keys_only: bool = False) -> Iterator[
         key, revision = page.kvs[-1].key + b"\0", revision or page.revision
 
 
-def _agents(hosts: list[HostReports]) -> dict[str, Agent]:
+def agents_of(hosts: list[HostReports]) -> dict[str, Agent]:
     """Read from the reports which agents run, and which of their resources have failed."""
     agents = {}
     for host in hosts:
@@ -395,7 +395,7 @@ def _rollouts(client: Client, prefix: str) -> dict[str, bytes]:
     wanted = {
         kv.key: key
         for key, kv in _below(client, prefix, keys_only=True)
-        if key.split("/")[1:2] in _GROUP_KINDS
+        if key.split("/")[1:2] in GROUP_KINDS
     }
     records = {wanted[key]: kv.value for key, kv in stored(client, list(wanted)).items()}
     for group in {key.partition("/")[0] for key in records}:

@@ -1,7 +1,6 @@
 """What is wrong with a cluster, judged from what `doctor` has seen. Pure.
 
-The console has the same rules (console/src/model/findings.ts). Both run the cases of
-tests/data/findings.json.
+Each text that the console can show is a `Wording`, so that the page can translate it.
 """
 
 from __future__ import annotations
@@ -9,10 +8,11 @@ from __future__ import annotations
 import re
 import shlex
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from etcd_common.display import printable
 from etcd_common.display.sizes import size
 from etcd_common.member_errors import RUNS_ALONE
 from etcd_ctl.cluster.observed import RETENTIONS_H, Cluster, errors_of, has_lost_writes, is_disk_full
@@ -28,6 +28,8 @@ from etcd_fleet.operator.status import (
 )
 from etcd_fleet.protocol.advice import advice_for
 from etcd_fleet.protocol.codes import RolloutPhase, State
+from etcd_fleet.protocol.wording import Wording, listed
+from etcd_fleet.state.group import Group
 
 WARNING, CRITICAL = "warning", "critical"
 SYNCS = "etcd_disk_wal_fsync_duration_seconds"
@@ -56,7 +58,6 @@ _NEXT_CHANGES = {
     "refused": "will be refused, unless it corrects what this release no longer accepts",
     "rewrites": "will also bring this release's form of the files",
 }
-_MOST_NAMES = 5
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 
 
@@ -74,7 +75,8 @@ class Finding(NamedTuple):
 
 def findings(cluster: Cluster) -> list[Finding]:
     """The critical ones first."""
-    checks = (
+    groups = cluster.groups
+    checks: tuple[Callable[[Cluster], Iterator[Finding]], ...] = (
         _quorum,
         _members,
         _forced,
@@ -92,18 +94,28 @@ def findings(cluster: Cluster) -> list[Finding]:
         _snapshots,
         _encryption,
         _access,
-        _agents,
+        lambda cluster: _agents(cluster, groups),
         _key_pairs,
         _crashes,
         _held_parts,
         _agent_certificates,
         _served_certificates,
-        _rollouts,
-        _policies,
+        lambda _: _rollouts(groups),
+        lambda _: _policies(groups),
     )
-    # Names come from members and agents. A line break in one would end the comment of a command.
-    found = (each._replace(fix=_CONTROL.sub("?", each.fix)) for check in checks for each in check(cluster))
+    found = (_on_one_line(each) for check in checks for each in check(cluster))
     return sorted(map(_for_etcd, found) if cluster.is_etcd else found, key=lambda each: each.level)
+
+
+def findings_of_hosts(cluster: Cluster, groups: Sequence[Group]) -> list[Finding]:
+    """Return those about the agents and these groups, which need no examination of the members."""
+    checks = (_agents(cluster, groups), _crashes(cluster), _rollouts(groups), _policies(groups))
+    return [_on_one_line(each) for check in checks for each in check]
+
+
+def _on_one_line(finding: Finding) -> Finding:
+    """Names come from members and agents. A line break in one would end the comment of a command."""
+    return finding._replace(fix=_CONTROL.sub("?", finding.fix))
 
 
 def findings_for_people(cluster: Cluster) -> list[Finding]:
@@ -145,14 +157,14 @@ def no_quorum(text: str) -> Finding:
 
 def separate_clusters(endpoints: Sequence[str]) -> Finding:
     """Return the finding for endpoints of different clusters. The console has only one endpoint."""
-    text = f"{_listed(endpoints)} are separate clusters, each with its own keys"
+    text = f"{listed(endpoints)} are separate clusters, each with its own keys"
     fix = "etcd-pyctl member list  # with each endpoint alone; to unite them, see docs/how-to/install.md"
     return Finding(CRITICAL, "clusters", text, fix)
 
 
 def _quorum(cluster: Cluster) -> Iterator[Finding]:
     if cluster.has_lost_quorum:
-        found = no_quorum("the cluster has no quorum: it refuses reads and writes")
+        found = no_quorum(Wording.NO_QUORUM())
         if all(each.status or each.is_stuck for each in cluster.members if each.is_voter):
             found = found._replace(
                 fix="journalctl -u etcd-py  # on each member; all run, so check disks and network"
@@ -190,7 +202,7 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
                 f"anything: only {name} has these writes; "
                 "see docs/how-to/backups.md"
             )
-            yield Finding(CRITICAL, "member", f"{name} reports: {each.error}", fix)
+            yield Finding(CRITICAL, "member", Wording.MEMBER_REPORTS(name=name, error=each.error), fix)
         elif status is None and cluster.reading and each.fault == Fault.NO_LEADER:
             # Its own message is about a lost quorum, and the advice in that would harm this cluster.
             fix = (
@@ -198,14 +210,14 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
                 f"if it has old certificates, {renew or 'copy the current ones to it'}; "
                 f"if it has lost its data, stop it and: {replace}"
             )
-            yield Finding(level, "member", f"{name} is cut off from the leader", fix)
+            yield Finding(level, "member", Wording.CUT_OFF(name=name), fix)
         elif status is None:
             if each not in cluster.unasked and each.metrics.get(CONNECTIONS_LEFT) != 0:
-                text = f"{name} does not answer ({each.error})"
+                text = Wording.NO_ANSWER(name=name, error=each.error)
                 yield Finding(level, "member", text, inspect if each.is_stuck else start)
         elif is_disk_full(status):
             fix = f"df -h /var/lib/etcd-py  # on {name}; free some space, and it accepts writes again"
-            yield Finding(CRITICAL, "space", f"the disk of {name} is full: it refuses writes", fix)
+            yield Finding(CRITICAL, "space", Wording.DISK_FULL(name=name), fix)
         elif errors := errors_of(status):
             if has_lost_writes(status):
                 inspect = (
@@ -219,19 +231,21 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
                     f"etcd-pyctl export '' --endpoints {shlex.quote(each.url)} >kept.yaml"
                     "  # then empty its data directory; see docs/how-to/install.md"
                 )
-            yield Finding(level, "member", f"{name} reports: {'; '.join(errors)}", inspect)
+            yield Finding(
+                level, "member", Wording.MEMBER_REPORTS(name=name, error="; ".join(errors)), inspect
+            )
         elif cluster.has_lost_quorum and (is_minority or not status["leader"]):
             continue
         elif not status["leader"]:
-            yield Finding(level, "member", f"{name} is cut off from the leader", inspect)
+            yield Finding(level, "member", Wording.CUT_OFF(name=name), inspect)
         elif (each.read_error or not each.is_voter) and newest - status["raftAppliedIndex"] > _LAG_ENTRIES:
-            text = f"{name} is {newest - status['raftAppliedIndex']} entries behind"
+            text = Wording.LAG(name=name, count=newest - status["raftAppliedIndex"])
             yield Finding(level, "lag", text, f"journalctl -u etcd-py  # on {name}; wait if it catches up")
         elif not each.is_voter:
-            text = f"{name} is a learner, and has no vote"
+            text = Wording.LEARNER(name=name)
             yield Finding(WARNING, "learner", text, f"etcd-pyctl member promote {shlex.quote(name)}")
         elif each.read_error:
-            yield Finding(level, "member", f"{name} runs, but does not serve ({each.read_error})", inspect)
+            yield Finding(level, "member", Wording.NOT_SERVING(name=name, error=each.read_error), inspect)
 
 
 def _replacement(cluster: Cluster, name: str) -> str:
@@ -253,7 +267,7 @@ def replacement_by_invitation(name: str) -> str:
 
 def forced_cluster(name: str, members: int) -> Finding:
     """Return the finding for a member that runs with --force-new-cluster, among so many members."""
-    text = f"{name} runs with --force-new-cluster, so its next start removes all other members"
+    text = Wording.FORCED(name=name)
     fix = (
         "vi /etc/etcd-py/etcd-py.conf  "
         f"# on {name}; remove ETCD_FORCE_NEW_CLUSTER, and only then: systemctl restart etcd-py"
@@ -273,7 +287,7 @@ def _versions(cluster: Cluster) -> Iterator[Finding]:
         each.name: each.release if has_releases else status["version"] for each, status in cluster.running
     }
     if len(set(versions.values())) > 1:
-        text = f"the versions differ: {', '.join(map(' '.join, versions.items()))}"
+        text = Wording.VERSIONS(versions=list(map(" ".join, versions.items())))
         # Neither this host nor a member's answers tell which package manager the members have.
         fix = "systemctl restart etcd-py  # on each older member in turn, after upgrading its package"
         yield Finding(WARNING, "versions", text, fix)
@@ -286,24 +300,24 @@ def _hashes(cluster: Cluster) -> Iterator[Finding]:
         comparable = {name: own[1] for name, own in hashes.items() if own[0] == compacted}
         usual, count = Counter(comparable.values()).most_common(1)[0]
         if 2 * count <= len(comparable):
-            text = f"the keys of {_listed(list(comparable))} differ, and no majority agrees"
+            text = Wording.NO_MAJORITY(names=listed(list(comparable)))
             fix = "etcd-pyctl endpoint hashkv --cluster  # when all members run; replace none until then"
             yield Finding(CRITICAL, "hashes", text, fix)
             continue
         for name in (name for name, own in comparable.items() if own != usual):
             fix = f"{_replacement(cluster, name)}  # stop it first, and keep its data"
-            yield Finding(CRITICAL, "hashes", f"the keys of {name} differ from those of other members", fix)
+            yield Finding(CRITICAL, "hashes", Wording.OTHER_HASH(name=name), fix)
 
 
 def _alarms(cluster: Cluster) -> Iterator[Finding]:
     kinds = {each["alarm"] for each in cluster.alarms}
     if "CORRUPT" in kinds:
         fix = "etcd-pyctl alarm disarm  # after you have replaced each member whose keys differ"
-        yield Finding(CRITICAL, "alarm", "the alarm CORRUPT refuses writes", fix)
+        yield Finding(CRITICAL, "alarm", Wording.ALARM(name="CORRUPT"), fix)
     if "NOSPACE" in kinds:
         # `alarm disarm` ends all alarms, also the one that must wait for its own repair.
         fix = _make_room(cluster, *([] if "CORRUPT" in kinds else ["etcd-pyctl alarm disarm"]))
-        yield Finding(CRITICAL, "alarm", "the alarm NOSPACE refuses writes", fix)
+        yield Finding(CRITICAL, "alarm", Wording.ALARM(name="NOSPACE"), fix)
 
 
 def _quota_of(member: Seen) -> int:
@@ -319,12 +333,12 @@ def _is_near_quota(member: Seen, field: str) -> bool:
 def _quota(cluster: Cluster) -> Iterator[Finding]:
     for each, status in cluster.running:
         if _is_near_quota(each, "dbSize"):
-            text = f"{each.name} uses {size(status['dbSize'])} of its quota of {size(_quota_of(each))}"
+            text = Wording.QUOTA(name=each.name, used=size(status["dbSize"]), quota=size(_quota_of(each)))
             yield Finding(WARNING, "quota", text, _make_room(cluster))
     for member in cluster.members:
         compacted_s = member.metrics.get(_EARLY_COMPACTION_TIME, 0)
         if compacted_s and cluster.age_s(member, compacted_s) < 7 * _DAY_S:
-            text = f"{member.name} has deleted history early to stay within its quota"
+            text = Wording.EARLY_COMPACTION(name=member.name)
             fix = (
                 "etcd-pyctl endpoint status --cluster  # shows the sizes; on all members, "
                 "raise --quota-backend-bytes or shorten --auto-compaction-retention"
@@ -372,15 +386,15 @@ def _compaction(cluster: Cluster) -> Iterator[Finding]:
     measured = [each for each in cluster.members if _COMPACTED in each.metrics]
     without = [each.name for each in measured if not each.metrics.get(_RETENTION)]
     if without and all(map(is_growing, measured)):
-        text = f"the history has over {_UNCOMPACTED_REVISIONS} revisions, and is not compacted"
+        text = Wording.UNCOMPACTED(count=_UNCOMPACTED_REVISIONS)
         fix = (
             f"echo ETCD_AUTO_COMPACTION_RETENTION={RETENTIONS_H[0]}h >>/etc/etcd-py/etcd-py.conf && "
-            f"systemctl restart etcd-py  # on {_listed(without)} in turn; deletes the history older than "
+            f"systemctl restart etcd-py  # on {listed(without)} in turn; deletes the history older than "
             f"{RETENTIONS_H[0] // 24} days, which log and revert need"
         )
         if cluster.is_etcd:  # The place of its settings depends on the distribution.
             fix = (
-                f"systemctl cat etcd  # on {_listed(without)}; add --auto-compaction-retention="
+                f"systemctl cat etcd  # on {listed(without)}; add --auto-compaction-retention="
                 f"{RETENTIONS_H[0]}h to its settings, and restart the members in turn; deletes older history"
             )
         yield Finding(WARNING, "compaction", text, fix)
@@ -391,7 +405,7 @@ def _disks(cluster: Cluster) -> Iterator[Finding]:
         syncs = each.metrics.get(f"{SYNCS}_count", 0)
         slow = syncs - each.metrics.get(f'{SYNCS}_bucket{{le="{_SLOW_SYNC_S}"}}', syncs)
         if slow >= max(_LEAST_SYNCS, syncs * _SLOW_SHARE):
-            text = f"{each.name}: {slow:.0f} of {syncs:.0f} syncs of the log took over {_SLOW_SYNC_S} s"
+            text = Wording.SLOW_DISK(name=each.name, slow=round(slow), syncs=round(syncs), limit=_SLOW_SYNC_S)
             fix = f"iostat -x 5  # on {each.name}; give it a disk of its own; a restart resets the count"
             yield Finding(WARNING, "disk", text, fix)
 
@@ -403,10 +417,10 @@ def _descriptors(cluster: Cluster) -> Iterator[Finding]:
         # Clients are turned away before the limit, because the member keeps a reserve.
         usable = min(limit, used + each.metrics.get(CONNECTIONS_LEFT, limit))
         if each.metrics.get(CONNECTIONS_LEFT) == 0:
-            text = f"{each.name} turns new clients away: it has too few file descriptors"
+            text = Wording.NO_DESCRIPTORS(name=each.name)
             yield Finding(CRITICAL, "descriptors", text, fix)
         elif 0 < usable * _DESCRIPTOR_SHARE <= used:
-            text = f"{each.name} uses {used:.0f} of its {limit:.0f} file descriptors"
+            text = Wording.FEW_DESCRIPTORS(name=each.name, used=round(used), limit=round(limit))
             yield Finding(WARNING, "descriptors", text, fix)
 
 
@@ -418,8 +432,8 @@ def _clocks(cluster: Cluster) -> Iterator[Finding]:
         others = [each for each in clocks if abs(each - own) > _CLOCK_S]
         if 2 * len(others) > len(clocks):
             difference_s = own - others[len(others) // 2]
-            side = "ahead of" if difference_s > 0 else "behind"
-            text = f"the clock of {name} is {abs(difference_s):.0f} s {side} the others"
+            wording = Wording.CLOCK_AHEAD if difference_s > 0 else Wording.CLOCK_BEHIND
+            text = wording(name=name, n=round(abs(difference_s)))
             yield Finding(WARNING, "clock", text, f"timedatectl set-ntp true  # on {name}")
 
 
@@ -440,13 +454,14 @@ def certificates(cluster: Cluster) -> Iterator[Finding]:
                 "if the CA expires, first have /etc/etcd-py/ca/ca.crt reissued"
             )
         if each.status is None and each.fault == Fault.EXPIRED:
-            yield Finding(CRITICAL, "certificate", f"{each.name}: {each.error}", fix)
+            yield Finding(CRITICAL, "certificate", Wording.OF_MEMBER(name=each.name, error=each.error), fix)
         for name, days in each.metrics.items():
             found = re.fullmatch(r'etcdpy_tls_certificate_days_left\{file="(.*)"\}', name, re.DOTALL)
             if found and days < _CERTIFICATE_DAYS:
-                when = f"expires in {days:.0f} days" if days > 0 else "has expired"
+                wording = Wording.CERTIFICATE_EXPIRES if days > 0 else Wording.CERTIFICATE_EXPIRED
+                text = wording(name=each.name, file=found[1], n=round(days))
                 level = CRITICAL if days < _LAST_DAYS else WARNING
-                yield Finding(level, "certificate", f"{each.name}: {found[1]} {when}", fix)
+                yield Finding(level, "certificate", text, fix)
 
 
 def _is_archive_failing(member: Seen) -> bool:
@@ -462,9 +477,9 @@ def _archives(cluster: Cluster) -> Iterator[Finding]:
         fix = f"journalctl -u etcd-py --grep archive  # on {each.name}; {cure}"
         complete_s = each.metrics.get(_ARCHIVE_TIME, 0)
         if _is_archive_failing(each):
-            yield Finding(WARNING, "backup", f"{each.name} cannot write its archive", fix)
+            yield Finding(WARNING, "backup", Wording.ARCHIVE_FAILS(name=each.name), fix)
         elif complete_s and (age_s := cluster.age_s(each, complete_s)) > _ARCHIVE_S:
-            text = f"the archive of {each.name} is {age_s / 60:.0f} minutes behind"
+            text = Wording.ARCHIVE_LAGS(name=each.name, n=round(age_s / 60))
             yield Finding(WARNING, "backup", text, fix)
 
 
@@ -481,9 +496,9 @@ def _backup_jobs(cluster: Cluster) -> Iterator[Finding]:
                 f"journalctl -u etcd-py-backup  # on {each.name}; see docs/how-to/backups.md; "
                 "then: systemctl start etcd-py-backup"
             )
-            yield Finding(WARNING, "backup", f"the daily backup job of {each.name} has failed", fix)
+            yield Finding(WARNING, "backup", Wording.BACKUP_JOB_FAILED(name=each.name), fix)
         elif is_daily and base_s and (age_s := cluster.age_s(each, base_s)) > _BASE_COPY_S:
-            text = f"the daily backup job of {each.name} has made no base copy for {age_s / _DAY_S:.0f} days"
+            text = Wording.NO_BASE_COPY(name=each.name, n=round(age_s / _DAY_S))
             fix = (
                 "systemctl enable --now etcd-py-backup.timer && "
                 f"systemctl start etcd-py-backup  # on {each.name}"
@@ -505,10 +520,10 @@ def _snapshots(cluster: Cluster) -> Iterator[Finding]:
     save = f"etcd-pyctl snapshot save backup.db --endpoints {shlex.quote(url)}  # or set --archive-dir"
     ages_s = [cluster.age_s(each, saved_s) for each in members if (saved_s := each.metrics[SNAPSHOT_TIME])]
     if not ages_s:
-        text = "there is no archive, and no snapshot since the members' start"
+        text = Wording.NO_BACKUP()
         yield Finding(WARNING, "backup", text, save)
     elif min(ages_s) > _DAY_S + 3600:
-        yield Finding(WARNING, "backup", f"the last snapshot is {min(ages_s) / 3600:.0f} hours old", save)
+        yield Finding(WARNING, "backup", Wording.OLD_SNAPSHOT(n=round(min(ages_s) / 3600)), save)
 
 
 def _encryption(cluster: Cluster) -> Iterator[Finding]:
@@ -517,13 +532,11 @@ def _encryption(cluster: Cluster) -> Iterator[Finding]:
     plain = [each.name for each in cluster.members if each.metrics.get(_DATA_ENCRYPTED) == 0]
     guide = "see docs/how-to/security.md"
     if encrypted and plain:
-        text = f"the data of {_listed(plain)} are not encrypted, unlike those of other members"
+        text = Wording.PLAIN_DATA(names=listed(plain))
         yield Finding(WARNING, "encryption", text, f"etcd-py rekey --help  # on {plain[0]}; {guide}")
     for each in cluster.members:
         if each.metrics.get("etcdpy_key_files_changed"):
-            text = (
-                f"a key file of {each.name} has changed: after a restart, it cannot read what it has written"
-            )
+            text = Wording.KEY_FILE_CHANGED(name=each.name)
             fix = (
                 f"journalctl -u etcd-py --grep 'key file'  # on {each.name}; put the file back; "
                 "if you have no copy, save a snapshot now, and replace the member"
@@ -532,7 +545,7 @@ def _encryption(cluster: Cluster) -> Iterator[Finding]:
     for each in encrypted:
         has_archive = each.metrics.get(_ARCHIVE_TIME) or _is_archive_failing(each)
         if has_archive and not each.metrics.get("etcdpy_archive_encrypted"):
-            text = f"the data of {each.name} are encrypted, but its archive is not"
+            text = Wording.PLAIN_ARCHIVE(name=each.name)
             fix = f"etcd-pyutl backup rekey --help  # on {each.name}; {guide}"
             yield Finding(WARNING, "encryption", text, fix)
 
@@ -540,70 +553,94 @@ def _encryption(cluster: Cluster) -> Iterator[Finding]:
 def _access(cluster: Cluster) -> Iterator[Finding]:
     if not cluster.is_open:
         return
-    text = "authentication is off: whoever reaches a member may read and change everything"
+    text = Wording.OPEN_ACCESS()
     enable = "etcd-pyctl user add root && etcd-pyctl auth enable"
     fix = f"{enable}  # first give each program and agent a user, or they are locked out"
     if cluster.agents:
         fix = (
-            f"etcd-py-agent roles  # on {_listed(sorted(cluster.agents))}; run the commands that it prints, "
+            f"etcd-py-agent roles  # on {listed(sorted(cluster.agents))}; run the commands that it prints, "
             f"and set the user in agent.toml, or the agents are locked out; only then: {enable}"
         )
     yield Finding(WARNING, "access", text, fix)
 
 
-def _agents(cluster: Cluster) -> Iterator[Finding]:
+def _agents(cluster: Cluster, groups: Sequence[Group]) -> Iterator[Finding]:
     agents = sorted(cluster.agents.items())
     if absent := [host for host, agent in agents if not agent.running]:
-        text = f"{len(absent)} of {len(agents)} agents are stopped, cut off or locked out: {_listed(absent)}"
+        text = Wording.AGENTS_ABSENT(count=len(absent), total=len(agents), names=listed(absent))
         fix = (
             f"systemctl restart etcd-py-agent  # on {absent[0]}; if it runs, its log has the cause; "
             f"if the host is gone: etcd-pyctl fleet --forget {shlex.quote(absent[0])}"
         )
         yield Finding(WARNING, "agents", text, fix)
-    if failed := [f"{name} on {host}" for host, agent in agents if agent.running for name in agent.failed]:
+    if failed := [
+        Wording.ON_HOST(name=name, host=host)
+        for host, agent in agents
+        if agent.running
+        for name in agent.failed
+    ]:
         fix = "etcd-pyctl fleet  # shows the error of each, such as a wrong key or a restored store"
-        yield Finding(WARNING, "resources", f"failed or rolled back: {_listed(failed)}", fix)
-    if failing := [f"{name} on {host}" for host, agent in agents if agent.running for name in agent.failing]:
+        yield Finding(WARNING, "resources", Wording.FAILED(names=listed(failed)), fix)
+    if failing := [
+        Wording.ON_HOST(name=name, host=host)
+        for host, agent in agents
+        if agent.running
+        for name in agent.failing
+    ]:
         fix = "etcd-pyctl fleet --watch  # it becomes healthy, or the agent rolls the change back"
-        yield Finding(WARNING, "resources", f"the service fails during a change: {_listed(failing)}", fix)
+        yield Finding(WARNING, "resources", Wording.FAILING(names=listed(failing)), fix)
     if refusing := [host for host, agent in agents if agent.reload_refused]:
-        text = f"these agents have refused their new configuration or templates: {_listed(refusing)}"
+        text = Wording.RELOAD_REFUSED(names=listed(refusing))
         yield Finding(
             WARNING, "agents", text, f"etcd-py-agent check-config  # on {refusing[0]}; then reload it"
         )
-    if shared := [host for group in cluster.groups for host in shared_names(group, cluster.agents)]:
-        text = f"two agents have the same id, and hide each other's reports: {_listed(shared)}"
+    if shared := [host for group in groups for host in shared_names(group, cluster.agents)]:
+        text = Wording.SHARED_ID(names=listed(shared))
         yield Finding(
             WARNING, "agents", text, "vi /etc/etcd-py-agent/agent.toml  # give each its own [host] id"
         )
     if waiting := [(host, *each) for host, agent in agents if agent.running for each in agent.waiting]:
-        names = [f"{name} on {host}" for host, name, _ in waiting]
+        names = [Wording.ON_HOST(name=name, host=host) for host, name, _ in waiting]
         fix = "etcd-pyctl fleet  # correct the key, or start what it names; the change then follows by itself"
-        yield Finding(WARNING, "probe", f"{_listed(names)}: {waiting[0][2]}", fix)
+        yield Finding(
+            WARNING, "probe", Wording.WAITS_FOR_PROBE(names=listed(names), error=waiting[0][2]), fix
+        )
 
 
 def _key_pairs(cluster: Cluster) -> Iterator[Finding]:
-    """Name the hosts that cannot open a sealed value. The console does not look for them."""
+    """Name the hosts that cannot open a sealed value."""
     for lack in cluster.missing_key_pairs:
         fix = (
             f"etcd-py-agent secret add <KEY-FILE  # on {lack.hosts[0]}; upgrade an agent without that command"
         )
-        yield Finding(WARNING, "key-pair", str(lack), fix)
+        yield Finding(
+            WARNING,
+            "key-pair",
+            Wording.LACKS_KEY_PAIR(
+                key=printable(lack.key), pair=lack.key_pair, names=listed(list(map(printable, lack.hosts)))
+            ),
+            fix,
+        )
 
 
 def _crashes(cluster: Cluster) -> Iterator[Finding]:
     agents = sorted(cluster.agents.items())
-    if names := [f"{name} on {host}" for host, agent in agents if agent.running for name in agent.crashing]:
+    if names := [
+        Wording.ON_HOST(name=name, host=host)
+        for host, agent in agents
+        if agent.running
+        for name in agent.crashing
+    ]:
         fix = "etcd-pyctl fleet  # names the unit; its journal on that host has the cause"
-        yield Finding(
-            WARNING, "resources", f"the service has failed or keeps crashing: {_listed(names)}", fix
-        )
+        yield Finding(CRITICAL, "resources", Wording.CRASHING(names=listed(names)), fix)
 
 
 def _held_parts(cluster: Cluster) -> Iterator[Finding]:
     """Name each write that hosts report as held."""
     for problem in problems_on(cluster.held):
-        yield Finding(WARNING, _check_of(problem.part.state), str(problem), problem.advice)
+        yield Finding(
+            WARNING, _check_of(problem.part.state), Wording.HELD(problem=str(problem)), problem.advice
+        )
 
 
 def _check_of(state: str) -> str:
@@ -619,7 +656,7 @@ def _agent_certificates(cluster: Cluster) -> Iterator[Finding]:
     }
     if hosts := [host for host, left in days.items() if left < _CERTIFICATE_DAYS]:
         level = CRITICAL if min(days.values()) < _LAST_DAYS else WARNING
-        text = f"a certificate of these agents expires within {_CERTIFICATE_DAYS} days: {_listed(hosts)}"
+        text = Wording.AGENT_CERTIFICATE(n=_CERTIFICATE_DAYS, names=listed(hosts))
         fix = (
             f"etcd-pyctl cert renew --within {_CERTIFICATE_DAYS} *.crt */*.crt"
             "  # in the folder of the CA; then copy the changed files to these hosts"
@@ -635,30 +672,30 @@ def _agent_certificates(cluster: Cluster) -> Iterator[Finding]:
 def _served_certificates(cluster: Cluster) -> Iterator[Finding]:
     """Find the certificates of services whose renewal is overdue."""
     late = {
-        f"{file} on {host}": expires - cluster.now_s
+        Wording.ON_HOST(name=file, host=host): expires - cluster.now_s
         for host, agent in sorted(cluster.agents.items())
         for file, overdue, expires in agent.served
         if overdue <= cluster.now_s
     }
     fix = "etcd-py-agent status  # on that host; to renew it, see docs/how-to/certificates.md"
     if expired := [name for name, left_s in late.items() if left_s < 0]:
-        yield Finding(CRITICAL, "certificate", f"a served certificate has expired: {_listed(expired)}", fix)
+        yield Finding(CRITICAL, "certificate", Wording.SERVED_EXPIRED(names=listed(expired)), fix)
     if valid := {name: left_s for name, left_s in late.items() if left_s >= 0}:
         days = int(min(valid.values()) // _DAY_S)
-        text = f"a served certificate was not renewed (days left: {days}): {_listed(list(valid))}"
+        text = Wording.SERVED_OVERDUE(n=days, names=listed(list(valid)))
         yield Finding(WARNING, "certificate", text, fix)
 
 
-def _rollouts(cluster: Cluster) -> Iterator[Finding]:
+def _rollouts(groups: Sequence[Group]) -> Iterator[Finding]:
     """Find halted groups, and in the others the rollouts that are blocked or halted."""
-    for group in cluster.groups:
+    for group in groups:
         name = group.paths.group
         show = f"etcd-pyctl rollout status {shlex.quote(name)}"
         if group.old_members:
-            text = f"these hosts of {name} have an agent of an earlier release: {group.old_hosts_text}"
+            text = Wording.OLD_AGENTS(group=name, names=group.old_hosts_text)
             yield Finding(WARNING, "rollout", text, show)
         if group.halt is not None:
-            text = f"the group {name} is halted: {group.halt.error or 'by an operator'}"
+            text = Wording.GROUP_HALTED(group=name, error=group.halt.error or "by an operator")
             fix = f"etcd-pyctl rollout resume {shlex.quote(name)}  # after removing the cause; see: {show}"
             if any(state.progress.is_undo_in_force for state in group.resources.values()):
                 fix = show  # To resume would send the undone value out again.
@@ -666,13 +703,15 @@ def _rollouts(cluster: Cluster) -> Iterator[Finding]:
             continue
         for rollout in rollouts_of(group):
             if rollout.state in (RolloutPhase.BLOCKED, RolloutPhase.HALTED):
-                text = f"the rollout of {rollout.resource} in {name} is {rollout.state}: {rollout.reason}"
+                text = Wording.ROLLOUT_STOPPED(
+                    name=rollout.resource, group=name, state=rollout.state, reason=rollout.reason
+                )
                 yield Finding(WARNING, "rollout", text, show)
 
 
-def _policies(cluster: Cluster) -> Iterator[Finding]:
+def _policies(groups: Sequence[Group]) -> Iterator[Finding]:
     """Find hosts that disagree on the settings of rollouts."""
-    for group in cluster.groups:
+    for group in groups:
         name = shlex.quote(group.paths.group)
         fix = f"etcd-pyctl group show {name}  # `group set` settles a disagreement"
         for text in policy_warnings(group):
@@ -682,7 +721,7 @@ def _policies(cluster: Cluster) -> Iterator[Finding]:
 def notices(cluster: Cluster) -> Iterator[str]:
     """Yield what a person should know although it is no fault, and so does not change the exit status."""
     if cluster.proposals:
-        numbers = _listed(list(map(str, cluster.proposals)))
+        numbers = listed(list(map(str, cluster.proposals)))
         yield f"proposals wait for approval: {numbers}; see etcd-pyctl proposal list"
     for group in cluster.groups:
         name = shlex.quote(group.paths.group)
@@ -697,21 +736,20 @@ def notices(cluster: Cluster) -> Iterator[str]:
     if unproven := [
         f"{name} on {host} is {state}" for host, agent in running for name, state in agent.unproven
     ]:
-        yield f"{_listed(unproven)}; see etcd-pyctl fleet"
+        yield f"{listed(unproven)}; see etcd-pyctl fleet"
     for code, effect in _NEXT_CHANGES.items():
         if places := [
-            f"{name} on {host}"
+            Wording.ON_HOST(name=name, host=host)
             for host, agent in running
             for name, found in agent.next_changes
             if found == code
         ]:
-            yield f"the next change of {_listed(places)} {effect}; see etcd-py-agent status there"
-    if warned := [(f"{name} on {host}", text) for host, agent in running for name, text in agent.warnings]:
-        yield f"{_listed([place for place, _ in warned])}: {warned[0][1]}; see etcd-pyctl fleet"
+            yield f"the next change of {listed(places)} {effect}; see etcd-py-agent status there"
+    if warned := [
+        (Wording.ON_HOST(name=name, host=host), text)
+        for host, agent in running
+        for name, text in agent.warnings
+    ]:
+        yield f"{listed([place for place, _ in warned])}: {warned[0][1]}; see etcd-pyctl fleet"
     if untested := sorted({name for _, agent in running for name in agent.untested}):
-        yield f"neither a probe nor a health check protects {_listed(untested)}; see docs/how-it-works.md"
-
-
-def _listed(names: Sequence[str]) -> str:
-    more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
-    return ", ".join(names[:_MOST_NAMES]) + more
+        yield f"neither a probe nor a health check protects {listed(untested)}; see docs/how-it-works.md"

@@ -103,10 +103,10 @@ def revert(
             selection.tell_left_out(client, "reverts them too")
         _leave_out(
             undone,
-            [key for key, each in undone.items() if _has_lease(each, present)],
+            [key for key, each in undone.items() if has_lease(each, present)],
             "has a lease, or had one",
         )
-        if changed := [key for key, each in undone.items() if change and _has_changed(each, present)]:
+        if changed := [key for key, each in undone.items() if change and has_changed(each, present)]:
             if not skip_changed:
                 raise _conflict(client, changed, first)
             _leave_out(undone, changed, "was changed since")
@@ -195,11 +195,11 @@ def _net_changes(client: Client, spans: Sequence[Span], first: int, last: int) -
         raise Failure(f"{error.text}; older values are only in backups{advice}") from None
 
 
-def _has_lease(event: Event, present: Mapping[bytes, KeyValue]) -> bool:
+def has_lease(event: Event, present: Mapping[bytes, KeyValue]) -> bool:
     return any(kv and kv.lease for kv in (event.prev_kv, present.get(event.kv.key)))
 
 
-def _has_changed(event: Event, present: Mapping[bytes, KeyValue]) -> bool:
+def has_changed(event: Event, present: Mapping[bytes, KeyValue]) -> bool:
     """Whether the key is neither as the change left it, nor as it was before."""
     now, before, after = present.get(event.kv.key), event.prev_kv, event.kv
     values = (after.value if event.kind is EventKind.PUT else None, before.value if before else None)

@@ -325,7 +325,7 @@ def apply(
     with settings.client() as client:
         last_apply = LastApply(client, selection, path, delivery)
         with waiting("comparing the keys"):
-            wanted = whole_keys(files, selection.prefix, kind, _lookup(client), warn, folders)
+            wanted = whole_keys(files, selection.prefix, kind, lookup_in(client), warn, folders)
             wanted = {key: value for key, value in wanted.items() if not is_excluded(key)}
             if prune:
                 left_out = tuple(selection.left_out)
@@ -514,7 +514,7 @@ def _warn_of_remaining(client: Client, selection: Selection, is_known: Callable[
             warn(f"these keys are not in the file, and stay: {some(keys)}; --prune deletes them")
 
 
-def _lookup(client: Client) -> Lookup:
+def lookup_in(client: Client) -> Lookup:
     return Lookup(
         has_any=lambda keys: bool(stored(client, keys)),
         has_prefix=lambda prefix: bool(client.get_prefix(prefix, count_only=True).count),

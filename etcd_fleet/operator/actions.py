@@ -1,6 +1,6 @@
 """What an operator can do, besides an undo: halt, resume, promote, force, and forget a host.
 
-The console writes the same keys. Every function raises EtcdError. ``by`` names the operator, for people.
+Every function raises EtcdError. ``by`` names the operator, for people.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from typing import NamedTuple
@@ -85,10 +85,7 @@ def ask_hosts(
     ``proposal`` is the request that names the proposal of these values, if there is one.
     """
     prefix, hosts = f"{agents_prefix}/plan", read_hosts(client, f"{agents_prefix}/status")
-    readers = [host for host in hosts if _reads_any(host, values)]
-    audiences = (
-        _audiences(prefix, readers, values) if hosts else {plan_requests(prefix): _Audience(set(values))}
-    )
+    readers, audiences = readers_and_audiences(prefix, hosts, values)
     requests = {
         folder: proposal or request_for({key: value for key, value in values.items() if key in audience.keys})
         for folder, audience in audiences.items()
@@ -115,6 +112,16 @@ def ask_hosts(
         {name: reasons.get(name) or _why_silent(by_name.get(name), values) for name in silent},
         frozenset(silent) - {host.name for host in hosts if host.is_alive},
     )
+
+
+def readers_and_audiences(
+    prefix: str, hosts: Sequence[HostReports], values: Values
+) -> tuple[list[HostReports], dict[str, _Audience]]:
+    """Return the hosts that follow these keys, and who is asked in each folder of requests below `prefix`."""
+    if not hosts:  # Hosts without reports can answer too.
+        return [], {plan_requests(prefix): _Audience(set(values))}
+    readers = [host for host in hosts if _reads_any(host, values)]
+    return readers, _audiences(prefix, readers, values)
 
 
 def _reads_any(host: HostReports, values: Values) -> bool:

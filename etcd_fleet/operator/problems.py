@@ -73,11 +73,18 @@ def held_problem(group: Group, resource: str, part: HeldPart) -> Problem:
     return Problem(resource, f"{resource} #{part.rollout}", replace(part, cause=cause), advice, retry)
 
 
+def still_running(rollout: Progress) -> list[str]:
+    """Return the hosts that may still run the writes of a stopped rollout."""
+    if rollout.is_undone and not rollout.done:
+        return []
+    back = rollout.failed if rollout.reason_code == Reason.ROLLED_BACK else ()
+    return [host for host in rollout.exposed if host not in back]
+
+
 def rollout_problems(group: Group, rollout: Progress) -> Iterator[Problem]:
     """Yield the writes that have stopped an open rollout. A reason that tells a write's cause replaces it."""
     parts = _each_write_once(rollout.blamed)
-    back = rollout.failed if rollout.reason_code == Reason.ROLLED_BACK else ()
-    exposed = ", ".join(host for host in rollout.exposed if host not in back)
+    exposed = ", ".join(still_running(rollout))
     is_back = not (rollout.done if rollout.is_undone else exposed)
     running = _LAST_GOOD if is_back else f"{exposed or 'hosts'} may still run it; elsewhere {_LAST_GOOD}"
     for part in parts:

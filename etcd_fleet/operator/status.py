@@ -1,6 +1,6 @@
 """The state of a rollout group for people: its records, compared with the keys and the reports. No I/O.
 
-The rule for that state stands here for all commands; console/src/model/rollouts.ts has it for the console.
+The rule for that state stands here for all commands and for the console.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from etcd_fleet.protocol.template_names import (
     templates_root,
     text_hash,
 )
+from etcd_fleet.protocol.wording import Wording
 from etcd_fleet.state.group import Group, ResourceState
 
 _MOST_HOSTS_IN_WARNING = 20
@@ -250,7 +251,7 @@ def template_remarks(group: Group) -> Iterator[str]:
     for resource, state in sorted(group.resources.items()):
         if state.settings is not None and state.settings.other_templates and not state.progress.is_open:
             names = ", ".join(state.settings.other_templates)
-            yield f"in {group.paths.group}, these hosts have other templates for {resource}: {names}"
+            yield Wording.OTHER_TEMPLATES(group=group.paths.group, name=resource, names=names)
 
 
 def shared_names(group: Group, reporting: Collection[str]) -> list[str]:
@@ -263,10 +264,7 @@ def policy_warnings(group: Group) -> Iterator[str]:
     """Yield lines about hosts that disagree on the settings."""
     for resource, state in sorted(group.resources.items()):
         if state.settings is not None and state.settings.overruled:
-            yield (
-                f"the hosts of {group.paths.group} disagree on the rollout settings of {resource}; "
-                f"these are overruled: {', '.join(state.settings.overruled)}"
-            )
+            yield Wording.OVERRULED(group=group.paths.group, name=resource, names=state.settings.overruled)
 
 
 def lacks_canary(group: Group) -> bool:

@@ -32,7 +32,7 @@ from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.logs import duration, reopen, to_standard_error
 from etcd_server.runtime.loop import Loop
 from etcd_server.runtime.passwords import Passwords
-from etcd_server.runtime.readers import Readers
+from etcd_server.runtime.readers import Done, Readers
 from etcd_server.runtime.releases import KeptReleases
 from etcd_server.runtime.reports import start_thread
 from etcd_server.runtime.scrub import Scrubber
@@ -68,6 +68,7 @@ from etcd_server.transport.grpc import MESSAGE_OVERHEAD_BYTES, Transport
 from etcd_server.transport.guard import Guard
 from etcd_server.transport.http.access import AccessRules
 from etcd_server.transport.http.console.handlers import Console
+from etcd_server.transport.http.console.questions import Questions
 from etcd_server.transport.http.front import HttpFront
 from etcd_server.transport.http.pages import Pages
 from etcd_server.transport.http.v2.auth import AuthV2
@@ -467,11 +468,13 @@ def build_front(
     )
     listener = CLIENT_HTTP if config.listen_client_http_urls else CLIENT
     start = partial(start_thread, post=readers.post)
-    console = Console(access, readers.run, pages.has_certified_user, audit_tail, start)
+    max_message_bytes = config.max_request_bytes + MESSAGE_OVERHEAD_BYTES
+    questions = Questions(start, lambda then: readers.post(Done(then)), max_message_bytes)
+    console = Console(access, readers.run, pages.has_certified_user, audit_tail, questions)
     return HttpFront(
         transport,
         SERVED,
-        config.max_request_bytes + MESSAGE_OVERHEAD_BYTES,
+        max_message_bytes,
         pages,
         access,
         beside=readers.run,

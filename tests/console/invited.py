@@ -1,4 +1,4 @@
-"""A member with users, a group of three invited agents, and invited people who use the console."""
+"""A member with users and TLS, a group of three invited agents, and invited people who use the console."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def invited(browser: Browser, folder: Path) -> Iterator[Invited]:
     """The agents have joined but do not run yet. The group has the usual policy, without its bake times."""
     issuer, server, url = Issuer(folder), EtcdPy(folder), f"https://127.0.0.1:{free_ports(1)[0]}"
     cert, key = issuer.issue("m1")
-    both = f"{server.url},{url}"  # Invitations need TLS, and the browser does not know the CA.
+    both = f"{server.url},{url}"
     server.add_flags("--listen-client-urls", both, "--advertise-client-urls", both)
     server.add_flags("--cert-file", cert, "--key-file", key, "--bcrypt-cost", "4")
     with ExitStack() as stack:
@@ -80,8 +80,9 @@ def invited(browser: Browser, folder: Path) -> Iterator[Invited]:
         for line in ("put /app/value first", "user add root:secret", "auth enable"):
             run_ctl(server.url, *line.split())
         fleet = stack.enter_context(AgentFleet(folder, 3, []))
-        site = stack.enter_context(Site(browser, [server.url], ("--user", "root:secret")))
-        world = Invited(site, fleet, (url, "--cacert", issuer.ca, "--user", "root:secret"))
+        login = ("--cacert", issuer.ca, "--user", "root:secret")
+        site = stack.enter_context(Site(browser, [url], login, context={"ignore_https_errors": True}))
+        world = Invited(site, fleet, (url, *login))
         for name in fleet.names:
             path, host = fleet.config(name), folder / name
             path.write_text(with_agent_limits(f'state_dir = "{host}/state"\nruntime_dir = "{host}/run"\n'))

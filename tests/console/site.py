@@ -19,7 +19,7 @@ from urllib.parse import urlencode
 
 from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect, sync_playwright
 
-from tests.limits import REQUEST_S, etcdctl_command
+from tests.limits import etcdctl_command
 from tests.servers import etcdctl_path
 from tests.waiting import WAIT_S
 
@@ -199,9 +199,11 @@ def try_to_save(page: Page) -> None:
 def save(page: Page) -> None:
     """Save the draft, and wait until the page shows the key at its new revision."""
     button(page, "Save").click()
-    with page.expect_response(lambda response: response.url.endswith("/kv/txn") and response.ok) as answered:
+    with page.expect_response(
+        lambda response: response.url.endswith("/ask/write") and response.ok
+    ) as answered:
         button(page.get_by_role("dialog"), "Save").click()
-    revision = answered.value.json()["header"]["revision"]
+    revision = answered.value.json()["answer"]
     expect(page.get_by_role("definition").nth(3)).to_have_text(revision)
 
 

@@ -47,7 +47,7 @@ def test_a_stopped_rollout_comes_first_and_only_its_suspects_are_reverted(site: 
     stopped |= {"cause": "shop.service has ended", "suspects": [each["revision"] for each in wrong]}
     waiting = {"number": 2, "state": "halted", "reason_code": "group halted"}
     records = {
-        "halt": {"host": "m3", "resource": "shop"},
+        "halt": {"by": "agent", "host": "m3", "resource": "shop"},
         "state/app": {**COMPLETED, "result": "undone", "is_undone": True},
         "state/dns": {**waiting, "changes": [change(client, "eve", "/dns/a", "1")]},
         "state/shop": stopped,
@@ -90,8 +90,9 @@ def test_a_held_part_whose_old_value_fails_too_is_edited(site: Site, client: Cli
 
 def test_hosts_without_a_group_report_their_held_parts(site: Site, client: Client) -> None:
     held = {"name": "upstream wiki", "keys": [WIKI], "authors": ["bob"], "cause": REFUSED}
+    report = {"state": "WAITING_PROBE", "other_parts": "APPLIED", "held": [held]}
     for host in ("a", "b"):
-        write(client, "status", {host: {}, f"{host}/nginx": {"state": "APPLIED", "held": [held]}})
+        write(client, "status", {host: {}, f"{host}/nginx": report})
     page = site.open("fleet", page=site.new_page(viewport={"width": 390, "height": 800}))
     for text in (REFUSED, "Seen on a, b", f"bob · {WIKI}"):
         expect(page.get_by_role("article")).to_contain_text(text)

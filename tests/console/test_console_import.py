@@ -105,19 +105,19 @@ def test_an_export_is_imported_as_it_was(site: Site, client: Client) -> None:
 
 @pytest.mark.parametrize("size", [128, 1500])
 def test_many_keys_are_one_transaction_with_every_key_guarded(site: Site, client: Client, size: int) -> None:
-    """Each other write arrives after the page's last read."""
+    """Each other write arrives after the comparison."""
     keys = [f"/{size}/{number:04}" for number in range(size)]
     content = json.dumps(dict.fromkeys(keys, "new")).encode()
     client.put(keys[-2], "old")
     meanwhile: list[ops.Operation] = []
 
     def interfere(route: Route) -> None:
-        if meanwhile and "request_put" in (route.request.post_data or ""):
+        if meanwhile:
             client.txn(success=[meanwhile.pop()])
         route.continue_()
 
     page = site.open()
-    page.route("**/kv/txn", interfere)
+    page.route("**/ask/write", interfere)
     for other, key in ((ops.put(keys[-1], "theirs"), keys[-1]), (ops.delete(keys[-2]), keys[-2])):
         compare(page, "keys.json", content)
         meanwhile.append(other)
@@ -134,7 +134,9 @@ def test_many_keys_are_one_transaction_with_every_key_guarded(site: Site, client
 
 def test_more_keys_need_several_transactions_as_with_apply(site: Site, tmp_path: Path) -> None:
     (path := tmp_path / "keys.json").write_text(json.dumps({f"/m/{number}": "" for number in range(1501)}))
-    assert "need 16 transactions" in run_ctl(site.urls[0], "apply", str(path), "--dry-run").stderr
+    assert (
+        "need 16 transactions" in run_ctl(site.urls[0], "apply", str(path), "--dry-run", "--in-parts").stderr
+    )
     page = site.open()
     compare(page, path.name, path.read_bytes())
     expect(page.get_by_text("need 16 transactions")).to_be_visible()

@@ -158,9 +158,9 @@ def test_health_is_not_called_good_when_no_member_answers(site: Site) -> None:
 
 def test_a_halt_is_a_finding_and_its_error_stands_once(site: Site, client: Client) -> None:
     error, top = "health check failed: 502 from the upstream", "/_agents/rollout/web"
-    incident = json.dumps({"host": "web1", "resource": "app", "revision": 3, "error": error, "at": 1})
+    incident = json.dumps({"by": "agent", "host": "web1", "resource": "app", "revision": 3, "error": error})
     state = json.dumps({"number": 1, "state": "halted", "reason": f"web1 has rolled back: {error}"})
-    records = {"halt": incident, "failed/web1/app": incident, "state/app": state}
+    records = {"halt": incident, "failed/app/web1": incident, "state/app": state}
     client.txn(success=[ops.put(f"{top}/{key}", value) for key, value in records.items()])
     page = site.open("overview")
     expect(page.get_by_role("article")).to_contain_text(error)

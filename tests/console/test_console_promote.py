@@ -35,6 +35,7 @@ def test_promote_releases_what_the_diff_shows(site, server, tmp_path):
         expect(shown).to_contain_text("reviewed")
 
         button(page, "Promote").click()
+        expect(button(page.get_by_role("dialog"), "Promote")).to_be_visible()
         site.put("/app/value", "unseen")
         expect(shown).to_contain_text("unseen")
         button(page.get_by_role("dialog"), "Promote").click()

@@ -103,7 +103,7 @@ def test_an_approver_approves_what_is_shown_or_nothing(site: Site, team: Team) -
     review(page, overtaken)
     team.ctl("ops2", "put", "~/a", "0", "-m", "incident")
     button(dialog, "Approve").click()
-    expect(dialog.get_by_role("alert")).to_contain_text("by ops2 (incident). Nothing was written.")
+    expect(dialog.get_by_role("alert")).to_contain_text("by ops2 (incident)")
     button(dialog, "Cancel").click()
     review(page, overtaken)
     expect(dialog.get_by_role("alert")).to_contain_text("outdated")
@@ -117,7 +117,7 @@ def test_an_approver_approves_what_is_shown_or_nothing(site: Site, team: Team) -
     key = team.as_library("dev2").get(edited).key
     team.clients["dev2"].put(key, encode([team.change("~/b", b"other")], ""))
     button(dialog, "Approve").click()
-    expect(dialog.get_by_role("alert")).to_contain_text("by dev2. Nothing was written.")
+    expect(dialog.get_by_role("alert")).to_contain_text("was replaced by proposal")
     button(dialog, "Cancel").click()
     assert team.values() == {"a": b"0"}
 
@@ -144,7 +144,7 @@ def test_outdated_and_deleted_proposals_are_called_so(site: Site, team: Team) ->
     team.ctl("dev", "proposal", "withdraw", number)
     button(page, "Approve").click()
     expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text(
-        f"{number} was deleted at revision"
+        f"{number} was closed at revision"
     )
 
 

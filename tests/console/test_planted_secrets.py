@@ -238,10 +238,7 @@ def test_an_edit_does_not_replace_a_sealed_value_unawares(site: Site) -> None:
     button(page, "Edit").click()
     type_value(page, "plain")
     button(page, "Save").click()
-    dialog = page.get_by_role("dialog")
-    expect(dialog.get_by_text("Replace a sealed value with plain text?")).to_be_visible()
-    expect(dialog.get_by_text("stays in the history and in backups: /vault/password")).to_be_visible()
-    expect(button(dialog, "Save")).not_to_be_focused()
+    expect(page.get_by_role("alert")).to_contain_text("/vault/password is sealed, and would become plain")
 
 
 def test_the_password_of_a_url_needs_no_declaration(site: Site) -> None:

@@ -13,8 +13,8 @@ AT_ONCE = 16
 METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "CONNECT", "TRACE", "PRI", "get", "X")
 PATHS = (
     "/console", "/console/", "/console/session", "/console/audit", "/console/%2e%2e/files.py",
-    "/console/undo",
-    "/console/restore",
+    "/console/ask/undo",
+    "/console/ask/mask",
     "*", "/", "", "//", "/health", "/livez", "/livez/serializable_read", "/readyz", "/readyz/data_corruption",
     "/readyz/", "/version", "/metrics", "/revisions", "/members", "/members/hashkv", "/leases",
     "/leases/internal", "/members/promote/1", "/members/promote/" + "9" * 5000, "/v2/members",

@@ -19,6 +19,7 @@ export class ApiError extends Error {
   constructor(
     message: string,
     readonly code = 0,
+    readonly details: object = {},
   ) {
     super(message.replace(/^etcdserver: /, ""));
   }
@@ -44,10 +45,11 @@ let renewing: Promise<void> | undefined;
 
 export const currentToken = () => token;
 
-/** `member`: only this origin is asked. `signal` replaces the usual time limit. `note`: why a change is made. */
+/** `member`: only this origin is asked. `signal` or `limitMs` replaces the usual time limit. `note`: why a change is made. */
 export interface Options {
   member?: string;
   signal?: AbortSignal;
+  limitMs?: number;
   note?: string;
 }
 
@@ -77,7 +79,7 @@ function noAnswer(member: string): never {
 
 async function attempt(path: string, body: string, used: string, options: Options): Promise<Response> {
   const origin = options.member ?? endpoint.value;
-  const limit = options.signal ?? AbortSignal.timeout(LIMIT_MS);
+  const limit = options.signal ?? AbortSignal.timeout(options.limitMs ?? LIMIT_MS);
   const signal = options.member ? limit : AbortSignal.any([limit, untilLeft()]);
   const headers = new Headers(used ? { Authorization: used } : {});
   // With some more characters than the server accepts, it says so; a huge header would close the connection.
@@ -90,7 +92,7 @@ async function attempt(path: string, body: string, used: string, options: Option
   if (!text.startsWith("{")) throw new ApiError(text.trim(), response.status === 404 ? Code.NOT_FOUND : 0);
   const failure = JSON.parse(text);
   const { message, code } = failure.message ? failure : failure.error;
-  throw new ApiError(message, code);
+  throw new ApiError(message, code, failure);
 }
 
 /** A successful response to a POST request. Throws ApiError. */
@@ -109,7 +111,23 @@ export async function post(path: string, request: unknown, options: Options = {}
   }
 }
 
-/** Throws ApiError. A change is never sent twice: without an answer, it is unknown whether it was made. */
+/** Repeats a read at another member. A change is never sent twice: it is unknown whether it was made. */
+export async function atAnyMember<T>(once: () => Promise<T>, isRead: boolean): Promise<T> {
+  try {
+    return await once();
+  } catch (error) {
+    if (!hasCode(error, Code.UNAVAILABLE)) throw error;
+    const isConnected = checkLink();
+    if (!isRead) {
+      const doubt = t("It is unknown whether the request was carried out.");
+      throw new ApiError(`${(error as Error).message} ${doubt}`, Code.UNAVAILABLE);
+    }
+    if (await isConnected) return once();
+    throw error;
+  }
+}
+
+/** Throws ApiError. */
 export async function call<Name extends keyof Rpcs>(
   name: Name,
   request: Sparse<Rpcs[Name][0]>,
@@ -121,18 +139,7 @@ export async function call<Name extends keyof Rpcs>(
     const json = await response.json().catch(() => noAnswer(new URL(response.url).origin));
     return decode(responseType, json) as Rpcs[Name][1];
   };
-  try {
-    return await once();
-  } catch (error) {
-    if (!hasCode(error, Code.UNAVAILABLE) || options.member) throw error;
-    const isConnected = checkLink();
-    if (!READS.test(name)) {
-      const doubt = t("It is unknown whether the request was carried out.");
-      throw new ApiError(`${(error as Error).message} ${doubt}`, Code.UNAVAILABLE);
-    }
-    if (await isConnected) return once();
-    throw error;
-  }
+  return options.member ? once() : atAnyMember(once, READS.test(name));
 }
 
 /** The responses of an RPC that streams them, one in each line. Throws ApiError. */

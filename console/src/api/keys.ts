@@ -52,6 +52,15 @@ export async function readAll(spans: Span[], revision = 0n, onPage?: (total: num
   return { kvs, revision };
 }
 
+/** A text that changes whenever a readable key of the spans does: their number, and their latest revision. */
+export async function stampOf(spans: Span[]): Promise<string> {
+  const latest = { limit: 1n, keys_only: true, sort_target: "MOD", sort_order: "DESCEND" } as const;
+  const pages = await Promise.all(
+    spans.flatMap(readable).map((span) => call("Range", { ...rangeOf(span), ...latest })),
+  );
+  return pages.map(({ count, kvs }) => `${count} ${kvs[0]?.mod_revision}`).join();
+}
+
 /** Calls `onChange` with all keys of the span, at first and after each change. Returns the function that ends it. */
 export function follow(
   span: Span,

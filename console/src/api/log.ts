@@ -1,12 +1,9 @@
-/** The log of changes, and the plan to undo one of them. */
+/** The log of changes. */
 
 import type { Bytes } from "../model/bytes";
-import { changeOf, type KeyChange } from "../model/changeSet";
 import { rangeOf, single, type Span } from "../model/spans";
-import { t } from "../strings";
-import { stored } from "./changeSet";
 import { call } from "./gateway";
-import type { Change, Event } from "./generated";
+import type { Change } from "./generated";
 import { timesOf } from "./keys";
 
 /** The list of changes tells of no more keys. */
@@ -39,44 +36,4 @@ export async function reachOf(span: Span): Promise<{ revision: bigint; timeMs?: 
   const request = { ranges: [rangeOf(single(span.key))], max_revision: 1n, keys_only: true };
   const revision = (await call("Changes", request)).compact_revision;
   return revision > 1n ? { revision, timeMs: (await timesOf([revision]))[0] } : { revision: 0n };
-}
-
-/** `obstacle`: why the key is not put back. */
-export interface Undoing extends KeyChange {
-  obstacle?: "lease" | "changed";
-}
-
-async function eventsAt(spans: Span[], revision: bigint): Promise<Event[]> {
-  const events: Event[] = [];
-  let position = 0n;
-  do {
-    const bounds = { min_revision: revision, max_revision: revision };
-    const page = await call("Changes", { ranges: spans.map(rangeOf), ...bounds, position });
-    if (revision <= page.compact_revision) throw new Error(t("This change has been compacted."));
-    events.unshift(...page.changes.flatMap((change) => change.events).reverse());
-    position = page.next;
-  } while (position);
-  return events;
-}
-
-/** The keys that differ from what they were before these changes, as by `etcd-pyctl revert --change`. */
-export async function planUndo(spans: Span[], revisions: bigint[]): Promise<Undoing[]> {
-  const byKey = new Map<Bytes, Event>();
-  for (const revision of revisions.toSorted((one, other) => Number(one - other))) {
-    for (const event of await eventsAt(spans, revision)) {
-      // Another write between two of these changes stays.
-      const earlier = byKey.get(event.kv.key);
-      const isAdjacent = earlier && event.prev_kv.mod_revision <= earlier.kv.mod_revision;
-      byKey.set(event.kv.key, isAdjacent ? { ...event, prev_kv: earlier.prev_kv } : event);
-    }
-  }
-  const events = [...byKey.values()];
-  const present = await stored(events.map(({ kv }) => kv.key));
-  return events.flatMap(({ type, kv, prev_kv }): Undoing[] => {
-    const [before, now] = [prev_kv.key ? prev_kv : undefined, present.get(kv.key)];
-    if (now?.value === before?.value) return [];
-    const isChanged = now?.value !== (type === "PUT" ? kv.value : undefined);
-    const obstacle = before?.lease || now?.lease ? "lease" : isChanged ? "changed" : undefined;
-    return [{ ...changeOf(kv.key, before?.value, now), obstacle }];
-  });
 }

@@ -1,13 +1,15 @@
-/** The documents that agents write (etcd_agent/rollout/DESIGN.md). Any host may write anything, so each field is converted. */
+/** The member's answers about hosts and rollouts (etcd_ctl/console/). Times are Unix times in seconds. */
 
-import { type Bytes, escaped, toText } from "./bytes";
-import type { Pair } from "./files";
+import type { Phrase } from "./phrases";
 
-export type Document = Record<string, unknown>;
+/** `fix`: a command line; its comment says where to run it, and the risk. */
+export type Finding = { level: "warning" | "critical"; check: string; text: Phrase; fix: string };
 
 export interface Resource {
   name: string;
   state: string;
+  /** An undo keeps it at the last good keys, which `revision` is then of. */
+  isReturned: boolean;
   revision: number;
   hash: string;
   sinceS: number;
@@ -15,163 +17,112 @@ export interface Resource {
   reloadPending: boolean;
   drift: string[];
   warnings: string[];
-  /** It has neither a probe nor a health check. */
-  isUntested: boolean;
-  isCrashing: boolean;
-  /** The certificate to renew first, if it has any: the file, when it is overdue, and when it expires. */
-  served: [string, number, number][];
-  keys: string[];
-  /** Its state and its error are those of its held parts. */
-  isOnlyHeld: boolean;
-  /** The parts that keep their last good keys. */
-  held: { name: string; keys: string[]; authors: string[]; cause: string }[];
+  /** The parts that keep their last good keys; empty if that is its only part. */
+  held: Phrase[] | null;
 }
 
-/** `passing`: the last check; undefined before the first. */
-export interface Offer {
-  name: string;
-  key: string;
-  address: string;
-  checks: string[];
-  passing?: boolean;
-}
+/** `passing`: the last check; null before the first. */
+export type Offer = { key: string; address: string; checks: string[]; passing: boolean | null };
 
 export interface Host {
   name: string;
-  isAlive: boolean;
   group: string;
+  isAlive: boolean;
   isCanary: boolean;
   hasRefusedReload: boolean;
-  /** Another running agent writes the same reports. */
-  hasTwin: boolean;
-  answersPlans: boolean;
-  /** It follows only the requests for its group. */
-  hasGroupPlans: boolean;
-  /** The Unix time at which its certificate or its CA expires. */
-  certificateExpires?: number;
+  isBehind: boolean;
   offers: Offer[];
   resources: Resource[];
 }
 
-export const textOf = (value: unknown) =>
-  typeof value === "string" ? value : value == null ? "" : JSON.stringify(value);
-export const listOf = (value: unknown): unknown[] => (Array.isArray(value) ? value : []);
-export const objectOf = (value: unknown) => (value && typeof value === "object" ? (value as Document) : {});
-export const numberOf = (value: unknown) =>
-  typeof value === "number" && value >= 0 && value < 2 ** 53 ? value : 0;
+export type Phase = "halted" | "blocked" | "paused" | "in progress" | "done";
 
-/** Empty if the value is no JSON object. */
-export function documentOf(value: Bytes): Document {
-  try {
-    return objectOf(JSON.parse(toText(value) ?? ""));
-  } catch {
-    return {};
-  }
+/** One write that a rollout carries. */
+export type Change = { revision: number; keys: string[]; author: string; note: string };
+
+/** A slot or a rollback. */
+export type Incident = { host: string; resource: string; revision: number; atS: number; error?: string };
+
+export interface Rollout {
+  resource: string;
+  number: number;
+  state: Phase;
+  /** How it has ended; "" while it is open. */
+  result: string;
+  /** The first error that has stopped it. */
+  cause: string;
+  isUndone: boolean;
+  canUndo?: boolean;
+  endedS: number;
+  changes: Change[];
+  keys: string[];
+  templates: string[];
+  author: string;
+  note: string;
+  /** Who has sent it to all hosts at once. */
+  rushedBy: string;
 }
 
-/** The name of a host, group or resource from its part of a key (`key_part` in etcd_fleet/). */
-export function nameOf(part: string): string {
-  return escaped(
-    part.replace(/%([0-9A-F]{2})/gi, (_, hex) => String.fromCharCode(parseInt(hex, 16))) as Bytes,
-  );
-}
+/** `size`: a number of hosts, a share of them, or their names. `reloadBakeS` holds if no service is restarted. */
+export type Stage = {
+  kind: "canaries" | "wave" | "all";
+  size: string;
+  bakeS: number;
+  reloadBakeS: number;
+  pauses: boolean;
+};
 
-export function partOf(name: string): string {
-  const encoded = encodeURIComponent(name.toWellFormed()).replace(/%(40|3A|2B|3D|2C)/g, decodeURIComponent);
-  return encoded.replace(/[!'()*]/g, (sign) => `%${sign.charCodeAt(0).toString(16).toUpperCase()}`);
-}
-
-/** A fleet has thousands of reports, and each change leaves all but one as they were. */
-const reports = new WeakMap<Pair, Document>();
-
-/** From the keys that begin with `prefix`, which ends with "/". */
-export function hostsOf(prefix: Bytes, pairs: Pair[]): Host[] {
-  const hosts = new Map<string, Host>();
-  for (const pair of pairs) {
-    const [part = "", resource, further] = pair.key.slice(prefix.length).split("/");
-    if (further !== undefined) continue;
-    const document = reports.get(pair) ?? documentOf(pair.value);
-    reports.set(pair, document);
-    const host = hosts.get(part) ?? { ...aboutOf({}), name: nameOf(part), isAlive: false, resources: [] };
-    if (resource === undefined) Object.assign(host, aboutOf(document), { isAlive: true });
-    else host.resources.push(resourceOf(nameOf(resource), document));
-    hosts.set(part, host);
-  }
-  return [...hosts.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
-}
-
-function aboutOf(document: Document) {
-  const offers = listOf(document.services).map(objectOf);
-  return {
-    group: textOf(document.group),
-    hasRefusedReload: document.reload_refused === true,
-    hasTwin: document.has_twin === true,
-    isCanary: document.canary === true,
-    answersPlans: document.plans === true || document.group_plans === true,
-    hasGroupPlans: document.group_plans === true,
-    certificateExpires:
-      typeof document.certificate_expires === "number" ? document.certificate_expires : undefined,
-    offers: offers.map((offer) => ({
-      name: textOf(offer.name),
-      key: textOf(offer.key),
-      address: textOf(offer.address),
-      checks: listOf(offer.checks).map(textOf),
-      passing: typeof offer.passing === "boolean" ? offer.passing : undefined,
-    })),
+/** The latest rollout of a resource. `force`: the command that sends it past its probe. */
+export type Course = Rollout &
+  Record<"reached" | "dead" | "waiting" | "failed", string[]> & {
+    reason: string;
+    canPromote: boolean;
+    force: string;
+    stage: number;
+    stages: Stage[];
+    baking: Incident[];
   };
+
+export interface Group {
+  name: string;
+  /** The beginning of its keys. */
+  top: string;
+  state: Phase | "held" | "unreported" | "behind" | "well";
+  /** The hosts that have finished, and all. */
+  progress: [number, number] | null;
+  policy: string | null;
+  policyBy: string | null;
+  stopped: string[];
+  remarks: Phrase[];
+  halt: { host: string; atS: number } | null;
+  canResume: boolean;
+  slots: Incident[];
+  failures: Incident[];
+  rollouts: Course[];
 }
 
-function resourceOf(name: string, document: Document): Resource {
-  const { file, overdue, expires } = objectOf(document.certificate);
-  return {
-    name,
-    state: textOf(document.state) || "UNKNOWN",
-    revision: numberOf(document.revision),
-    hash: textOf(document.hash),
-    sinceS: numberOf(document.since),
-    error: textOf(document.error),
-    reloadPending: document.reload_pending === true,
-    drift: listOf(document.drift).map(textOf),
-    warnings: listOf(document.warnings).map(textOf),
-    isUntested: document.untested === true,
-    isCrashing: document.crashing === true,
-    served: file ? [[textOf(file), numberOf(overdue), numberOf(expires)]] : [],
-    keys: listOf(document.keys).map(textOf),
-    isOnlyHeld: document.other_parts === "APPLIED",
-    held: listOf(document.held)
-      .map(objectOf)
-      .map(({ name, keys, authors, cause }) => ({
-        name: textOf(name),
-        keys: listOf(keys).map(textOf),
-        authors: listOf(authors).map(textOf),
-        cause: textOf(cause),
-      })),
-  };
+/** What ends a situation. "restore" puts the keys of a rollout back, or `only` some of them. */
+export type Remedy =
+  | { kind: "edit"; key: string }
+  | { kind: "revert"; revisions: number[] }
+  | { kind: "restore" | "promote" | "undo"; number: number; only?: string[] }
+  | { kind: "resume" };
+
+/** What needs a person; `Situation` in etcd_ctl/console/situations.py describes the fields. */
+export interface Situation {
+  kind: "halt" | "rollout" | "held" | "hosts";
+  group: string;
+  resource: string;
+  rollout: Rollout | null;
+  parts: Phrase[];
+  hosts: string[];
+  cause: string;
+  changes: Change[];
+  behind: Change[];
+  oldValueFails: boolean;
+  remedy: Remedy | null;
+  next: string;
+  running: string[] | null;
 }
 
-const isApplied = (resource: Resource) =>
-  resource.state === "APPLIED" && !resource.reloadPending && !resource.drift.length && !resource.held.length;
-
-export const isWell = (host: Host) =>
-  host.isAlive && !host.hasRefusedReload && !host.hasTwin && host.resources.every(isApplied);
-
-export const isChanging = ({ isAlive, resources }: Host) =>
-  isAlive && resources.some(({ state }) => ["PENDING", "WAITING_SLOT", "APPLYING"].includes(state));
-
-export const isReading = ({ keys }: Resource, key: string) =>
-  keys.some((top) => !top || key === top || key.startsWith(`${top}/`));
-
-/** Whether a resource of the host follows this key. */
-export const follows = (host: Host, key: string) => host.resources.some((each) => isReading(each, key));
-
-/** The folders below plan/ for a request about these keys. A group gets it only if a host of it has read one. */
-export function planFolders(hosts: Host[], keys: string[]): string[] {
-  const folders = new Set<string>();
-  for (const host of hosts) {
-    const reading = host.resources.filter((resource) => keys.some((key) => isReading(resource, key)));
-    if (host.hasGroupPlans) {
-      if (reading.some(({ state }) => state !== "UNKNOWN")) folders.add(`group/${partOf(host.group)}`);
-    } else if (host.answersPlans && reading.length) folders.add("request");
-  }
-  return folders.size ? [...folders] : ["request"]; // Hosts without reports can answer too.
-}
+export type FleetStatus = { situations: Situation[]; findings: Finding[]; groups: Group[]; hosts: Host[] };

@@ -1,14 +1,10 @@
-/** The keys of etcd-py's own programs, as in etcd_client/internal_keys.py; tests/data/change_sets.json has both. */
+/** The keys of etcd-py's own programs, which lists and exports leave out. */
 
 import type { Bytes } from "./bytes";
+import { DECLARATIONS, RECORDS } from "./constants";
 import { below, contains, type Span, without } from "./spans";
 
-export const LAST_GOOD = "/_last_good/" as Bytes;
-export const PROPOSALS = "/_proposals/" as Bytes;
-export const SECRETS = "/_secrets/" as Bytes;
-/** What programs write while they run. The others are declarations, which an export includes. */
-export const RECORDS = ["/_agents/", "/_etcd/registry/", LAST_GOOD, PROPOSALS] as Bytes[];
-export const INTERNAL = [...RECORDS, "/_schemas/", SECRETS] as Bytes[];
+export const INTERNAL: Bytes[] = [...RECORDS, ...DECLARATIONS];
 
 /** Those of the `known` prefixes that are within the span, unless it names them. */
 export const leftOut = (span: Span, known = INTERNAL) =>

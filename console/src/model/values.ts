@@ -5,7 +5,8 @@ import { t } from "../strings";
 import { type Bytes, fromText, hexOf, toText } from "./bytes";
 
 export const MODES = ["text", "json", "yaml", "hex"] as const;
-export type Mode = (typeof MODES)[number];
+/** "latin1" is the text of a value that is not UTF-8: one character for each byte. */
+export type Mode = (typeof MODES)[number] | "latin1";
 
 /** Longer YAML is neither checked nor formatted, because its parser would stop the page for seconds. */
 const LONGEST_YAML = 200_000;
@@ -13,23 +14,25 @@ const DEEPEST_INDENT = 40;
 
 export function modeOf(key: Bytes, value: Bytes): Mode {
   const text = toText(value);
-  if (text === undefined || /[\0-\x08\x0e-\x1a]/.test(text)) return "hex";
+  if (/[\0-\x08\x0e-\x1a]/.test(value)) return "hex";
+  if (text === undefined) return /[\x7f-\x9f]/.test(value) || !/[a-z]/i.test(value) ? "hex" : "latin1";
   if (/^\s*[[{]/.test(text) && !problemOf(text, "json")) return "json";
   const looksLikeYaml = /\.ya?ml$/.test(key) || /^(---|[\w.-]+:( .*)?|- .*)\n./m.test(text.slice(0, 1000));
   return looksLikeYaml && !problemOf(text, "yaml") ? "yaml" : "text";
 }
 
-/** Undefined if the value is not UTF-8 and the mode is not hex. */
+/** Undefined if the value is not UTF-8 and the mode is neither hex nor latin1. */
 export function textOf(value: Bytes, mode: Mode): string | undefined {
-  if (mode !== "hex") return toText(value);
+  if (mode !== "hex") return mode === "latin1" ? value : toText(value);
   return (value.match(/.{1,16}/gs) ?? []).map((row) => [...row].map(hexOf).join(" ")).join("\n");
 }
 
-/** Throws for wrong hexadecimal digits. */
+/** Throws for wrong hexadecimal digits, and for characters that Latin-1 lacks. */
 export function valueOf(text: string, mode: Mode): Bytes {
-  if (mode !== "hex") return fromText(text);
+  if (mode !== "hex" && mode !== "latin1") return fromText(text);
   const problem = problemOf(text, mode);
   if (problem) throw new Error(problem);
+  if (mode === "latin1") return text as Bytes;
   const digits = text.replace(/\s+/g, "");
   return digits.replace(/../g, (pair) => String.fromCharCode(parseInt(pair, 16))) as Bytes;
 }
@@ -40,6 +43,8 @@ export function problemOf(text: string, mode: Mode): string {
     const digits = text.replace(/\s+/g, "");
     return digits.length % 2 || /[^0-9a-f]/i.test(digits) ? t("Expected pairs of hexadecimal digits.") : "";
   }
+  const character = mode === "latin1" && /[^\0-\xff]/u.exec(text)?.[0];
+  if (character) return t("Latin-1 lacks the character {character}.", { character });
   try {
     if (mode === "json") JSON.parse(text);
     if (mode === "yaml" && text.length <= LONGEST_YAML) {
@@ -75,7 +80,7 @@ export function formatted(text: string, mode: Mode): string {
 export function comparable(key: Bytes, values: Bytes[]): { mode: Mode; texts: string[] } {
   const modes = values.filter(Boolean).map((value) => modeOf(key, value));
   const mode = modes.includes("hex") ? "hex" : (modes.at(-1) ?? "text");
-  const texts = values.map((value) => textOf(value, mode) ?? "");
+  const texts = values.map((value) => textOf(value, mode) ?? value);
   if (mode !== "json" || texts.some((text) => text.trim().includes("\n"))) return { mode, texts };
   const indented = texts.map((text) => formatted(text, mode));
   // Values that differ only in their layout must not look equal.

@@ -1,15 +1,15 @@
 /** Two values of a key as a diff of lines, without secrets. Each view that compares values uses it. */
 
 import { useMemo, useState } from "preact/hooks";
-import { type Bytes, EMPTY, escaped } from "../model/bytes";
+import type { Masked } from "../api/masks";
+import { type Bytes } from "../model/bytes";
 import type { KeyChange } from "../model/changeSet";
-import { type Mask, unseals } from "../model/secrets";
 import { count } from "../model/units";
 import { comparable } from "../model/values";
 import { t } from "../strings";
 import { Diff } from "./Code";
 import { Badge, Literal, Wait } from "./parts";
-import { Reveal, useMasking } from "./secrets";
+import { Reveal, useMasks } from "./secrets";
 
 export const PAGE_CHANGES = 10;
 
@@ -25,19 +25,19 @@ interface Props {
   right: Side;
 }
 
-function MaskedDiff({ name, left, right, mask }: Props & { mask: Mask }) {
-  const { mode, texts, isMasked, isSecretChanged } = useMemo(() => {
-    const values = [left.value ?? EMPTY, right.value ?? EMPTY];
-    const [before, after] = values.map((value) => JSON.stringify(mask.parts(name, value)));
-    return {
-      ...comparable(
+/** `masks`: of the left and the right value. */
+function MaskedDiff({ name, left, right, masks }: Props & { masks: Masked[] }) {
+  const { mode, texts } = useMemo(
+    () =>
+      comparable(
         name,
-        values.map((value) => mask(name, value)),
+        masks.map(({ shown }) => shown),
       ),
-      isMasked: before !== "[]" || after !== "[]",
-      isSecretChanged: left.value !== undefined && right.value !== undefined && before !== after,
-    };
-  }, [name, left.value, right.value, mask]);
+    masks,
+  );
+  const [before, after] = masks.map(({ parts }) => JSON.stringify(parts));
+  const isMasked = before !== "[]" || after !== "[]";
+  const isSecretChanged = left.value !== undefined && right.value !== undefined && before !== after;
   const side = ({ label, value }: Side, text = "") => ({
     label: value === undefined ? `${label}: ${t("no such key")}` : value ? label : `${label}: ${t("empty")}`,
     text,
@@ -55,32 +55,31 @@ function MaskedDiff({ name, left, right, mask }: Props & { mask: Mask }) {
   );
 }
 
-export const ValueDiff = (props: Props) => (
-  <Wait of={useMasking()}>{({ mask }) => <MaskedDiff {...props} mask={mask} />}</Wait>
-);
+export function ValueDiff(props: Props) {
+  const values = [props.left.value, props.right.value];
+  const masks = useMasks(() => values.map((value) => ({ key: props.name, value })), [props.name, ...values]);
+  return <Wait of={masks}>{(found) => <MaskedDiff {...props} masks={found} />}</Wait>;
+}
 
 function Kind({ change: { value, seen } }: { change: KeyChange }) {
   if (value === undefined) return <Badge tone="bad">{t("deleted")}</Badge>;
   return <Badge tone={seen ? "warn" : "good"}>{seen ? t("replaced") : t("new")}</Badge>;
 }
 
-/** What a confirmation is about. */
+/** What a confirmation is about. `changes` must stay the same array while it is the same plan. */
 export function Changes({ changes }: { changes: KeyChange[] }) {
   const [most, setMost] = useState(PAGE_CHANGES);
-  const masking = useMasking(changes);
-  const unsealed = changes.filter(unseals).map(({ key }) => escaped(key));
+  const shown = changes.slice(0, most);
+  const pairs = () =>
+    shown.flatMap(({ key, old, value }) => [
+      { key, value: old },
+      { key, value },
+    ]);
   return (
-    <Wait of={masking}>
-      {({ mask }) => (
+    <Wait of={useMasks(pairs, [changes, most], changes)}>
+      {(masks) => (
         <div class="stack changes">
-          {unsealed.length > 0 && (
-            <p class="note bad">
-              {t("Plain text replaces a sealed value, and stays in the history and in backups: {keys}", {
-                keys: unsealed.join(", "),
-              })}
-            </p>
-          )}
-          {changes.slice(0, most).map((change) => (
+          {shown.map((change, at) => (
             <div class="change" key={change.key}>
               <div class="bar">
                 <Kind change={change} />
@@ -90,7 +89,7 @@ export function Changes({ changes }: { changes: KeyChange[] }) {
                 name={change.key}
                 left={{ label: t("Now"), value: change.old }}
                 right={{ label: t("Afterwards"), value: change.value }}
-                mask={mask}
+                masks={masks.slice(2 * at, 2 * at + 2)}
               />
             </div>
           ))}

@@ -34,10 +34,12 @@ const LOOK = EditorView.theme({
   "&.cm-merge-b .cm-changedLine": { backgroundColor: "var(--good-back)" },
 });
 
-function extensions(mode: Mode, label: string, isReadOnly: boolean): Extension[] {
+/** CRLF if each line ends so. In any other text a CR is a character, so that no byte changes unasked. */
+const lineEndOf = (text: string) => (text.includes("\r\n") && !/(?<!\r)\n/.test(text) ? "\r\n" : "\n");
+
+function extensions(mode: Mode, label: string, isReadOnly: boolean, lineEnd = "\n"): Extension[] {
   return [
-    // Otherwise each "\r\n" would be saved as "\n".
-    EditorState.lineSeparator.of("\n"),
+    EditorState.lineSeparator.of(lineEnd),
     EditorState.readOnly.of(isReadOnly),
     EditorView.contentAttributes.of({ "aria-label": label, tabindex: "0" }),
     EditorView.lineWrapping,
@@ -70,23 +72,30 @@ export function Code({
   const view = useRef<EditorView | undefined>(undefined);
   const latest = useRef({ text, onChange });
   latest.current.onChange = onChange;
+  // Only a text from outside changes it, not the deletion of the last line break.
+  const ending = useRef(lineEndOf(text));
+  if (text !== latest.current.text) ending.current = lineEndOf(text);
+  const lineEnd = ending.current;
 
   useLayoutEffect(() => {
     const root = rootOf(host.current as HTMLElement);
     const changes = EditorView.updateListener.of(({ docChanged, state, transactions }) => {
       if (!docChanged || transactions.some((each) => each.isUserEvent("outside"))) return;
-      latest.current.text = state.doc.toString();
+      latest.current.text = state.sliceDoc();
       latest.current.onChange?.(latest.current.text);
     });
+    const pasting = EditorView.clipboardInputFilter.of((pasted) =>
+      lineEnd === "\n" ? pasted : pasted.replace(/\r?\n/g, lineEnd),
+    );
     latest.current.text = text;
     view.current = new EditorView({
       doc: text,
-      extensions: [extensions(mode, label, !onChange), changes],
+      extensions: [extensions(mode, label, !onChange, lineEnd), pasting, changes],
       parent: root,
       root,
     });
     return () => view.current?.destroy();
-  }, [mode, label, !onChange]);
+  }, [mode, label, !onChange, lineEnd]);
 
   useLayoutEffect(() => {
     if (text === latest.current.text) return;

@@ -27,7 +27,10 @@ type Result<T> = Omit<Loaded<T>, "reload">;
  * The latest result of `start`, which returns the function that ends it. It starts again when an input
  * changes, and after an error when the connection or the user is back.
  */
-function useSource<T>(start: (set: (result: Result<T>) => void) => () => void, inputs: unknown[]): Loaded<T> {
+export function useSource<T>(
+  start: (set: (result: Result<T>) => void) => () => void,
+  inputs: unknown[],
+): Loaded<T> {
   const [latest, setLatest] = useState<Result<T> & { inputs?: unknown[] }>({});
   const [attempt, setAttempt] = useState(0);
   const reload = () => setAttempt((number) => number + 1);

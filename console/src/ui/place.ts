@@ -1,6 +1,7 @@
 /** What the page remembers: the view in the URL's fragment, which no server receives, and preferences. */
 
-import { type Bytes, escaped } from "../model/bytes";
+import { scope } from "../api/questions";
+import { type Bytes, escaped, unescaped } from "../model/bytes";
 import { Cell } from "../model/cell";
 
 function parse() {
@@ -41,3 +42,7 @@ export const language = preference("language", navigator.language.startsWith("zh
 export const separator = preference("separator", "/");
 export const agentsPrefix = preference("agents", "/_agents");
 export const servicesPrefix = preference("services", "/services/");
+
+const setScope = () => (scope.agents = unescaped(agentsPrefix.value));
+setScope();
+agentsPrefix.subscribe(setScope);

@@ -2,11 +2,10 @@
 
 import { useMemo, useRef } from "preact/hooks";
 import { call } from "../api/gateway";
-import type { KeyValue } from "../api/generated";
+import { type Masked, masksOf, type Valued } from "../api/masks";
+import { EMPTY } from "../model/bytes";
 import { Cell } from "../model/cell";
 import type { KeyChange } from "../model/changeSet";
-import { SECRETS } from "../model/internalKeys";
-import { type Mask, maskOf } from "../model/secrets";
 import { t } from "../strings";
 import { type Loaded, useCell, useLoad } from "./hooks";
 import { place } from "./place";
@@ -16,36 +15,29 @@ place.subscribe(() => (isRevealed.value = false));
 
 const INTERVAL_S = 5;
 
-let declarations: KeyValue[] = [];
-const versionOf = (kvs: KeyValue[]) => kvs.map(({ key, value }) => `${key}\0${value}`).join("\0");
+/** A text that changes with the declarations of secrets. */
+export const readDeclarations = async () =>
+  (await call("Secrets", {})).kvs.map(({ mod_revision }) => mod_revision).join();
 
-/** The same list for as long as they are the same. */
-export async function readDeclarations(): Promise<KeyValue[]> {
-  const { kvs } = await call("Secrets", {});
-  if (versionOf(kvs) !== versionOf(declarations)) declarations = kvs;
-  return declarations;
-}
-
-/** `isHiding`: whether anything is declared and masked. */
-export type Masking = { mask: Mask; isHiding: boolean };
-
-const NONE: KeyChange[] = [];
-
-/** The declarations that `changes` would write count too. */
-export function useMasking(changes = NONE): Loaded<Masking> {
+/** The masks of the `pairs`, in their order. They are asked for again when an input or a declaration changes. */
+export function useMasks(pairs: () => Valued[], inputs: unknown[], changes?: KeyChange[]): Loaded<Masked[]> {
   const latest = useLoad(readDeclarations, [], INTERVAL_S);
   // What is on the screen stays there while the store is unreachable.
   const known = useRef(latest.value);
-  const declared = { ...latest, value: (known.current = latest.value ?? known.current) };
+  known.current = latest.value ?? known.current;
+  const isReady = known.current !== undefined;
+  const masks = useLoad(
+    async () => (isReady ? masksOf(pairs(), changes) : undefined),
+    [known.current, ...inputs],
+  );
   const isShown = useCell(isRevealed);
   const value = useMemo(() => {
-    const planned = changes.flatMap(({ key, value }) =>
-      key.startsWith(SECRETS) && value !== undefined ? [{ key, value }] : [],
-    );
-    const hidden = isShown ? [] : declared.value && [...declared.value, ...planned];
-    return hidden && { mask: maskOf(hidden, !isShown), isHiding: hidden.length > 0 };
-  }, [declared.value, isShown, changes]);
-  return { ...declared, value };
+    const all = isShown ? pairs() : undefined;
+    return all
+      ? masks.value?.map((each, at) => ({ ...each, shown: all[at]?.value ?? EMPTY, parts: [] }))
+      : masks.value;
+  }, [masks.value, isShown]);
+  return isReady ? { ...masks, value } : { ...latest, value: undefined };
 }
 
 export const Reveal = () => (

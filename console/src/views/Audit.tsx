@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { Code, hasCode, post } from "../api/gateway";
 import { type Located, readMembers } from "../api/members";
 import { escaped, fromText } from "../model/bytes";
-import { type Document, documentOf, listOf, textOf } from "../model/fleet";
+import { type Document, documentOf, listOf, textOf } from "../model/documents";
 import { moment } from "../model/units";
 import { t } from "../strings";
 import { useCell, useLoad } from "../ui/hooks";

@@ -12,7 +12,7 @@ import { t } from "../strings";
 import { useCell } from "../ui/hooks";
 import { Problem, Setting, Table, Wait } from "../ui/parts";
 import { go, keyLink, place } from "../ui/place";
-import { Reveal, useMasking } from "../ui/secrets";
+import { Reveal, useMasks } from "../ui/secrets";
 
 const MOST_FOUND = 200;
 const CONTEXT_BYTES = 60;
@@ -61,8 +61,9 @@ function useSearch(pattern: RegExp, prefix: Bytes) {
       let { found, read } = state;
       const spans = withoutInternal(below(prefix)).flatMap(readable);
       for await (const { kvs } of pagesOf(spans)) {
-        found = [...found, ...kvs.filter(({ key, value }) => pattern.test(key) || pattern.test(value))];
-        setState({ ...state, found: found.slice(0, MOST_FOUND), read: (read += kvs.length) });
+        const more = kvs.filter(({ key, value }) => pattern.test(key) || pattern.test(value));
+        if (more.length) found = [...found, ...more].slice(0, MOST_FOUND);
+        setState({ ...state, found, read: (read += kvs.length) });
         if (!isWanted || found.length >= MOST_FOUND) break;
       }
     }
@@ -88,8 +89,8 @@ function Highlighted({ of, pattern, context }: { of: Bytes; pattern: RegExp; con
 function Results({ pattern, prefix }: { pattern: RegExp; prefix: Bytes }) {
   const { found, read, isOver, error } = useSearch(pattern, prefix);
   return (
-    <Wait of={useMasking()}>
-      {({ mask, isHiding }) => (
+    <Wait of={useMasks(() => found, [found])}>
+      {(masks) => (
         <>
           <div class="bar">
             <span class="quiet grow">
@@ -97,15 +98,20 @@ function Results({ pattern, prefix }: { pattern: RegExp; prefix: Bytes }) {
               {found.length >= MOST_FOUND && t("There may be more: give a longer text, or a prefix.")}
             </span>
             {!isOver && <progress aria-label={t("Working…")} />}
-            {(isHiding || found.some(({ key, value }) => mask.parts(key, value).length)) && <Reveal />}
+            {masks.some(({ parts }) => parts.length) && <Reveal />}
           </div>
           <Problem error={error} />
-          <Table label={t("Keys")} heads={[t("Key"), t("Value")]} items={found} keyOf={({ key }) => key}>
-            {({ key, value }) => [
+          <Table
+            label={t("Keys")}
+            heads={[t("Key"), t("Value")]}
+            items={masks.map(({ shown }, at) => ({ key: found[at]?.key as Bytes, shown }))}
+            keyOf={({ key }) => key}
+          >
+            {({ key, shown }) => [
               <a href={keyLink(key)}>
                 <Highlighted of={key} pattern={pattern} context={KEY_CONTEXT_BYTES} />
               </a>,
-              <Highlighted of={mask(key, value)} pattern={pattern} context={CONTEXT_BYTES} />,
+              <Highlighted of={shown} pattern={pattern} context={CONTEXT_BYTES} />,
             ]}
           </Table>
         </>

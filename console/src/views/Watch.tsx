@@ -4,9 +4,9 @@ import { useEffect, useState } from "preact/hooks";
 import { call } from "../api/gateway";
 import type { Event, KeyValue } from "../api/generated";
 import { readable } from "../api/keys";
+import { type Masked, masksOf } from "../api/masks";
 import { watch } from "../api/watch";
 import { type Bytes, slice, unescaped } from "../model/bytes";
-import { maskOf } from "../model/secrets";
 import { below, type Span, without } from "../model/spans";
 import { count, moment, size } from "../model/units";
 import { t } from "../strings";
@@ -17,6 +17,7 @@ import { isRevealed, readDeclarations, Reveal } from "../ui/secrets";
 import { AgentsChoice } from "./fleet/AgentsChoice";
 import { agentsPrefixes } from "./fleet/hosts";
 
+const MASK = "***" as Bytes;
 const KEPT_CHANGES = 1000;
 const SHOWN_BYTES = 100;
 const RATE_WINDOW_S = 5;
@@ -45,33 +46,37 @@ class Log {
   total = 0;
   #seconds = new Map<number, Record<Event["type"], number>>();
 
-  #declared: KeyValue[] = [];
+  #declared?: string;
 
-  add(events: Event[], timeMs: number, declared: KeyValue[]) {
-    const mask = maskOf(declared, true);
+  /** The masks of those keys that will be kept. */
+  async masksOf(arrived: KeyValue[]): Promise<Map<KeyValue, Masked | undefined>> {
+    const declared = await readDeclarations();
     // Only the beginnings of earlier values are kept, so a new declaration masks them as a whole.
     if (declared !== this.#declared) {
-      const added = maskOf(
-        declared.filter(
-          (each) => !this.#declared.some(({ mod_revision }) => mod_revision === each.mod_revision),
-        ),
-      );
-      for (const each of this.changes) if (each.start && added.covers(each.key)) each.masked = "***" as Bytes;
+      const earlier = this.changes.filter(({ start }) => start);
+      const verdicts = await masksOf(earlier.map(({ key }) => ({ key })));
+      for (const [at, each] of earlier.entries()) if (verdicts[at]?.isCovered) each.masked = MASK;
       this.#declared = declared;
     }
+    const kvs = arrived.slice(-KEPT_CHANGES);
+    const masks = await masksOf(kvs);
+    return new Map(kvs.map((kv, at) => [kv, masks[at]]));
+  }
+
+  add(events: Event[], timeMs: number, masks: Map<KeyValue, Masked | undefined>) {
     const second = Math.floor(timeMs / 1000);
     const counts = this.#seconds.get(second) ?? { PUT: 0, DELETE: 0 };
     this.#seconds.set(second, counts);
     for (const old of this.#seconds.keys()) if (old < second - RATE_WINDOW_S) this.#seconds.delete(old);
     for (const { type } of events) counts[type]++;
     this.total += events.length;
-    for (const { type, kv } of events.slice(-KEPT_CHANGES)) {
+    for (const { type, kv } of events.filter(({ kv }) => masks.has(kv))) {
       this.changes.push({
         type,
         key: kv.key,
         revision: kv.mod_revision,
         start: startOf(kv.value),
-        masked: startOf(mask(kv.key, kv.value)),
+        masked: startOf(masks.get(kv)?.shown ?? MASK),
         sizeBytes: kv.value.length,
         timeMs,
       });
@@ -145,17 +150,18 @@ function Changes({ positions }: { positions: Position[] }) {
     async function show() {
       for (isShowing = true; isWanted && waiting.length;) {
         const arrived = waiting.splice(0);
-        const declared = await readDeclarations().catch(() => undefined);
+        const kvs = arrived.flatMap(({ events }) => events.map(({ kv }) => kv));
+        const masks = await log.masksOf(kvs).catch(() => undefined);
         if (!isWanted) break;
-        if (!declared) waiting = [...arrived, ...waiting];
+        if (!masks) waiting = [...arrived, ...waiting];
         else {
           for (const { position, events, timeMs } of arrived) {
             position.next = (events.at(-1) as Event).kv.mod_revision + 1n;
-            log.add(events, timeMs, declared);
+            log.add(events, timeMs, masks);
           }
           redraw({});
         }
-        await new Promise((resolve) => setTimeout(resolve, declared ? REDRAW_MS : RETRY_MS));
+        await new Promise((resolve) => setTimeout(resolve, masks ? REDRAW_MS : RETRY_MS));
       }
       isShowing = false;
     }

@@ -319,6 +319,7 @@ class HttpFront(Front):
         """
         super().__init__(transport, served, max_message_bytes, access, beside, pages.has_certified_user)
         self._guard = guard
+        self._console = console
         use_keys, use_auth, use_tokens = (
             None if handler is None else partial(self._serve, handler) for handler in (keys, auth, tokens)
         )
@@ -330,6 +331,8 @@ class HttpFront(Front):
     def resume(self, batch: Batch, now: float) -> None:
         if self._guard is not None:
             self._guard.resume(batch)
+        if self._console is not None:
+            self._console.questions.resume(batch)
         super().resume(batch, now)
 
 

@@ -277,14 +277,14 @@ def test_the_examples_of_the_manual(store):
 
 
 @pytest.mark.parametrize("case", CASES["values"], ids=lambda case: case["title"])
-def test_the_layer_that_gives_a_value_is_that_of_the_console(store, case):
+def test_the_layer_that_gives_a_value(store, case):
     store.put(case["keys"])
     with LiveConfig(store.client, layers=case["layers"], labels=case["labels"], host=case["host"]) as live:
         assert dict(live) == {name: case["keys"][key] for name, key in case["sources"].items()}
 
 
 @pytest.mark.parametrize(("name", "value", "shown"), CASES["secrets"]["shown"])
-def test_the_masks_are_those_of_the_console(name, value, shown):
+def test_a_secret_below_one_prefix_is_masked_below_all(name, value, shown):
     prefixes = [each.encode() for each in CASES["secrets"]["prefixes"]]
     secrets = SharedSecrets(Secrets(CASES["secrets"]["declared"]), prefixes)
     assert secrets.masked(name.encode(), value.encode()) == shown.encode()

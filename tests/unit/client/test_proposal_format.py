@@ -1,4 +1,4 @@
-"""The stored form of proposals. console/tests/proposals.test.ts runs the same cases."""
+"""The stored form of proposals."""
 
 import json
 from pathlib import Path

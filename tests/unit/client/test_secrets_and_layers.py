@@ -10,7 +10,6 @@ from etcd_client._tools.secrets import Secrets
 from etcd_client.admin.permissions import Permission, Span, readable
 from etcd_client.layers import expanded
 
-# The console's tests read them too.
 CASES = json.loads((Path(__file__).parents[2] / "data/secrets.json").read_text())
 WORDS = ("password", "a", 'pass"word', '"word": 1', "é\\", "}", "")
 

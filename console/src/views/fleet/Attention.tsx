@@ -3,9 +3,9 @@
 import { useState } from "preact/hooks";
 import { readKey } from "../../api/keys";
 import { mayWrite, mustPropose } from "../../api/proposals";
-import { mayRequest } from "../../api/rollouts";
 import { type Bytes, EMPTY, fromText } from "../../model/bytes";
-import { type Remedy, type Situation, stillRunning } from "../../model/situations";
+import type { FleetStatus, Group, Remedy, Situation } from "../../model/fleet";
+import { said } from "../../model/phrases";
 import { count, duration } from "../../model/units";
 import { modeOf } from "../../model/values";
 import { t } from "../../strings";
@@ -16,20 +16,19 @@ import { keyLink, link } from "../../ui/place";
 import { beginDraft, drafts } from "../keys/drafts";
 import { RevertDialog } from "../overview/LatestChanges";
 import { named } from "./hosts";
-import { PromoteDialog, RestoreDialog, UndoDialog } from "./Review";
-import { askToResume } from "./Rollout";
+import { askToPromote, askToResume, askToUndo, mayRequest, RestoreDialog } from "./Review";
 import { ChangeList, RolloutDiff } from "./RolloutChanges";
 import { RolloutState } from "./State";
 
 const SHOWN_SITUATIONS = 10;
 
-export function Attention({ situations }: { situations: Situation[] }) {
+export function Attention({ situations, groups }: FleetStatus) {
   const [most, setMost] = useState(SHOWN_SITUATIONS);
   if (!situations.length) return null;
   return (
     <Section title={t("Needs attention")}>
       {situations.slice(0, most).map((situation) => (
-        <Card situation={situation} />
+        <Card situation={situation} group={groups.find(({ name }) => name === situation.group)} />
       ))}
       {situations.length > most && (
         <button onClick={() => setMost(3 * most)}>
@@ -40,15 +39,14 @@ export function Attention({ situations }: { situations: Situation[] }) {
   );
 }
 
-function Card({ situation }: { situation: Situation }) {
-  const { kind, group, rollout, resource, parts, hosts, cause, changes, behind, remedy, next } = situation;
-  const running = stillRunning(situation);
+function Card({ situation, group }: { situation: Situation; group?: Group }) {
+  const { kind, rollout, running, resource, parts, hosts, cause, changes, behind, remedy, next } = situation;
   const nowS = useNowS();
   const isPaused = rollout?.state === "paused";
-  const title = [group?.name, rollout ? `${resource} #${rollout.number}` : resource, named(parts)]
+  const title = [group?.name, rollout ? `${resource} #${rollout.number}` : resource, named(parts.map(said))]
     .filter(Boolean)
     .join(" · ");
-  const action = remedy && actionOf(remedy, situation);
+  const action = remedy && actionOf(remedy, situation, group);
   const halt = kind === "halt" && group?.halt;
   return (
     <article class={isPaused ? "situation planned" : "situation"} aria-label={title}>
@@ -100,7 +98,7 @@ function Card({ situation }: { situation: Situation }) {
             : t("The last good value stays in use.")}
         </p>
       )}
-      {group && isPaused && <RolloutDiff group={group} rollout={rollout} />}
+      {group && isPaused && <RolloutDiff group={group.name} rollout={rollout} />}
       {next && !situation.oldValueFails && <p class="literal long quiet">{next}</p>}
     </article>
   );
@@ -108,8 +106,9 @@ function Card({ situation }: { situation: Situation }) {
 
 function actionOf(
   remedy: Remedy,
-  { changes }: Situation,
-): { label: string; isAllowed: boolean; run(): void } {
+  { changes, resource }: Situation,
+  group?: Group,
+): { label: string; isAllowed: boolean; run(): void } | undefined {
   const keys = changes.flatMap((change) => change.keys).map(fromText);
   const mayChange = mayWrite(keys) || mustPropose(keys);
   switch (remedy.kind) {
@@ -119,35 +118,22 @@ function actionOf(
       return {
         label: t("Revert"),
         isAllowed: mayChange,
-        run: () =>
-          show((onClose) => <RevertDialog revisions={remedy.revisions.map(BigInt)} onClose={onClose} />),
-      };
-    case "restore":
-      return {
-        label: t("Restore the keys"),
-        isAllowed: mayWrite(keys),
-        run: () => show((onClose) => <RestoreDialog {...remedy} onClose={onClose} />),
-      };
-    case "promote":
-      return {
-        label: t("Promote"),
-        isAllowed: mayRequest(remedy.group, `promote/${remedy.latest.part}`),
-        run: () => show((onClose) => <PromoteDialog {...remedy} onClose={onClose} />),
-      };
-    case "undo":
-      return {
-        label: t("Undo"),
-        isAllowed: mayRequest(remedy.group, `undo/${remedy.latest.part}`),
-        run: () =>
-          show((onClose) => <UndoDialog {...remedy} first={remedy.latest.number} onClose={onClose} />),
-      };
-    case "resume":
-      return {
-        label: t("Resume"),
-        isAllowed: mayRequest(remedy.group, "halt"),
-        run: () => askToResume(remedy.group),
+        run: () => show((onClose) => <RevertDialog revisions={remedy.revisions} onClose={onClose} />),
       };
   }
+  if (!group) return undefined;
+  if (remedy.kind === "resume")
+    return { label: t("Resume"), isAllowed: mayRequest(group, "halt"), run: () => askToResume(group) };
+  const { kind, number, only } = remedy;
+  const target = { group: group.name, resource, number };
+  if (kind === "restore") {
+    const run = () => show((onClose) => <RestoreDialog {...target} only={only} onClose={onClose} />);
+    return { label: t("Restore the keys"), isAllowed: mayWrite(keys), run };
+  }
+  const isAllowed = mayRequest(group, `${kind}/${resource}`);
+  return kind === "undo"
+    ? { label: t("Undo"), isAllowed, run: () => askToUndo(target) }
+    : { label: t("Promote"), isAllowed, run: () => askToPromote(target) };
 }
 
 async function edit(key: Bytes) {

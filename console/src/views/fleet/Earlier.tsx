@@ -1,21 +1,20 @@
 /** The ended rollouts of a resource, each with its undo while the state before it is recorded. */
 
 import { useState } from "preact/hooks";
-import { mayRequest, undoScope } from "../../api/rollouts";
-import { earlierRollouts, type Group, type Progress } from "../../model/rollouts";
+import { inquire } from "../../api/questions";
+import type { Group, Rollout } from "../../model/fleet";
 import { moment } from "../../model/units";
 import { t, type Text } from "../../strings";
-import { show } from "../../ui/dialogs";
 import { useLoad } from "../../ui/hooks";
 import { Badge, Problem } from "../../ui/parts";
-import { UndoDialog } from "./Review";
+import { askToUndo, mayRequest } from "./Review";
 import { ChangeList } from "./RolloutChanges";
 
 const RESULTS: Text[] = ["completed", "undone", "replaced", "withdrawn", "abandoned"];
 
 interface Props {
   group: Group;
-  latest: Progress;
+  latest: Rollout;
 }
 
 export function Earlier(props: Props) {
@@ -30,16 +29,15 @@ export function Earlier(props: Props) {
 }
 
 function List({ group, latest }: Props) {
-  const mayUndo = mayRequest(group, `undo/${latest.part}`);
-  const undoable = useLoad(
-    async () => (mayUndo ? (await undoScope(group, latest.part, 0)).undoable : []),
+  const mayUndo = mayRequest(group, `undo/${latest.resource}`);
+  const target = { group: group.name, resource: latest.resource, number: latest.number };
+  const earlier = useLoad(
+    () => inquire<Rollout[]>("earlier", target),
     [latest.number, latest.result, latest.isUndone],
   );
-  const askToUndo = (first: number) =>
-    show((onClose) => <UndoDialog {...{ group, latest, first, onClose }} />);
   return (
     <ul class="earlier" tabIndex={0} aria-label={t("Earlier rollouts")}>
-      {earlierRollouts(group, latest).map((rollout) => {
+      {earlier.value?.map((rollout) => {
         const result = RESULTS.find((each) => each === rollout.result);
         return (
           <li key={rollout.number}>
@@ -47,8 +45,8 @@ function List({ group, latest }: Props) {
               <strong>#{rollout.number}</strong>
               <Badge>{result ? t(result) : rollout.result}</Badge>
               <span class="quiet grow">{rollout.endedS > 0 && moment(rollout.endedS * 1000)}</span>
-              {undoable.value?.includes(rollout.number) && (
-                <button onClick={() => askToUndo(rollout.number)}>{t("Undo")}</button>
+              {mayUndo && rollout.canUndo && (
+                <button onClick={() => askToUndo(target, rollout.number)}>{t("Undo")}</button>
               )}
             </div>
             {rollout.cause && <p class="long">{rollout.cause}</p>}
@@ -56,9 +54,9 @@ function List({ group, latest }: Props) {
           </li>
         );
       })}
-      {undoable.error && (
+      {earlier.error && (
         <li>
-          <Problem error={undoable.error} />
+          <Problem error={earlier.error} />
         </li>
       )}
     </ul>

@@ -3,19 +3,18 @@
 import { useState } from "preact/hooks";
 import { readable } from "../../api/keys";
 import { type Bytes, escaped, unescaped } from "../../model/bytes";
-import { findingsOfAgents } from "../../model/findings";
-import { documentOf, type Host, isWell, type Offer, type Resource, textOf } from "../../model/fleet";
-import { groupsOf } from "../../model/rollouts";
-import { situationsOf } from "../../model/situations";
+import { documentOf, textOf } from "../../model/documents";
+import type { Host, Offer, Resource } from "../../model/fleet";
+import { said } from "../../model/phrases";
 import { below, single } from "../../model/spans";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";
 import { useCell, useFollow, useNowS } from "../../ui/hooks";
-import { Badge, Section, Setting, Table, Wait } from "../../ui/parts";
+import { Badge, Problem, Section, Setting, Table, Wait } from "../../ui/parts";
 import { agentsPrefix, link, place, servicesPrefix } from "../../ui/place";
 import { Attention } from "./Attention";
-import { FindingList, fleetOf } from "./FleetFindings";
-import { prefixOf, useHosts } from "./hosts";
+import { FindingList } from "./FleetFindings";
+import { prefixOf, useFleet } from "./hosts";
 import { Rollout } from "./Rollout";
 import { State } from "./State";
 
@@ -26,54 +25,37 @@ const refusalOf = (prefix: Bytes) =>
     : t("You lack the permission to read {prefix}", { prefix: escaped(prefix) });
 
 export function Fleet() {
-  useCell(agentsPrefix);
-  const hosts = useHosts();
-  const chosen = useCell(place).query.get("group");
+  const chosen = useCell(place).query.get("group") ?? undefined;
+  const fleet = useFleet(chosen);
   const refusal = refusalOf(prefixOf("rollout"));
-  const rollouts = useFollow(below(prefixOf("rollout")));
-  const isChosen = (name: string) => !chosen || name === chosen;
-  const groups = groupsOf(prefixOf("rollout"), rollouts.value ?? [], hosts.value ?? []).filter(({ name }) =>
-    isChosen(name),
-  );
-  const situations = situationsOf(
-    groups,
-    (hosts.value ?? []).filter(({ group }) => isChosen(group)),
-  );
-  const troubledFirst = new Set([...situations.flatMap(({ group }) => group ?? []), ...groups]);
+  const { situations = [], groups = [], hosts = [], findings = [] } = fleet.value ?? {};
+  const troubled = situations.flatMap(({ group }) => groups.find(({ name }) => name === group) ?? []);
   return (
     <>
-      <Attention situations={situations} />
+      {fleet.value && <Attention {...fleet.value} />}
+      {fleet.value && <Problem error={fleet.error} />}
       {refusal && <p class="note warn">{refusal}</p>}
       {chosen && (
         <p>
           <a href={link("fleet")}>{t("Show all groups")}</a>
         </p>
       )}
-      <FindingList findings={findingsOfAgents(fleetOf(hosts.value ?? [], rollouts.value ?? []))} />
+      <FindingList findings={findings} />
       <div class="tiles">
-        <Wait of={rollouts}>
-          {() =>
-            [...troubledFirst].map((group) => (
-              <Rollout key={group.top} group={group} situations={situations} />
-            ))
-          }
-        </Wait>
+        {[...new Set([...troubled, ...groups])].map((group) => (
+          <Rollout key={group.top} {...{ group, hosts, situations }} />
+        ))}
       </div>
-      <Wait of={hosts}>{(found) => <Hosts hosts={found} />}</Wait>
-      <Services hosts={hosts.value ?? []} />
+      <Wait of={fleet}>{() => <Hosts hosts={hosts} />}</Wait>
+      <Services hosts={hosts} />
     </>
   );
 }
 
-function notesOf({ error, reloadPending, drift, warnings, held, isOnlyHeld }: Resource): string {
+function notesOf({ error, reloadPending, drift, warnings, held }: Resource): string {
   const changed = drift.length > 0 && t("changed on the host: {files}", { files: drift.join(", ") });
-  return [
-    !isOnlyHeld && error,
-    reloadPending && t("reload pending"),
-    changed,
-    ...held.map(({ name }) => `${name}: ${t("held")}`),
-    ...warnings,
-  ]
+  const holds = held && (held.length ? `${said(held)}: ${t("held")}` : t("held"));
+  return [error, reloadPending && t("reload pending"), changed, holds, ...warnings]
     .filter(Boolean)
     .join("; ");
 }
@@ -81,8 +63,8 @@ function notesOf({ error, reloadPending, drift, warnings, held, isOnlyHeld }: Re
 function Hosts({ hosts }: { hosts: Host[] }) {
   const [filter, setFilter] = useState("");
   const nowS = useNowS();
-  const troubled = hosts.filter((host) => !isWell(host));
-  const rows = [...troubled, ...hosts.filter(isWell)]
+  const troubled = hosts.filter((host) => host.isBehind);
+  const rows = [...troubled, ...hosts.filter((host) => !host.isBehind)]
     .flatMap((host) =>
       (host.resources.length ? host.resources : [undefined]).map((resource) => ({ host, resource })),
     )
@@ -139,10 +121,10 @@ function Hosts({ hosts }: { hosts: Host[] }) {
           </div>,
           host.group,
           resource?.name,
-          resource && <State of={resource.state} />,
+          resource && <State of={resource} />,
           !!resource?.sinceS && duration(nowS - resource.sinceS),
           resource?.revision,
-          <span class="literal">{resource?.hash.slice(0, 8)}</span>,
+          <span class="literal">{resource?.hash}</span>,
           resource && notesOf(resource) && <span class="long">{notesOf(resource)}</span>,
         ]}
       </Table>

@@ -3,45 +3,40 @@
 import { useEffect, useMemo } from "preact/hooks";
 import { call } from "../../api/gateway";
 import type { KeyValue } from "../../api/generated";
-import { readable, readAll } from "../../api/keys";
-import { type Bytes, fromText, join, toText } from "../../model/bytes";
-import {
-  documentOf,
-  follows,
-  hostsOf,
-  listOf,
-  nameOf,
-  objectOf,
-  planFolders,
-  textOf,
-} from "../../model/fleet";
+import { readable } from "../../api/keys";
+import { inquire, sent } from "../../api/questions";
+import { type Bytes, fromText, join } from "../../model/bytes";
+import type { KeyChange } from "../../model/changeSet";
+import { documentOf, listOf, nameOf, objectOf, textOf } from "../../model/documents";
 import { below } from "../../model/spans";
 import { count, hexId } from "../../model/units";
 import { t } from "../../strings";
 import { Dialog } from "../../ui/dialogs";
 import { useFollow, useLoad } from "../../ui/hooks";
 import { Problem, Wait } from "../../ui/parts";
-import { named, prefixOf, useHosts } from "./hosts";
+import { named, prefixOf } from "./hosts";
 
 const REQUEST_TTL_S = 60n;
 const SHOWN_ANSWERS = 50;
 
 export const mayPlan = () => readable(below(prefixOf("plan/answer"))).length > 0;
 
-/** Returns the ID of the request, which is that of its lease. */
-async function send(request: object, keys: Bytes[]): Promise<bigint> {
+/** `asked`: the hosts that will answer. `unable`: those that follow the keys, and will not. */
+type Audience = { request: object; folders: string[]; asked: string[]; unable: string[] };
+
+/** A request puts the values into the store, so the guard of writes sees them first. Its ID is that of its lease. */
+async function send(changes: KeyChange[], proposal?: object) {
+  const audience = await inquire<Audience>("plan", { changes: sent(changes), isRestore: !!proposal });
   const { ID } = await call("LeaseGrant", { TTL: REQUEST_TTL_S });
-  const document = fromText(JSON.stringify(request));
-  const { kvs } = await readAll(readable(below(prefixOf("status"))));
-  const names = keys.map((key) => toText(key) ?? "");
+  const value = fromText(JSON.stringify(proposal ?? audience.request));
   const puts = await Promise.allSettled(
-    planFolders(hostsOf(prefixOf("status"), kvs), names).map((folder) =>
-      call("Put", { key: join(prefixOf(`plan/${folder}`), fromText(hexId(ID))), value: document, lease: ID }),
+    audience.folders.map((folder) =>
+      call("Put", { key: join(fromText(folder), fromText(hexId(ID))), value, lease: ID }),
     ),
   );
   // An older role may ask all agents, but no group. Those hosts stay among the awaited ones.
-  if (puts.every((put) => put.status === "rejected")) throw puts[0]?.reason;
-  return ID;
+  if (puts[0] && puts.every((put) => put.status === "rejected")) throw puts[0].reason;
+  return { ...audience, ID };
 }
 
 /** Gets the hosts that have refused the change so far. */
@@ -51,42 +46,36 @@ export function PlanDialog(props: { name: Bytes; value: Bytes; onRefusals: OnRef
   const { name, value, onRefusals, onClose } = props;
   return (
     <Dialog title={t("What this value would change")} isWide onClose={onClose}>
-      <Plans request={{ key: btoa(name), value: btoa(value) }} keys={[name]} onRefusals={onRefusals} />
+      <Plans changes={[{ key: name, value, seen: 0n }]} onRefusals={onRefusals} />
     </Dialog>
   );
 }
 
-/** Sends the request once, and shows the answers. `keys`: those that it would change. */
+/** Sends the request once, and shows the answers. `proposal`: the request that names the changes' proposal. */
 export function Plans({
-  request,
-  keys,
+  changes,
+  proposal,
   onRefusals,
 }: {
-  request: object;
-  keys: Bytes[];
+  changes: KeyChange[];
+  proposal?: object;
   onRefusals?: OnRefusals;
 }) {
-  const asked = useLoad(() => send(request, keys), []);
-  const hosts = useHosts();
+  const asked = useLoad(() => send(changes, proposal), []);
   const found = useFollow(below(prefixOf("plan/answer")));
   // The answers stay on the page after their leases have ended.
   const answers = useMemo(() => new Map<string, KeyValue["value"]>(), []);
   for (const { key, value } of found.value ?? []) {
     const [host = "", id] = key.slice(prefixOf("plan/answer").length).split("/");
-    if (asked.value && id === hexId(asked.value)) answers.set(nameOf(host), value);
+    if (asked.value && id === hexId(asked.value.ID)) answers.set(nameOf(host), value);
   }
   // If it cannot be withdrawn, its lease ends it.
   useEffect(
-    () => () => void (asked.value && call("LeaseRevoke", { ID: asked.value }).catch(console.info)),
+    () => () => void (asked.value && call("LeaseRevoke", { ID: asked.value.ID }).catch(console.info)),
     [asked.value],
   );
 
-  const silent = (hosts.value ?? []).filter(
-    (host) => !answers.has(host.name) && keys.some((key) => follows(host, toText(key) ?? "")),
-  );
-  const [waiting, unable] = [true, false].map((is) =>
-    silent.filter((host) => host.answersPlans === is).map(({ name }) => name),
-  ) as [string[], string[]];
+  const waiting = asked.value?.asked.filter((host) => !answers.has(host)) ?? [];
   const equal = [...Map.groupBy([...answers.keys()].sort(), (host) => answers.get(host) as Bytes)];
   // Refusals first: there may be too many different answers to show all.
   const isRefusal = (answer: Bytes) => Number(resourcesOf(answer).some(({ error }) => error));
@@ -96,9 +85,9 @@ export function Plans({
 
   return (
     <Wait of={asked}>
-      {() => (
+      {({ unable }) => (
         <>
-          <Problem error={hosts.error ?? found.error} />
+          <Problem error={found.error} />
           <p>
             {t("Hosts that have answered: {count}; refusing the value: {refusing}.", {
               count: count(answers.size),
@@ -111,7 +100,7 @@ export function Plans({
               {t("Not alive, or without [plan] enabled: {hosts}", { hosts: named(unable) })}
             </p>
           )}
-          {hosts.value && !silent.length && !answers.size && (
+          {!waiting.length && !unable.length && !answers.size && (
             <p class="quiet">{t("No host reports that it reads this key.")}</p>
           )}
           {equal.slice(0, SHOWN_ANSWERS).map(([answer, names]) => (

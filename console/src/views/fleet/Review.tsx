@@ -1,136 +1,133 @@
-/** The dialogs of promotion, undo and restore. They list what they move, and ask about other people's changes. */
+/** The dialogs that steer a rollout. They list what they move, and ask about other people's changes. */
 
-import type { ComponentChildren } from "preact";
+import { useMemo, useState } from "preact/hooks";
 import { write } from "../../api/changeSet";
-import { call } from "../../api/gateway";
-import { user } from "../../api/identity";
-import { checkIsLatest, planRestore, undoScope, withAuthors } from "../../api/rollouts";
+import { mayWrite } from "../../api/proposals";
+import { inquire, received, type SentChange } from "../../api/questions";
 import { fromText } from "../../model/bytes";
-import { quoted } from "../../model/findings";
-import { partOf } from "../../model/fleet";
-import { promoteRequest, undoRequest, undoSinceRequest } from "../../model/rolloutActions";
-import type { Group, Progress } from "../../model/rollouts";
-import { type Remedy, restoreCommand } from "../../model/situations";
+import type { Change, Group, Rollout } from "../../model/fleet";
 import { t } from "../../strings";
-import { Dialog } from "../../ui/dialogs";
+import { steered } from "../../ui/answers";
+import { ask, Dialog, show } from "../../ui/dialogs";
 import { useLoad } from "../../ui/hooks";
-import { NoteField, Wait } from "../../ui/parts";
+import { Field, NoteField, Wait } from "../../ui/parts";
 import { Changes } from "../../ui/ValueDiff";
 import { keysChanged } from "../keys/drafts";
-import { ChangeList } from "./RolloutChanges";
+import { ChangeList, changeText } from "./RolloutChanges";
 import { notifySaved } from "./saved";
 
-export const signature = () => `${user().name || "someone"}@console`;
+/** Whether the user may write a kind of the group's requests, such as "halt" or "undo/". */
+export const mayRequest = ({ top }: Group, path: string) => mayWrite([fromText(top + path)]);
 
-const withAllAuthors = (rollouts: Progress[]) =>
-  Promise.all(rollouts.map(async (each) => ({ ...each, changes: await withAuthors(each.changes) })));
+const steer = (name: string, fields: object) => inquire(name, fields).finally(() => steered.value++);
 
-/** `question` is asked if the changes include another person's. */
-function Moved({ rollouts, question }: { rollouts: Progress[]; question(names: string): ComponentChildren }) {
-  const authors = rollouts.flatMap(({ author, changes }) => [author, ...changes.map((each) => each.author)]);
-  const others = [...new Set(authors)].filter((name) => name && name !== user().name).sort();
-  return (
-    <>
-      {rollouts.map((rollout) => (
-        <div key={`${rollout.part} ${rollout.number}`}>
-          <h3>
-            <bdi>{rollout.resource}</bdi> #{rollout.number}
-          </h3>
-          <ChangeList rollout={rollout} />
-        </div>
-      ))}
-      {others.length > 0 && (
-        <label class="note warn">
-          <input type="checkbox" required />
-          {question(others.join(", "))}
-        </label>
-      )}
-    </>
-  );
+export function askToHalt({ name }: Group) {
+  ask({
+    title: t("Halt group {name}?", { name }),
+    action: t("Halt"),
+    children: (
+      <>
+        <p>{t("Hosts finish what they are applying. No other host starts until you resume.")}</p>
+        <Field label={t("Reason")}>
+          <input name="reason" />
+        </Field>
+      </>
+    ),
+    run: (field) => steer("halt", { group: name, reason: field("reason") }),
+  });
 }
 
-interface Props {
-  group: Group;
-  latest: Progress;
-  onClose(): void;
+export function askToResume({ name }: Group) {
+  ask({
+    title: t("Resume group {name}?", { name }),
+    action: t("Resume"),
+    children: <p>{t("The halt ends. What was undone or rolled back stays stopped.")}</p>,
+    run: () => steer("resume", { group: name }),
+  });
 }
 
-export function PromoteDialog({ group, latest, onClose }: Props) {
-  const moved = useLoad(() => withAllAuthors([latest]), []);
-  async function run() {
-    await checkIsLatest(group, { [latest.part]: latest.number });
-    await call("Put", promoteRequest(group, latest, signature()));
-  }
-  return (
-    <Dialog
-      title={t("Promote the rollout of {name}?", { name: latest.resource })}
-      {...(moved.value && { action: t("Promote"), run })}
-      onClose={onClose}
-    >
-      <p>{t("It goes on with its next stage.")}</p>
-      <Wait of={moved}>
-        {(rollouts) => (
-          <Moved rollouts={rollouts} question={(names) => t("Release the changes of {names}.", { names })} />
-        )}
-      </Wait>
-    </Dialog>
-  );
-}
+/** `number`: of the latest rollout that the user has seen. */
+type Target = { group: string; resource: string; number: number };
+type Moved = { rollouts: Rollout[]; others: string[]; latest: Record<string, number> };
 
-/** For a member that cannot answer, such as one of an earlier release. */
-function undoCommand({ name }: Group, { resource, number }: Progress, first: number): string {
-  const to = first < number ? ` --to ${first - 1}` : "";
-  return `etcd-pyctl rollout undo ${quoted(name)} --resource ${quoted(resource)} --rollout ${number}${to}`;
-}
-
-/** `first`: the number of the oldest rollout that is to go back. */
-export function UndoDialog({ group, latest, first, onClose }: Props & { first: number }) {
-  const scope = useLoad(async () => {
-    const found = await undoScope(group, latest.part, first);
-    if (found.rollouts.length) return { ...found, rollouts: await withAllAuthors(found.rollouts) };
-    await checkIsLatest(group, { [latest.part]: latest.number });
-    // The coordinator would drop the request without a word.
-    throw new Error(t("The group has no record of the state before this rollout."));
-  }, []);
-  async function run() {
-    await checkIsLatest(group, { ...scope.value?.latest, [latest.part]: latest.number });
-    const request =
-      first === latest.number
-        ? undoRequest(group, latest, signature())
-        : undoSinceRequest(group, latest, first, signature());
-    await call("Put", request);
-  }
+/** With `first` it is an undo, of that rollout and of all that followed it; otherwise a promotion. */
+function MoveDialog({
+  group,
+  resource,
+  number,
+  first,
+  onClose,
+}: Target & { first?: number; onClose(): void }) {
+  const fields = { group, resource, first };
+  const moved = useLoad(() => inquire<Moved>("review", { ...fields, latest: { [resource]: number } }), []);
+  const run = () => steer(first ? "undo" : "promote", { ...fields, latest: moved.value?.latest });
   return (
     <Dialog
-      title={t("Undo the rollout of {name}?", { name: latest.resource })}
-      {...(scope.value && { action: t("Undo"), run })}
+      title={t(first ? "Undo the rollout of {name}?" : "Promote the rollout of {name}?", { name: resource })}
+      {...(moved.value && { action: first ? t("Undo") : t("Promote"), run })}
       onClose={onClose}
     >
       <p>
-        {t("All hosts return at once to the state before #{number}. The keys stay as they are.", {
-          number: first,
-        })}
+        {first
+          ? t("All hosts return at once to the state before #{number}. The keys stay as they are.", {
+              number: first,
+            })
+          : t("It goes on with its next stage.")}
       </p>
-      <Wait of={scope}>
-        {({ rollouts }) => (
-          <Moved rollouts={rollouts} question={(names) => t("Undo the changes of {names}.", { names })} />
+      <Wait of={moved}>
+        {({ rollouts, others }) => (
+          <>
+            {rollouts.map((rollout) => (
+              <div key={`${rollout.resource} ${rollout.number}`}>
+                <h3>
+                  <bdi>{rollout.resource}</bdi> #{rollout.number}
+                </h3>
+                <ChangeList rollout={rollout} />
+              </div>
+            ))}
+            {others.length > 0 && (
+              <label class="note warn">
+                <input type="checkbox" required />
+                {t(first ? "Undo the changes of {names}." : "Release the changes of {names}.", {
+                  names: others.join(", "),
+                })}
+              </label>
+            )}
+          </>
         )}
       </Wait>
-      {scope.error && <p class="literal">{undoCommand(group, latest, first)}</p>}
     </Dialog>
   );
 }
 
-/** `number`: of a rollout that is stopped, or whose parts are held. */
-export function RestoreDialog(props: Extract<Remedy, { kind: "restore" }> & { onClose(): void }) {
-  const { group, resource, number, only, onClose } = props;
-  const planned = useLoad(() => planRestore(group, partOf(resource), number), []);
-  const chosen = only && new Set(only.map(fromText));
-  const changes = (planned.value ?? []).filter(({ key }) => !chosen || chosen.has(key));
+export const askToPromote = (target: Target) =>
+  show((onClose) => <MoveDialog {...target} onClose={onClose} />);
+
+export const askToUndo = (target: Target, first = target.number) =>
+  show((onClose) => <MoveDialog {...target} first={first} onClose={onClose} />);
+
+/** `along`: the keys that go back with any choice. */
+type Restore = { choices: { writes: Change[]; changes: SentChange[] }[]; along: SentChange[] };
+
+/** For a rollout that is stopped, or whose parts are held. Of several writes, the user chooses which go back. */
+export function RestoreDialog({ onClose, ...target }: Target & { only?: string[]; onClose(): void }) {
+  const planned = useLoad(() => inquire<Restore>("restore", target), []);
+  const [chosen, setChosen] = useState<number[]>([]);
+  const { choices = [], along = [] } = planned.value ?? {};
+  const hasChoice = choices.length > 1;
+  const changes = useMemo(() => {
+    const own = choices.filter((_, at) => !hasChoice || chosen.includes(at)).flatMap((each) => each.changes);
+    return received(hasChoice && !own.length ? [] : [...own, ...along]);
+  }, [planned.value, chosen]);
+  const toggle = (at: number) =>
+    setChosen(chosen.includes(at) ? chosen.filter((each) => each !== at) : [...chosen, at]);
+
   async function run(field: (name: string) => string) {
-    notifySaved(await write(changes, field("note")), changes);
+    notifySaved(await write(changes, { note: field("note"), isRestore: true }), changes);
     keysChanged.value++;
+    steered.value++;
   }
+
   return (
     <Dialog
       title={t("Restore the keys")}
@@ -139,16 +136,25 @@ export function RestoreDialog(props: Extract<Remedy, { kind: "restore" }> & { on
       onClose={onClose}
     >
       <Wait of={planned}>
-        {() =>
-          changes.length ? (
-            <Changes changes={changes} />
-          ) : (
-            <p class="quiet">{t("There is nothing to undo.")}</p>
-          )
-        }
+        {() => (
+          <>
+            {hasChoice && <p>{t("Choose the writes to take back. The others stay in the store.")}</p>}
+            {choices.map(({ writes }, at) => (
+              <label class="long">
+                {hasChoice && (
+                  <input type="checkbox" checked={chosen.includes(at)} onChange={() => toggle(at)} />
+                )}{" "}
+                <bdi>
+                  {writes.map((each) => `${t("Revision")} ${each.revision}: ${changeText(each)}`).join("; ")}
+                </bdi>
+              </label>
+            ))}
+            {changes.length > 0 && <Changes changes={changes} />}
+            {!hasChoice && !changes.length && <p class="quiet">{t("There is nothing to undo.")}</p>}
+          </>
+        )}
       </Wait>
-      {planned.error && !only && <p class="literal">{restoreCommand(group, resource, number)}</p>}
-      <NoteField suggestion={`undo of rollout ${resource} #${number}`} />
+      <NoteField suggestion={`undo of rollout ${target.resource} #${target.number}`} />
     </Dialog>
   );
 }

@@ -1,62 +1,29 @@
-/** One group of hosts. Its buttons write the same keys as `etcd-pyctl rollout`. */
+/** One group of hosts, with the buttons of `etcd-pyctl rollout`. */
 
-import { call } from "../../api/gateway";
-import { mayRequest } from "../../api/rollouts";
-import { quoted } from "../../model/findings";
-import { isChanging, isWell, textOf } from "../../model/fleet";
-import { policyOptions } from "../../model/policy";
-import { canPromote, canResume, canUndo, haltRecord, resumeDeletions } from "../../model/rolloutActions";
-import {
-  type Group,
-  hasSharedName,
-  type Incident,
-  isStopped,
-  isUndoInForce,
-  type Progress,
-  STATES,
-  stateOf,
-  withoutErrors,
-} from "../../model/rollouts";
-import type { Situation } from "../../model/situations";
+import type { Course, Group, Host, Incident, Situation } from "../../model/fleet";
+import { said } from "../../model/phrases";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";
-import { ask, show } from "../../ui/dialogs";
 import { useNowS } from "../../ui/hooks";
-import { Badge, Field, Section } from "../../ui/parts";
+import { Badge, Section } from "../../ui/parts";
 import { link } from "../../ui/place";
 import { Earlier } from "./Earlier";
-import { templateRemarks } from "./FleetFindings";
 import { named } from "./hosts";
-import { PromoteDialog, signature, UndoDialog } from "./Review";
+import { askToHalt, askToPromote, askToResume, askToUndo, mayRequest } from "./Review";
 import { ChangeList } from "./RolloutChanges";
 import { Stages } from "./Stages";
-import { RolloutState, stateName } from "./State";
-
-const SHOWN_INCIDENTS = 10;
-
-function Policy({ group: { policy } }: { group: Group }) {
-  const options = policy && policyOptions(policy);
-  return (
-    <p class="long">
-      <span class="quiet">{t("Policy")}</span> <bdi>{options || t("as in agent.toml")}</bdi>{" "}
-      {policy && <bdi class="quiet">{textOf(policy.by)}</bdi>}
-    </p>
-  );
-}
+import { GroupState, resourceState, RolloutState } from "./State";
 
 /** `situation` stands above it on the page, with the cause, the changes and the advised button. */
-function Course({ group, rollout, situation }: { group: Group; rollout: Progress; situation?: Situation }) {
-  const { resource, part, number, state, isUndone, exposed, failed } = rollout;
-  const reason = withoutErrors(rollout.reason, [situation?.cause ?? "", group.halt?.error ?? ""]);
+function Latest({ group, rollout, situation }: { group: Group; rollout: Course; situation?: Situation }) {
+  const { resource, number, state, reason } = rollout;
   const advised = situation?.remedy?.kind;
-  const asked = { group, latest: rollout };
-  // A promotion does not make a probe pass. It would only take the canary's stage away.
-  const mayPromote = canPromote(rollout) && !rollout.waitsForProbe && mayRequest(group, `promote/${part}`);
+  const target = { group: group.name, resource, number };
   const lists = [
-    [t("Has reached"), state === "done" || isUndone ? [] : exposed.filter((host) => !failed.includes(host))],
+    [t("Has reached"), rollout.reached],
     [t("Not alive since it reached them"), rollout.dead],
     [t("Waits for"), rollout.waiting],
-    [t("Not applied on"), failed],
+    [t("Not applied on"), rollout.failed],
   ] as const;
   return (
     <div class="course">
@@ -69,20 +36,14 @@ function Course({ group, rollout, situation }: { group: Group; rollout: Progress
         </strong>
         <RolloutState of={rollout} />
         <span class="grow long">{reason}</span>
-        {mayPromote && advised !== "promote" && (
-          <button onClick={() => show((onClose) => <PromoteDialog {...asked} onClose={onClose} />)}>
-            {t("Promote")}
-          </button>
+        {rollout.canPromote && advised !== "promote" && mayRequest(group, `promote/${resource}`) && (
+          <button onClick={() => askToPromote(target)}>{t("Promote")}</button>
         )}
-        {canUndo(rollout) && advised !== "undo" && mayRequest(group, `undo/${part}`) && (
-          <button
-            onClick={() => show((onClose) => <UndoDialog {...asked} first={number} onClose={onClose} />)}
-          >
-            {t("Undo")}
-          </button>
+        {rollout.canUndo && advised !== "undo" && mayRequest(group, `undo/${resource}`) && (
+          <button onClick={() => askToUndo(target)}>{t("Undo")}</button>
         )}
       </div>
-      <Stages group={group} rollout={rollout} />
+      <Stages rollout={rollout} />
       {!situation && <ChangeList rollout={rollout} />}
       {state === "done" && rollout.cause && !reason.includes(rollout.cause) && (
         <p class="long">{rollout.cause}</p>
@@ -95,102 +56,63 @@ function Course({ group, rollout, situation }: { group: Group; rollout: Progress
             </p>
           ),
       )}
-      <Probing group={group} rollout={rollout} />
+      {rollout.force && (
+        <>
+          <p class="note">{t("Only if this outage is meant on all hosts:")}</p>
+          <p class="literal long">{rollout.force}</p>
+        </>
+      )}
       <Earlier group={group} latest={rollout} />
     </div>
   );
 }
 
-/** The command that forces a change past its probe. */
-function Probing({ group, rollout }: { group: Group; rollout: Progress }) {
-  const isWaiting = group.hosts.some(
-    ({ isAlive, resources }) =>
-      isAlive &&
-      resources.some(
-        ({ name, state, held }) => name === rollout.resource && state === "WAITING_PROBE" && !held.length,
-      ),
-  );
-  if (!(isWaiting || rollout.waitsForProbe) || rollout.isUndone) return null;
-  return (
-    <>
-      <p class="note">{t("Only if this outage is meant on all hosts:")}</p>
-      <p class="literal long">
-        etcd-pyctl rollout force {quoted(group.name)} --resource {quoted(rollout.resource)}
-      </p>
-    </>
-  );
-}
-
 /** `situations`: what the page shows above the groups. */
-export function Rollout({ group, situations }: { group: Group; situations: Situation[] }) {
-  const { hosts, slots, failures, halt, held } = group;
-  const own = situations.filter((each) => each.group === group);
-  const rollouts = group.rollouts.toSorted(
-    (one, other) => STATES.indexOf(one.state) - STATES.indexOf(other.state),
-  );
+export function Rollout({
+  group,
+  hosts,
+  situations,
+}: {
+  group: Group;
+  hosts: Host[];
+  situations: Situation[];
+}) {
+  const { name, progress, stopped, halt } = group;
+  const own = situations.filter((each) => each.group === name);
   const nowS = useNowS();
-  const done = hosts.filter(isWell).length;
-  const canaries = hosts.filter((host) => host.isCanary);
-  const told = ({ host, resource, revision, atS }: Incident) => ({
-    host,
-    resource,
-    revision,
-    time: duration(nowS - atS),
-  });
-  const isRunning = slots.length > 0 || hosts.some(isChanging);
-  const worst = stateOf(group);
-  const state = worst !== "done" ? worst : isRunning ? "in progress" : undefined;
-  // Hosts that rightly keep the last good state are neither up to date nor behind.
-  const isHeldBack =
-    held.length > 0 ||
-    rollouts.some(
-      (each) => isUndoInForce(each) || (isStopped(each) && each.state !== "paused" && !each.waitsForGroup),
-    );
-  // One error stands in a situation, and in the rollback of each host. It is shown once.
-  const errorAt = (at: number) => {
-    const error = failures[at]?.error ?? "";
-    const stated = [...own.map(({ cause }) => cause), ...failures.slice(0, at).map((each) => each.error)];
-    return stated.some((text) => withoutErrors(text, [error]) !== text) ? "" : error;
-  };
-  const remarks = templateRemarks(group);
-  const stopped = hosts.filter(({ isAlive }) => !isAlive).map(({ name }) => name);
+  const canaries = hosts.filter((host) => host.isCanary && host.group === name);
+  const told = <T extends Pick<Incident, "atS">>(each: T) => ({ ...each, time: duration(nowS - each.atS) });
   const actions = (
     <>
-      {state ? (
-        <RolloutState of={{ state }} />
-      ) : held.length ? (
-        <Badge tone="bad">{t("parts are held")}</Badge>
-      ) : !hosts.length ? (
-        <Badge tone="warn">{t("no reports")}</Badge>
-      ) : done < hosts.length || remarks.length || hasSharedName(group) ? (
-        <Badge tone="warn">{t("not up to date")}</Badge>
-      ) : (
-        <Badge tone="good">{t("up to date")}</Badge>
-      )}
-      {mayRequest(group, "halt") && !group.halt && (
-        <button onClick={() => askToHalt(group)}>{t("Halt")}</button>
-      )}
+      <GroupState of={group.state} />
+      {mayRequest(group, "halt") && !halt && <button onClick={() => askToHalt(group)}>{t("Halt")}</button>}
       {mayRequest(group, "halt") &&
-        canResume(group) &&
+        group.canResume &&
         !own.some(({ remedy }) => remedy?.kind === "resume") && (
           <button onClick={() => askToResume(group)}>{t("Resume")}</button>
         )}
     </>
   );
   return (
-    <Section title={t("Rollout of group {name}", { name: group.name })} actions={actions}>
-      {!isHeldBack && (
+    <Section title={t("Rollout of group {name}", { name })} actions={actions}>
+      {progress && (
         <div class="bar">
           <progress
             class="grow"
             aria-label={t("Hosts that are up to date")}
-            value={done}
-            max={hosts.length || 1}
+            value={progress[0]}
+            max={progress[1] || 1}
           />
-          {t("{done} of {total} hosts have finished", { done: count(done), total: count(hosts.length) })}
+          {t("{done} of {total} hosts have finished", {
+            done: count(progress[0]),
+            total: count(progress[1]),
+          })}
         </div>
       )}
-      <Policy group={group} />
+      <p class="long">
+        <span class="quiet">{t("Policy")}</span> <bdi>{group.policy || t("as in agent.toml")}</bdi>{" "}
+        <bdi class="quiet">{group.policyBy}</bdi>
+      </p>
       {stopped.length > 0 && (
         <p class="note warn">
           {t("These hosts have no running agent, and may have an older version: {hosts}", {
@@ -198,24 +120,23 @@ export function Rollout({ group, situations }: { group: Group; situations: Situa
           })}
         </p>
       )}
-      {remarks.map((text) => (
-        <p class="note warn">{text}</p>
+      {group.remarks.map((remark) => (
+        <p class="note warn">{said(remark)}</p>
       ))}
-      {rollouts.map((rollout) => (
-        <Course
-          key={rollout.part}
+      {group.rollouts.map((rollout) => (
+        <Latest
+          key={rollout.resource}
           group={group}
           rollout={rollout}
-          situation={own.find((each) => each.rollout === rollout)}
+          situation={own.find((each) => each.rollout?.resource === rollout.resource)}
         />
       ))}
       {canaries.length > 0 && (
         <div class="bar">
           <span class="quiet">{t("Canaries")}</span>
           {canaries.map((host) => (
-            <Badge tone={isWell(host) ? "good" : "warn"}>
-              <bdi>{host.name}</bdi>:{" "}
-              {[...new Set(host.resources.map(({ state }) => stateName(state)))].join(", ")}
+            <Badge tone={host.isBehind ? "warn" : "good"}>
+              <bdi>{host.name}</bdi>: {[...new Set(host.resources.map(resourceState))].join(", ")}
             </Badge>
           ))}
         </div>
@@ -223,40 +144,15 @@ export function Rollout({ group, situations }: { group: Group; situations: Situa
       {halt && !own.some(({ kind }) => kind === "halt") && (
         <p class="note bad">{t("Halted by {host} {time} ago.", told(halt))}</p>
       )}
-      {slots.slice(0, SHOWN_INCIDENTS).map((slot) => (
+      {group.slots.map((slot) => (
         <p>{t("{host} has been applying revision {revision} of {resource} for {time}.", told(slot))}</p>
       ))}
-      {failures.slice(0, SHOWN_INCIDENTS).map((failure, at) => (
+      {group.failures.map((failure) => (
         <p>
-          {t("{host} rolled back revision {revision} of {resource} {time} ago.", told(failure))} {errorAt(at)}
+          {t("{host} rolled back revision {revision} of {resource} {time} ago.", told(failure))}{" "}
+          {failure.error}
         </p>
       ))}
     </Section>
   );
-}
-
-function askToHalt(group: Group) {
-  ask({
-    title: t("Halt group {name}?", { name: group.name }),
-    action: t("Halt"),
-    children: (
-      <>
-        <p>{t("Hosts finish what they are applying. No other host starts until you resume.")}</p>
-        <Field label={t("Reason")}>
-          <input name="reason" />
-        </Field>
-      </>
-    ),
-    run: (field) => call("Put", haltRecord(group, signature(), field("reason"), Date.now() / 1000)),
-  });
-}
-
-export function askToResume(group: Group) {
-  const success = resumeDeletions(group).map((request_delete_range) => ({ request_delete_range }));
-  ask({
-    title: t("Resume group {name}?", { name: group.name }),
-    action: t("Resume"),
-    children: <p>{t("The halt ends. What was undone or rolled back stays stopped.")}</p>,
-    run: () => call("Txn", { success }),
-  });
 }

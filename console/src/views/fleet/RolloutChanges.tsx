@@ -1,30 +1,32 @@
 /** The changes of a rollout: who has made them, their diff, and what becomes of them after an undo. */
 
 import { useState } from "preact/hooks";
-import { diffOf, readGroups, withAuthors } from "../../api/rollouts";
-import { type Bytes, toText } from "../../model/bytes";
-import { type Group, type Progress, returningKeys } from "../../model/rollouts";
+import { inquire, received, type SentChange } from "../../api/questions";
+import type { Bytes } from "../../model/bytes";
+import type { Change, Rollout } from "../../model/fleet";
 import { t } from "../../strings";
 import { useLoad } from "../../ui/hooks";
 import { Wait } from "../../ui/parts";
 import { Changes } from "../../ui/ValueDiff";
-import { named, prefixOf } from "./hosts";
+import { effectsOf, named } from "./hosts";
 
 const SHOWN_CHANGES = 10;
 
+export const changeText = ({ author, keys, note }: Change, names = named) =>
+  [author, names(keys), note].filter(Boolean).join(" · ") || "–";
+
 /** All that a rollout carries: each write with its author, then the keys that no write lists, and templates. */
-export function ChangeList({ rollout }: { rollout: Partial<Progress> }) {
+export function ChangeList({ rollout }: { rollout: Partial<Rollout> }) {
   const { changes = [], keys = [], templates = [], author, note, rushedBy } = rollout;
-  const found = useLoad(() => withAuthors(changes), [JSON.stringify(changes)]);
   const listed = new Set(changes.flatMap((change) => change.keys));
   const [isWhole, setWhole] = useState(false);
   const names = (all: string[]) => (isWhole ? all.join(", ") : named(all));
-  const shown = (found.value ?? changes).slice(isWhole ? 0 : -SHOWN_CHANGES);
+  const shown = changes.slice(isWhole ? 0 : -SHOWN_CHANGES);
   const further = keys.filter((key) => !listed.has(key));
   const lines = [
     ...shown.map((change) => [
       change.revision ? `${t("Revision")} ${change.revision}` : t("Change"),
-      [change.author, names(change.keys), change.note].filter(Boolean).join(" · ") || "–",
+      changeText(change, names),
     ]),
     [t("Keys"), names(further)],
     [t("Templates"), templates.join(", ")],
@@ -52,21 +54,20 @@ export function ChangeList({ rollout }: { rollout: Partial<Progress> }) {
   );
 }
 
-export function RolloutDiff({ group, rollout }: { group: Group; rollout: Progress }) {
-  const diff = useLoad(() => diffOf(group, rollout), [JSON.stringify([rollout.targets, rollout.keys])]);
+export function RolloutDiff({ group, rollout }: { group: string; rollout: Rollout }) {
+  const read = async () =>
+    received(await inquire<SentChange[]>("diff", { group, resource: rollout.resource }));
+  const diff = useLoad(read, [JSON.stringify([rollout.number, rollout.changes, rollout.keys])]);
   return <Wait of={diff}>{(changes) => <Changes changes={changes} />}</Wait>;
 }
 
-const Returning = ({ keys }: { keys: string[] }) =>
-  keys.length ? (
-    <p class="note warn">
-      {t("These held or undone values go out again too: {keys}", { keys: named(keys) })}
-    </p>
-  ) : null;
-
 /** For a dialog that writes these keys. */
 export function UndoneWarning({ keys }: { keys: Bytes[] }) {
-  const groups = useLoad(() => readGroups(prefixOf("rollout")), []).value ?? [];
-  const written = keys.map((key) => toText(key) ?? "");
-  return <Returning keys={[...new Set(groups.flatMap((group) => returningKeys(group, written)))]} />;
+  const effects = useLoad(async () => (keys.length ? effectsOf(keys) : undefined), [keys.join("\0")]);
+  const returning = effects.value?.returning ?? [];
+  return returning.length ? (
+    <p class="note warn">
+      {t("These held or undone values go out again too: {keys}", { keys: named(returning) })}
+    </p>
+  ) : null;
 }

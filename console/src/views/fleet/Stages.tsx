@@ -1,7 +1,6 @@
 /** The stages of an open rollout, and the bake time that its hosts have left. */
 
-import { bakingSlots, type Stage, stagesOf } from "../../model/stages";
-import type { Group, Incident, Progress } from "../../model/rollouts";
+import type { Course, Incident, Stage } from "../../model/fleet";
 import { duration } from "../../model/units";
 import { t } from "../../strings";
 import { useNowS } from "../../ui/hooks";
@@ -35,13 +34,12 @@ function leftOf({ host, atS }: Incident, { bakeS, reloadBakeS }: Stage, nowS: nu
     : t("Bake time left on {host}: at least {time} after a restart.", values);
 }
 
-export function Stages({ group, rollout }: { group: Group; rollout: Progress }) {
+export function Stages({ rollout }: { rollout: Course }) {
   const nowS = useNowS();
-  if (rollout.state === "done" || rollout.isUndone || rollout.rushedBy) return null;
-  const stages = stagesOf(group, rollout.part);
+  const { stages } = rollout;
   const present = stages[rollout.stage];
   if (!present) return null;
-  const lines = bakingSlots(group, rollout.part).map((slot) => leftOf(slot, present, nowS));
+  const lines = rollout.baking.map((slot) => leftOf(slot, present, nowS));
   return (
     <>
       <ol class="bar stages" aria-label={t("Stages")}>

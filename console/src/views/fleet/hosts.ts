@@ -1,13 +1,14 @@
-/** The reports of the agents, kept up to date. */
+/** Where the agents' keys are, and what the member says about them. */
 
-import { useMemo } from "preact/hooks";
+import { inquire } from "../../api/questions";
 import { type Bytes, unescaped } from "../../model/bytes";
-import { type Host, hostsOf } from "../../model/fleet";
-import { LAST_GOOD } from "../../model/internalKeys";
+import { LAST_GOOD } from "../../model/constants";
+import type { FleetStatus } from "../../model/fleet";
 import { below } from "../../model/spans";
 import { count } from "../../model/units";
 import { t } from "../../strings";
-import { type Loaded, useFollow } from "../../ui/hooks";
+import { useAnswer } from "../../ui/answers";
+import { useCell } from "../../ui/hooks";
 import { agentsPrefix } from "../../ui/place";
 
 /** The beginning of the agents' keys of one kind, such as "/_agents/status/". */
@@ -30,9 +31,19 @@ export function named(hosts: string[]): string {
   return hosts.slice(0, SHOWN_HOSTS).join(", ") + more;
 }
 
-export function useHosts(): Loaded<Host[]> {
-  const prefix = prefixOf("status");
-  const reports = useFollow(below(prefix));
-  const value = useMemo(() => reports.value && hostsOf(prefix, reports.value), [reports.value]);
-  return { ...reports, value };
+/** An answer that depends on the reports and the groups, kept up to date. */
+export function useAboutFleet<T>(name: string, fields: object) {
+  const inputs = [useCell(agentsPrefix), JSON.stringify(fields)];
+  return useAnswer<T>(name, () => fields, inputs, { spans: ["status", "rollout"].map(prefixOf).map(below) });
+}
+
+export const useFleet = (group?: string) => useAboutFleet<FleetStatus>("fleet", { group });
+
+/** Of more keys, only their folders are sent. */
+const MOST_KEYS = 5000;
+
+/** The groups that follow these keys or folders, and the stopped keys that go out with a write to them. */
+export function effectsOf(all: Bytes[]) {
+  const keys = all.length > MOST_KEYS ? [...new Set(all.map((key) => key.replace(/[^/]*$/, "")))] : all;
+  return inquire<{ groups: string[]; returning: string[] }>("effects", { keys });
 }

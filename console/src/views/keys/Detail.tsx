@@ -6,10 +6,8 @@ import { call } from "../../api/gateway";
 import type { KeyValue } from "../../api/generated";
 import { readable, readKey } from "../../api/keys";
 import { mayWrite, mustPropose } from "../../api/proposals";
-import { type Bytes, escaped, toArray, toText } from "../../model/bytes";
+import { type Bytes, escaped, toArray } from "../../model/bytes";
 import { changeOf } from "../../model/changeSet";
-import { follows, type Host } from "../../model/fleet";
-import { isSealed } from "../../model/secrets";
 import { single } from "../../model/spans";
 import { duration, hexId, size } from "../../model/units";
 import { formatted, type Mode, modeOf } from "../../model/values";
@@ -18,25 +16,24 @@ import { Code } from "../../ui/Code";
 import { ask } from "../../ui/dialogs";
 import { useCell, useFollow, useLoad, useNowS } from "../../ui/hooks";
 import { Badge, download, Facts, Literal, NoteField, Problem, Wait } from "../../ui/parts";
-import { Reveal, useMasking } from "../../ui/secrets";
+import { Reveal, useMasks } from "../../ui/secrets";
 import { Changes } from "../../ui/ValueDiff";
 import { UndoneWarning } from "../fleet/RolloutChanges";
 import { notifyWritten } from "../fleet/saved";
 import { LastChange } from "./About";
 import { beginDraft, drafts, editable, keysChanged } from "./drafts";
-import { Editor, ModeChoice } from "./Editor";
+import { Editor, Latin1Note, ModeChoice } from "./Editor";
 import { History } from "./History";
 import { OnHosts } from "./OnHosts";
 import { askToPropose } from "./proposing";
 
 /** `revision` 0 is the present. */
-export function Detail({ name, revision, hosts }: { name: Bytes; revision: bigint; hosts: Host[] }) {
+export function Detail({ name, revision }: { name: Bytes; revision: bigint }) {
   const [showsHistory, setShowsHistory] = useState(false);
   const present = useFollow(single(name));
   const past = useLoad(async () => (revision ? [await readKey(name, revision)] : []), [revision]);
   const draft = useCell(drafts).get(name);
   const mayChange = mayWrite([name]) || mustPropose([name]);
-  const readers = useMemo(() => hosts.filter((host) => follows(host, toText(name) ?? "")), [hosts]);
 
   function content() {
     if (!readable(single(name)).length) return <Problem error={t("You may not read this key.")} />;
@@ -65,8 +62,8 @@ export function Detail({ name, revision, hosts }: { name: Bytes; revision: bigin
         </div>
       </div>
       {content()}
-      {readers.length > 0 && present.value && readable(single(name)).length > 0 && (
-        <OnHosts name={name} stored={present.value[0]} hosts={readers} />
+      {present.value && readable(single(name)).length > 0 && (
+        <OnHosts name={name} stored={present.value[0]} />
       )}
     </section>
   );
@@ -74,13 +71,14 @@ export function Detail({ name, revision, hosts }: { name: Bytes; revision: bigin
 
 function Value({ name, stored, mayChange }: { name: Bytes; stored?: KeyValue; mayChange: boolean }) {
   const [wanted, setWanted] = useState<Mode>();
-  const masking = useMasking();
+  const masking = useMasks(() => (stored ? [stored] : []), [stored?.value]);
+  const mask = masking.value?.[0];
   const shown = useMemo(() => {
-    if (!stored || !masking.value) return undefined;
-    const value = masking.value.mask(name, stored.value);
+    if (!stored || !mask) return undefined;
+    const value = mask.shown;
     const { text, mode } = editable(value, wanted ?? modeOf(name, value));
     return { text: formatted(text, mode), mode, isMasked: value !== stored.value };
-  }, [stored, wanted, masking.value]);
+  }, [stored, wanted, mask]);
 
   if (!stored) {
     return (
@@ -102,7 +100,13 @@ function Value({ name, stored, mayChange }: { name: Bytes; stored?: KeyValue; ma
   return (
     <>
       <Facts facts={facts} />
-      {isSealed(stored.value) && (
+      {mask?.badSeal && (
+        <p class="bar">
+          <Badge tone="bad">{t("cannot be opened")}</Badge>
+          <span class="quiet">{mask.badSeal}</span>
+        </p>
+      )}
+      {mask?.isSealed && (
         <p class="bar">
           <Badge tone="good">{t("sealed")}</Badge>
           <span class="quiet">{t("Only the holders of the private key can open this value.")}</span>
@@ -126,6 +130,7 @@ function Value({ name, stored, mayChange }: { name: Bytes; stored?: KeyValue; ma
         <span class="grow" />
         <ModeChoice mode={shown.mode} onChoose={setWanted} />
       </div>
+      <Latin1Note mode={shown.mode} />
     </>
   );
 }
@@ -159,7 +164,7 @@ function askToDelete(stored: KeyValue) {
     async run(field) {
       await deleteUnchanged([single(key)], mod_revision, field("note"));
       keysChanged.value++;
-      notifyWritten(t("Deleted. The history has the value until the next compaction."), [single(key)]);
+      notifyWritten(t("Deleted. The history has the value until the next compaction."), [stored]);
     },
   });
 }

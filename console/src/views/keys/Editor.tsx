@@ -1,19 +1,20 @@
 /** Editing a value. Saving shows the diff, and is a compare-and-swap; a concurrent change is shown beside the draft. */
 
 import { useMemo, useRef, useState } from "preact/hooks";
-import { KeysChanged, write } from "../../api/changeSet";
+import { check, write } from "../../api/changeSet";
 import { call } from "../../api/gateway";
 import type { KeyValue } from "../../api/generated";
 import { readKey } from "../../api/keys";
 import { mustPropose } from "../../api/proposals";
+import { KeysChanged } from "../../api/questions";
 import type { Bytes } from "../../model/bytes";
 import type { KeyChange } from "../../model/changeSet";
-import { isSealed, unseals } from "../../model/secrets";
 import { formatted, type Mode, modeOf, MODES, problemOf, valueOf } from "../../model/values";
 import { t } from "../../strings";
 import { Code } from "../../ui/Code";
 import { act, ask, show } from "../../ui/dialogs";
 import { Field, Problem, Upload } from "../../ui/parts";
+import { useMasks } from "../../ui/secrets";
 import { Changes, ValueDiff } from "../../ui/ValueDiff";
 import { UndoneWarning } from "../fleet/RolloutChanges";
 import { named } from "../fleet/hosts";
@@ -24,16 +25,22 @@ import { submitProposal } from "./proposing";
 
 export function ModeChoice({ mode, onChoose }: { mode: Mode; onChoose(mode: Mode): void }) {
   const names = { text: t("Text"), json: "JSON", yaml: "YAML", hex: t("Hex") };
+  const shownAs = mode === "latin1" ? "text" : mode;
   return (
     <div class="tabs" role="group" aria-label={t("Shown as")}>
       {MODES.map((each) => (
-        <button aria-pressed={each === mode} onClick={() => onChoose(each)}>
+        <button aria-pressed={each === shownAs} onClick={() => each !== shownAs && onChoose(each)}>
           {names[each]}
         </button>
       ))}
     </div>
   );
 }
+
+export const Latin1Note = ({ mode }: { mode: Mode }) =>
+  mode === "latin1" ? (
+    <p class="quiet">{t("This value is not UTF-8. It is shown and saved as Latin-1.")}</p>
+  ) : null;
 
 /** Undefined keeps the key's lease. */
 async function leaseOf({ lease, leaseText }: Draft): Promise<bigint | undefined> {
@@ -56,6 +63,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
     () => (draft.text ? problemOf(draft.text, draft.mode) : ""),
     [draft.text, draft.mode],
   );
+  const wasSealed = useMasks(() => [{ key: name, value: draft.old }], [draft.old]).value?.[0]?.isSealed;
   const isProposal = mustPropose([name]);
   const typed = () => drafts.value.get(name) ?? draft;
   const change = (changes: Partial<Draft>) => setDraft(name, { ...typed(), ...changes });
@@ -66,7 +74,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
     try {
       if (isProposal) await submitProposal([change], saved.note);
       else {
-        const revision = await write([{ ...change, lease }], saved.note);
+        const revision = await write([change], { note: saved.note, lease });
         if (!saved.seen) keysChanged.value++;
         notifySaved(revision, [change]);
       }
@@ -82,15 +90,14 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
     const saved = typed();
     const change = { key: name, value: value(), seen: saved.seen, old: saved.old };
     const hosts = refused.current?.value === change.value ? refused.current.hosts : [];
-    const isPlain = unseals(change);
+    await check([change]);
     ask({
       title: hosts.length ? t("Save a value that hosts refuse?") : t("Save this value?"),
       action: hosts.length ? t("Save anyway") : t("Save"),
       ...(isProposal && { title: t("Propose this change?"), action: t("Propose") }),
-      ...(isPlain && { title: t("Replace a sealed value with plain text?") }),
-      isDangerous: hosts.length > 0 || isPlain,
+      isDangerous: hosts.length > 0,
       isWide: true,
-      isActionFocused: !hosts.length && !isPlain,
+      isActionFocused: !hosts.length,
       children: (
         <>
           {hosts.length > 0 && (
@@ -130,8 +137,6 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
     );
   }
 
-  // A request for a plan puts the value into the store.
-  const wouldLeak = isSealed(draft.old) && !isSealed(draft.text as Bytes);
   const plan = async (proposed: Bytes) =>
     show((onClose) => (
       <PlanDialog
@@ -151,7 +156,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
       {latest && (latest[0]?.mod_revision ?? 0n) !== draft.seen && (
         <p class="note warn">{t("This key has changed in the store. Saving shows both values.")}</p>
       )}
-      {isSealed(draft.old) && (
+      {wasSealed && (
         <p class="note warn">
           {t("This value is sealed. Paste the line that `etcd-pyctl secret seal` prints, not the secret.")}
         </p>
@@ -162,6 +167,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
         label={t("New value")}
         onChange={(text) => change({ text })}
       />
+      <Latin1Note mode={draft.mode} />
       {problem && <p class="note warn">{problem}</p>}
       <Problem error={error} />
       <div class="bar">
@@ -197,9 +203,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
         <button class="primary" onClick={submit}>
           {isProposal ? t("Propose") : t("Save")}
         </button>
-        {mayPlan() && !wouldLeak && (
-          <button onClick={() => act(async () => plan(value()))}>{t("Plan")}</button>
-        )}
+        {mayPlan() && <button onClick={() => act(async () => plan(value()))}>{t("Plan")}</button>}
         {(draft.mode === "json" || draft.mode === "yaml") && (
           <button onClick={() => change({ text: formatted(draft.text, draft.mode) })}>{t("Format")}</button>
         )}

@@ -1,7 +1,7 @@
 /** The revisions of a key, a diff between any two, and restoring one. */
 
 import { useState } from "preact/hooks";
-import { write } from "../../api/changeSet";
+import { check, write } from "../../api/changeSet";
 import type { KeyValue } from "../../api/generated";
 import { readKey, timesOf, type Version, versionsOf } from "../../api/keys";
 import { authorsOf } from "../../api/log";
@@ -119,6 +119,7 @@ function Comparison({ name, left, right }: { name: Bytes; left: Version; right: 
 async function askToRestore(name: Bytes, version: Version, onDone: () => void) {
   const [value, now] = await Promise.all([valueAt(name, version), readKey(name)]);
   const changes = [changeOf(name, value, now)];
+  await check(changes);
   const suggestion = `restore of revision ${version.revision}`;
   if (mustPropose([name])) return askToPropose(changes, suggestion);
   ask({
@@ -134,7 +135,7 @@ async function askToRestore(name: Bytes, version: Version, onDone: () => void) {
       </>
     ),
     async run(field) {
-      const revision = await write(changes, field("note")).finally(onDone);
+      const revision = await write(changes, { note: field("note") }).finally(onDone);
       keysChanged.value++;
       notifySaved(revision, changes);
     },

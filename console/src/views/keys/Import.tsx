@@ -2,21 +2,21 @@
 
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { writeAll } from "../../api/changeSet";
-import { planImport } from "../../api/keyFile";
 import { mustPropose } from "../../api/proposals";
-import { type Bytes, fromText, unescaped } from "../../model/bytes";
+import { inquire, received, type SentChange } from "../../api/questions";
+import { type Bytes, escaped, fromText, unescaped } from "../../model/bytes";
 import type { KeyChange } from "../../model/changeSet";
 import { count, size } from "../../model/units";
 import { t } from "../../strings";
 import { Dialog, notify } from "../../ui/dialogs";
 import { Field, NoteField, Upload } from "../../ui/parts";
-import { useMasking } from "../../ui/secrets";
+import { useMasks } from "../../ui/secrets";
 import { Changes, SeveralTransactions } from "../../ui/ValueDiff";
 import { UndoneWarning } from "../fleet/RolloutChanges";
-import { notifyWritten, spansOf } from "../fleet/saved";
+import { notifyWritten } from "../fleet/saved";
 import { useProgress } from "./bulk";
 import { keysChanged } from "./drafts";
-import { partsOf, submitProposal } from "./proposing";
+import { submitProposal } from "./proposing";
 
 const SHOWN_WARNINGS = 20;
 
@@ -27,7 +27,11 @@ interface Input {
   format: string;
   prefix: string;
   keys: string;
+  /** The folder in the file that `prefix` replaces. */
+  source: string;
 }
+
+type Plan = { parts: SentChange[][]; warnings: string[]; source: Bytes };
 
 /** The member tells the format by the name's suffix. */
 function fileOf({ text, file, format }: Input) {
@@ -39,36 +43,40 @@ function fileOf({ text, file, format }: Input) {
 }
 
 export function ImportDialog({ onClose }: { onClose(): void }) {
-  const [input, setInput] = useState<Input>({ text: "", format: "", prefix: "", keys: "" });
-  const [compared, setCompared] = useState<{ input: Input; parts: KeyChange[][]; warnings: string[] }>();
+  const [input, setInput] = useState<Input>({ text: "", format: "", prefix: "", keys: "", source: "" });
+  const [compared, setCompared] = useState<Omit<Plan, "parts"> & { input: Input; parts: KeyChange[][] }>();
   const [done, onProgress] = useProgress();
   const change = (changes: Partial<Input>) => setInput((last) => ({ ...last, ...changes }));
   const plan = compared?.input === input ? compared : undefined;
   const changes = useMemo(() => plan?.parts.flat() ?? [], [plan]);
   const isProposal = useMemo(() => mustPropose(changes.map(({ key }) => key)), [changes]);
-  const mask = useMasking(changes).value?.mask;
-  const hasSecrets = useMemo(
-    () => changes.some(({ key, value }) => value && mask?.parts(key, value).length),
-    [plan, mask],
-  );
+  const masks = useMasks(() => changes, [changes], changes).value;
+  // Until that is known, the text stays as it is.
+  const hasSecrets = masks?.some(({ parts }) => parts.length > 0);
 
   // The text stays hidden when a conflict has ended the plan.
   const [wasHidden, setHidden] = useState(false);
-  useEffect(() => void (plan && setHidden(hasSecrets)), [plan, hasSecrets]);
-  const isHidden = plan ? hasSecrets : wasHidden;
+  useEffect(() => void (plan && hasSecrets !== undefined && setHidden(hasSecrets)), [plan, hasSecrets]);
+  const isHidden = (plan && hasSecrets) ?? wasHidden;
 
   async function compare() {
-    const options = { prefix: unescaped(input.prefix), keys: input.keys || undefined };
-    const { changes, warnings } = await planImport({ ...fileOf(input), ...options });
-    setCompared({ input, parts: await partsOf(changes), warnings });
+    const { name, content } = fileOf(input);
+    const folders = { prefix: unescaped(input.prefix), source: unescaped(input.prefix && input.source) };
+    const found = await inquire<Plan>("import", {
+      name,
+      content: btoa(content),
+      keys: input.keys || undefined,
+      ...folders,
+    });
+    setCompared({ ...found, input, parts: found.parts.map(received) });
   }
 
   async function write(parts: KeyChange[][], note: string) {
     try {
       if (isProposal) return await submitProposal(changes, note);
-      await writeAll(parts, note, onProgress);
+      await writeAll(parts, { note }, onProgress);
       const numbers = { done: changes.length, total: changes.length };
-      notifyWritten(t("Keys written: {done} of {total}.", numbers), spansOf(changes));
+      notifyWritten(t("Keys written: {done} of {total}.", numbers), changes);
     } catch (error) {
       setCompared(undefined);
       notify((error as Error).message); // The dialog may have been closed.
@@ -129,6 +137,15 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
           />
         </Field>
         {input.prefix && (
+          <Field label={t("In place of the folder")}>
+            <input
+              placeholder={plan ? escaped(plan.source) : ""}
+              value={input.source}
+              onInput={(event) => change({ source: event.currentTarget.value })}
+            />
+          </Field>
+        )}
+        {input.prefix && (
           <Field label={t("The keys have it already")}>
             <select value={input.keys} onChange={(event) => change({ keys: event.currentTarget.value })}>
               <option value="">{t("Automatic")}</option>
@@ -137,7 +154,6 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
             </select>
           </Field>
         )}
-        <UndoneWarning keys={changes.map(({ key }) => key)} />
         <NoteField />
         <Upload label={t("Upload")} onFile={(content, name) => change({ file: { name, content } })} />
       </div>
@@ -151,6 +167,7 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
               {t("and {count} more", { count: count(plan.warnings.length - SHOWN_WARNINGS) })}
             </p>
           )}
+          <UndoneWarning keys={changes.map(({ key }) => key)} />
           <SeveralTransactions parts={plan.parts} />
           <p>
             {changes.length

@@ -13,7 +13,7 @@ import { act, ask, show } from "../../ui/dialogs";
 import { useCell } from "../../ui/hooks";
 import { Field, Literal, Setting } from "../../ui/parts";
 import { go, keyLink, place, separator } from "../../ui/place";
-import { agentsPrefixes, useHosts } from "../fleet/hosts";
+import { agentsPrefixes } from "../fleet/hosts";
 import { Reach } from "../../ui/Reach";
 import { DeleteDialog, ExportDialog } from "./bulk";
 import { ImportDialog } from "./Import";
@@ -119,18 +119,13 @@ export function Keys() {
           )}
         </section>
         {chosen ? (
-          <Chosen name={chosen} revision={revision} />
+          <Detail key={chosen} name={chosen} revision={revision} />
         ) : (
           <p class="card quiet">{t("Choose a key in the tree. Press ? for the keyboard's shortcuts.")}</p>
         )}
       </div>
     </>
   );
-}
-
-/** The reports of the hosts are kept from one key to the next. */
-function Chosen({ name, revision }: { name: Bytes; revision: bigint }) {
-  return <Detail key={name} hosts={useHosts().value ?? []} {...{ name, revision }} />;
 }
 
 function askForKey(folder: Bytes) {

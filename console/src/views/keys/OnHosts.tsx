@@ -1,21 +1,23 @@
 /** Which value of a key each host runs. During a rollout, or after an undo, that is not the stored one. */
 
-import { useMemo } from "preact/hooks";
 import { Code, hasCode } from "../../api/gateway";
 import type { KeyValue } from "../../api/generated";
 import { readKey } from "../../api/keys";
-import { type Bytes, toText } from "../../model/bytes";
-import type { Host } from "../../model/fleet";
-import { groupsOf } from "../../model/rollouts";
-import { type Reader, readersOf } from "../../model/running";
-import { below } from "../../model/spans";
+import { type Bytes } from "../../model/bytes";
 import { t } from "../../strings";
-import { useFollow, useLoad } from "../../ui/hooks";
-import { Badge, Literal, Wait } from "../../ui/parts";
-import { useMasking } from "../../ui/secrets";
-import { named, prefixOf } from "../fleet/hosts";
+import { useLoad } from "../../ui/hooks";
+import { Badge, Literal, Problem, Wait } from "../../ui/parts";
+import { useMasks } from "../../ui/secrets";
+import { named, useAboutFleet } from "../fleet/hosts";
 import { GroupLinks } from "../fleet/saved";
 import { stateName } from "../fleet/State";
+
+/** `readAt`: the revision at which it has read the value that it runs. "held": it keeps the last good value. */
+type Reader = Record<"host" | "group" | "resource" | "state", string> & {
+  isAlive: boolean;
+  reloadPending: boolean;
+  readAt: number | "changing" | "held" | "unknown";
+};
 
 const MOST_READS = 20;
 const VALUE_BYTES = 200;
@@ -40,32 +42,28 @@ async function keyAt(name: Bytes, stored: KeyValue | undefined, revisions: numbe
 }
 
 /** A host with what keeps it from being well. */
-function hostText({ host, resource: { state, reloadPending } }: Reader): string {
+function hostText({ host, isAlive, state, reloadPending }: Reader): string {
   const remarks = [
-    !host.isAlive && t("not alive"),
+    !isAlive && t("not alive"),
     state !== "APPLIED" && stateName(state),
     reloadPending && t("reload pending"),
   ].filter(Boolean);
-  return remarks.length ? `${host.name} (${remarks.join(", ")})` : host.name;
+  return remarks.length ? `${host} (${remarks.join(", ")})` : host;
 }
 
-function OtherValue({ name, kv }: { name: Bytes; kv: KeyValue }) {
-  const mask = useMasking().value?.mask;
+function OtherValue({ kv }: { kv: KeyValue }) {
+  const mask = useMasks(() => [kv], [kv.value]).value?.[0];
   return (
     <>
       <Badge tone="warn">{t("the value of revision {revision}", { revision: kv.mod_revision })}</Badge>
-      {mask && <Literal of={mask(name, kv.value)} most={VALUE_BYTES} />}
+      {mask && <Literal of={mask.shown} most={VALUE_BYTES} />}
     </>
   );
 }
 
-/** `hosts`: those that follow the key. */
-export function OnHosts({ name, stored, hosts }: { name: Bytes; stored?: KeyValue; hosts: Host[] }) {
-  const records = useFollow(below(prefixOf("rollout")));
-  const readers = useMemo(
-    () => readersOf(toText(name) ?? "", hosts, groupsOf(prefixOf("rollout"), records.value ?? [], [])),
-    [hosts, records.value],
-  );
+export function OnHosts({ name, stored }: { name: Bytes; stored?: KeyValue }) {
+  const found = useAboutFleet<Reader[]>("readers", { key: name });
+  const readers = found.value ?? [];
   const revisions = [...new Set(readers.map(({ readAt }) => readAt))]
     .filter((each) => typeof each === "number")
     .sort((one, other) => other - one);
@@ -87,30 +85,32 @@ export function OnHosts({ name, stored, hosts }: { name: Bytes; stored?: KeyValu
   };
   const rows = Map.groupBy(readers, (reader) => {
     const verdict = verdictOf(reader);
-    return `${typeof verdict === "string" ? verdict : verdict.mod_revision} ${reader.resource.name}`;
+    return `${typeof verdict === "string" ? verdict : verdict.mod_revision} ${reader.resource}`;
   });
   const list = () => (
     <ul class="readers" aria-label={t("What the hosts run")}>
       {[...rows].map(([id, same]) => {
         const first = same[0] as Reader;
         const verdict = verdictOf(first);
-        const words = { resource: first.resource.name, hosts: named(same.map(hostText)) };
+        const words = { resource: first.resource, hosts: named(same.map(hostText)) };
         return (
           <li class="bar" key={id}>
             <span class="quiet">{t("Used by {resource} on {hosts}", words)}</span>
-            {typeof verdict === "string" ? verdicts[verdict] : <OtherValue name={name} kv={verdict} />}
+            {typeof verdict === "string" ? verdicts[verdict] : <OtherValue kv={verdict} />}
           </li>
         );
       })}
     </ul>
   );
+  if (!readers.length) return null;
   return (
     <>
       <div class="bar">
         <h3 class="grow">{t("What the hosts run")}</h3>
-        <GroupLinks groups={hosts.map(({ group }) => group)} />
+        <GroupLinks groups={readers.map(({ group }) => group)} />
       </div>
-      <Wait of={records}>{() => <Wait of={past}>{list}</Wait>}</Wait>
+      <Problem error={found.error} />
+      <Wait of={past}>{list}</Wait>
     </>
   );
 }

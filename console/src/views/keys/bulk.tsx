@@ -7,9 +7,9 @@ import { mustPropose } from "../../api/proposals";
 import { type Bytes, escaped } from "../../model/bytes";
 import { changeOf } from "../../model/changeSet";
 import { fileOf } from "../../model/files";
-import { INTERNAL, leftOut, RECORDS, withoutInternal } from "../../model/internalKeys";
-import { MAX_KEYS } from "../../model/proposals";
-import { describe, type Span } from "../../model/spans";
+import { INTERNAL, leftOut, withoutInternal } from "../../model/internalKeys";
+import { MAX_PROPOSED_KEYS, RECORDS } from "../../model/constants";
+import { below, describe, type Span, within } from "../../model/spans";
 import { count } from "../../model/units";
 import { t } from "../../strings";
 import { Dialog, warn } from "../../ui/dialogs";
@@ -30,10 +30,16 @@ interface Props {
 }
 
 function Spans({ marked, internal }: { marked: Span[]; internal: Bytes[] }) {
-  const prefixes = marked.flatMap((span) => leftOut(span, internal)).join(", ");
+  const spans = marked.flatMap((span) => withoutInternal(span, internal)).flatMap(readable);
+  const skipped = marked
+    .flatMap((span) => leftOut(span, internal))
+    .filter((each) => readable(below(each)).length);
+  const prefixes = skipped.join(", ");
+  // A folder is listed as it was chosen, and not as the ranges between its internal keys.
+  const listed = marked.flatMap(readable).filter((each) => within(spans, each).length);
   return (
     <>
-      <Table label={t("Keys")} heads={[t("Keys")]} items={marked.flatMap(readable)} keyOf={describe}>
+      <Table label={t("Keys")} heads={[t("Keys")]} items={listed} keyOf={describe}>
         {(span) => [<span class="literal">{describe(span)}</span>]}
       </Table>
       {prefixes && <p class="quiet">{t("Without the internal keys below {prefixes}.", { prefixes })}</p>}
@@ -45,7 +51,7 @@ export function DeleteDialog({ spans: marked, onClose }: Props) {
   const spans = marked.flatMap((span) => withoutInternal(span)).flatMap(readable);
   const isProposal = mustPropose(spans.map(({ key }) => key));
   // A proposal names each key. One more than it can have makes it too large, instead of incomplete.
-  const counted = useLoad(() => previewKeys(spans, isProposal ? MAX_KEYS + 1 : SHOWN_KEYS), []);
+  const counted = useLoad(() => previewKeys(spans, isProposal ? MAX_PROPOSED_KEYS + 1 : SHOWN_KEYS), []);
   const deletions = useMemo(
     () => (counted.value?.first ?? []).map((kv) => changeOf(kv.key, undefined, kv)),
     [counted.value],

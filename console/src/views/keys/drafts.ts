@@ -30,10 +30,10 @@ export function setDraft(key: Bytes, draft: Draft | undefined): void {
   drafts.value = all;
 }
 
-/** The value as text in this mode, or in hex if it is no text. */
+/** The value as text in this mode, or in Latin-1 if it is not UTF-8. */
 export function editable(value: Bytes, mode: Mode): Pick<Draft, "text" | "mode"> {
   const text = textOf(value, mode);
-  return text === undefined ? editable(value, "hex") : { text, mode };
+  return text === undefined ? editable(value, "latin1") : { text, mode };
 }
 
 export function beginDraft(

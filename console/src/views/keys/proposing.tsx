@@ -1,7 +1,6 @@
 /** What the dialogs that write do instead, for a user who may only propose. */
 
-import { transactionsOf } from "../../api/changeSet";
-import { mustPropose, propose } from "../../api/proposals";
+import { inquire, sent } from "../../api/questions";
 import type { KeyChange } from "../../model/changeSet";
 import { t } from "../../strings";
 import { ask, notify } from "../../ui/dialogs";
@@ -9,12 +8,8 @@ import { NoteField } from "../../ui/parts";
 import { Changes } from "../../ui/ValueDiff";
 import { keysChanged } from "./drafts";
 
-/** The transactions for these changes. A proposal is one, and the server would refuse to check its writes. */
-export const partsOf = async (changes: KeyChange[]) =>
-  mustPropose(changes.map(({ key }) => key)) ? [changes] : transactionsOf(changes);
-
-export async function submitProposal(changes: KeyChange[], note = ""): Promise<void> {
-  const number = await propose(changes, note);
+export async function submitProposal(changes: KeyChange[], note = "", isRestore = false): Promise<void> {
+  const number = await inquire<string>("propose", { changes: sent(changes), note, isRestore });
   keysChanged.value++;
   notify(t("Proposal {number} waits for approval.", { number }));
 }

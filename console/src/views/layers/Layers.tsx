@@ -1,16 +1,15 @@
 /** One table for a set of layers: a row for each key, a column for each environment. */
 
+import { useRef } from "preact/hooks";
 import { type Bytes, escaped, unescaped } from "../../model/bytes";
-import { HOST, isKnown, placeholdersOf, type Row, sharedMask, type Source } from "../../model/layers";
 import { count } from "../../model/units";
-import type { Mask } from "../../model/secrets";
 import { t } from "../../strings";
-import { useCell, useLoad } from "../../ui/hooks";
-import { Badge, Literal, Problem, Setting, Table, Wait } from "../../ui/parts";
+import { useAnswer } from "../../ui/answers";
+import { useCell } from "../../ui/hooks";
+import { Badge, Literal, Setting, Table, Wait } from "../../ui/parts";
 import { go, keyLink, place } from "../../ui/place";
-import { Reveal, useMasking } from "../../ui/secrets";
+import { isRevealed, Reveal } from "../../ui/secrets";
 import "./layers.css";
-import { type Choice, type LayerTable, MOST_COLUMNS, readTable } from "./read";
 
 const INTERVAL_S = 5;
 const VALUE_BYTES = 200;
@@ -27,17 +26,34 @@ const listOf = (text: string) => [
   ),
 ];
 
+/** `masked` is null for a value without secrets. `isInherited`: all columns have its layer. */
+type Source = { layer: Bytes; value: Bytes; masked: Bytes | null; isInherited: boolean };
+
+/** `unset`: the layers with a placeholder that has no value. `empty`: those without keys. */
+type LayerTable = Record<"placeholders" | "unset" | "columns" | "empty", Bytes[]> & {
+  rows: { name: Bytes; sources: (Source | null)[]; differs: boolean }[];
+  denied: { name: Bytes; layers: Bytes[] }[];
+  revision: number;
+  hasMore: boolean;
+};
+
 const joined = (layers: Bytes[]) => layers.map(escaped).join(", ");
 
 export function Layers() {
   const { query } = useCell(place);
   const [text, names] = [query.get("layers") ?? "", query.get("names") ?? ""];
   const layers = listOf(text);
-  const placeholders = [...new Set(layers.flatMap(placeholdersOf))];
-  const wrong = placeholders.find((each) => !isKnown(each));
-  const [placeholder, ...others] = wrong ? [] : placeholders;
-  const labels = new Map(others.map((each) => [each, unescaped(query.get(each) ?? "")]));
-  const unset = layers.filter((layer) => placeholdersOf(layer).some((each) => labels.get(each) === ""));
+  const labels = Object.fromEntries(
+    [...query].filter(([name]) => name.startsWith("%")).map(([name, label]) => [name, unescaped(label)]),
+  );
+  const choice = { layers, names: listOf(names), labels };
+  const loaded = useAnswer<LayerTable>("layers", () => choice, [JSON.stringify(choice)], {
+    intervalS: INTERVAL_S,
+  });
+  // The fields stay while the next table is read.
+  const placeholders = useRef<Bytes[]>([]);
+  const [placeholder, ...others] = (placeholders.current =
+    loaded.value?.placeholders ?? placeholders.current);
   const onlyDifferences = query.has("different");
   return (
     <section class="card layers" aria-label={t("Layers")}>
@@ -62,7 +78,7 @@ export function Layers() {
         {others.map((each) => (
           <Setting
             key={each}
-            label={each === HOST ? t("Host (optional)") : escaped(each as Bytes)}
+            label={each === "%H" ? t("Host (optional)") : escaped(each as Bytes)}
             value={query.get(each) ?? ""}
             onSet={(label) => go({ [each]: label })}
           />
@@ -82,51 +98,34 @@ export function Layers() {
             "Give the layers of a resource, separated by commas. A later layer wins. Each value of the first placeholder gets a column.",
           )}
         </p>
-      ) : wrong ? (
-        <Problem
-          error={t("In a layer, expected %H, a label in braces or %%, not {found}.", {
-            found: escaped(wrong as Bytes),
-          })}
-        />
       ) : (
-        <>
-          {unset.length > 0 && (
-            <p class="quiet">
-              {t("Left out, because a placeholder has no value: {layers}", { layers: joined(unset) })}
-            </p>
+        <Wait of={loaded}>
+          {(table) => (
+            <>
+              {table.unset.length > 0 && (
+                <p class="quiet">
+                  {t("Left out, because a placeholder has no value: {layers}", {
+                    layers: joined(table.unset),
+                  })}
+                </p>
+              )}
+              {notesOf(table).map((note) => (
+                <p class="note warn">{note}</p>
+              ))}
+              {table.columns.length > 0 && <Values table={table} onlyDifferences={onlyDifferences} />}
+            </>
           )}
-          <Comparison
-            choice={{ layers, placeholder, names: listOf(names), labels }}
-            onlyDifferences={onlyDifferences}
-          />
-        </>
+        </Wait>
       )}
     </section>
   );
 }
 
-function Comparison({ choice, onlyDifferences }: { choice: Choice; onlyDifferences: boolean }) {
-  const chosen = JSON.stringify([choice.layers, choice.names, [...choice.labels]]);
-  const loaded = useLoad(() => readTable(choice), [chosen], INTERVAL_S);
-  return (
-    <Wait of={loaded}>
-      {(table) => (
-        <>
-          {notesOf(table).map((note) => (
-            <p class="note warn">{note}</p>
-          ))}
-          {table.columns.length > 0 && <Values table={table} onlyDifferences={onlyDifferences} />}
-        </>
-      )}
-    </Wait>
-  );
-}
-
 /** Why the table may not be what was expected. */
 function notesOf({ columns, denied, empty, hasMore }: LayerTable): string[] {
-  const notes = denied.map(({ name, denied }) =>
+  const notes = denied.map(({ name, layers }) =>
     t("You may not read all of {layers}, so {name} is left out.", {
-      layers: joined(denied),
+      layers: joined(layers),
       name: headOf(name),
     }),
   );
@@ -135,7 +134,7 @@ function notesOf({ columns, denied, empty, hasMore }: LayerTable): string[] {
   if (hasMore)
     notes.push(
       t("Only the first {count} environments are shown. Name those that you want to compare.", {
-        count: MOST_COLUMNS,
+        count: columns.length + denied.length,
       }),
     );
   if (empty.length) notes.push(t("These layers have no keys: {layers}", { layers: joined(empty) }));
@@ -144,57 +143,49 @@ function notesOf({ columns, denied, empty, hasMore }: LayerTable): string[] {
 
 const headOf = (name: Bytes) => escaped(name) || t("Value");
 
-const hasSecret = ({ name, sources }: Row, mask: Mask) =>
-  sources.some((source) => source && mask.parts(name, source.value).length);
-
 function Values({ table, onlyDifferences }: { table: LayerTable; onlyDifferences: boolean }) {
-  const { rows, columns, prefixes, revision } = table;
+  const { rows, columns, revision } = table;
+  const isShown = useCell(isRevealed);
   const different = rows.filter((row) => row.differs);
   const counts = { count: count(rows.length), different: count(different.length), revision };
-  const isCommon = (layer: Bytes) => columns.every((each) => each.prefixes.includes(layer));
   return (
-    <Wait of={useMasking()}>
-      {({ mask, isHiding }) => (
-        <>
-          <div class="bar">
-            <span class="quiet grow">
-              {t("Keys: {count}; with differences: {different}; revision {revision}.", counts)}
-            </span>
-            {(isHiding || rows.some((row) => hasSecret(row, mask))) && <Reveal />}
-          </div>
-          <Table
-            label={t("Keys")}
-            heads={[t("Key"), ...columns.map(({ name }) => headOf(name))]}
-            items={onlyDifferences ? different : rows}
-            keyOf={({ name }) => name}
-          >
-            {({ name, sources, differs }) => [
-              <>
-                <Literal of={name} /> {differs && <Badge tone="warn">{t("differs")}</Badge>}
-              </>,
-              ...sources.map((source) =>
-                source ? (
-                  <Value
-                    source={source}
-                    shown={sharedMask(mask, prefixes, name, source.value)}
-                    isInherited={isCommon(source.layer)}
-                  />
-                ) : (
-                  <i class="quiet">{t("not set")}</i>
-                ),
-              ),
-            ]}
-          </Table>
-        </>
-      )}
-    </Wait>
+    <>
+      <div class="bar">
+        <span class="quiet grow">
+          {t("Keys: {count}; with differences: {different}; revision {revision}.", counts)}
+        </span>
+        {!isShown && rows.some(({ sources }) => sources.some((each) => each?.masked)) && <Reveal />}
+      </div>
+      <Table
+        label={t("Keys")}
+        heads={[t("Key"), ...columns.map(headOf)]}
+        items={onlyDifferences ? different : rows}
+        keyOf={({ name }) => name}
+      >
+        {({ name, sources, differs }) => [
+          <>
+            <Literal of={name} /> {differs && <Badge tone="warn">{t("differs")}</Badge>}
+          </>,
+          ...sources.map((source) =>
+            source ? (
+              <Value name={name} source={source} shown={(!isShown && source.masked) || source.value} />
+            ) : (
+              <i class="quiet">{t("not set")}</i>
+            ),
+          ),
+        ]}
+      </Table>
+    </>
   );
 }
 
-const Value = ({ source, shown, isInherited }: { source: Source; shown: Bytes; isInherited: boolean }) => (
+const Value = ({ name, source, shown }: { name: Bytes; source: Source; shown: Bytes }) => (
   <>
     {shown ? <Literal of={shown} most={VALUE_BYTES} /> : <i class="quiet">{t("empty value")}</i>}
-    <a class={isInherited ? "source inherited" : "source"} href={keyLink(source.key)}>
+    <a
+      class={source.isInherited ? "source inherited" : "source"}
+      href={keyLink((source.layer + name) as Bytes)}
+    >
       <bdi dir="ltr">{escaped(source.layer)}</bdi>
     </a>
   </>

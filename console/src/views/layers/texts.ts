@@ -8,14 +8,10 @@ export const LAYER_TEXTS = {
   "Only differences": "只显示差异",
   "Give the layers of a resource, separated by commas. A later layer wins. Each value of the first placeholder gets a column.":
     "请输入资源的各层，用逗号分隔。靠后的层优先。第一个占位符的每个取值各占一列。",
-  "In a layer, expected %H, a label in braces or %%, not {found}.":
-    "层中应为 %H、花括号中的标签或 %%，而不是 {found}。",
   "No environment has keys that you may read. Check the layers, or name the environments.":
     "没有哪个环境含有你可读取的键。请检查各层，或指定环境名称。",
   "Only the first {count} environments are shown. Name those that you want to compare.":
     "只显示前 {count} 个环境。请指定要比较的环境。",
-  "The layers have more than {count} keys. Give longer prefixes.":
-    "各层的键超过 {count} 个。请使用更长的前缀。",
   "Left out, because a placeholder has no value: {layers}": "以下层因占位符没有取值而被略过：{layers}",
   "You may not read all of {layers}, so {name} is left out.":
     "你无权读取 {layers} 的全部内容，因此略过了 {name}。",

@@ -3,8 +3,10 @@
 import { writeAll } from "../../api/changeSet";
 import { user } from "../../api/identity";
 import type { Change } from "../../api/generated";
-import { latestChanges, MOST_LISTED, planUndo } from "../../api/log";
+import { latestChanges, MOST_LISTED } from "../../api/log";
 import { mayWrite, mustPropose } from "../../api/proposals";
+import { inquire, received, type SentChange } from "../../api/questions";
+import type { Bytes } from "../../model/bytes";
 import { INTERNAL } from "../../model/internalKeys";
 import { below, without } from "../../model/spans";
 import { count, moment } from "../../model/units";
@@ -19,7 +21,7 @@ import { UndoneWarning } from "../fleet/RolloutChanges";
 import { agentsPrefixes } from "../fleet/hosts";
 import { notifySaved } from "../fleet/saved";
 import { keysChanged } from "../keys/drafts";
-import { partsOf, submitProposal } from "../keys/proposing";
+import { submitProposal } from "../keys/proposing";
 
 const SHOWN_CHANGES = 20;
 const SHOWN_KEYS = 3;
@@ -85,15 +87,17 @@ function ChangedKeys({ change: { events } }: { change: Change }) {
   );
 }
 
-export function RevertDialog({ revisions, onClose }: { revisions: bigint[]; onClose(): void }) {
+type Revert = { parts: SentChange[][]; kept: { key: Bytes; obstacle: "lease" | "changed" }[] };
+
+export function RevertDialog({ revisions, onClose }: { revisions: (bigint | number)[]; onClose(): void }) {
   const revision = revisions.join(", ");
   const planned = useLoad(async () => {
-    const keys = await planUndo(ordinarySpans(), revisions);
-    const parts = await partsOf(keys.filter(({ obstacle }) => !obstacle));
-    return { parts, kept: keys.filter(({ obstacle }) => obstacle) };
+    const found = await inquire<Revert>("revert", { revisions: revisions.map(String) });
+    const parts = found.parts.map(received);
+    return { ...found, parts, changes: parts.flat() };
   }, []);
-  const { parts = [], kept = [] } = planned.value ?? {};
-  const isProposal = mustPropose(parts.flat().map(({ key }) => key));
+  const { parts = [], changes = [], kept = [] } = planned.value ?? {};
+  const isProposal = mustPropose(changes.map(({ key }) => key));
   const hasConflict = kept.some(({ obstacle }) => obstacle === "changed");
   const obstacles = {
     lease: t("It has a lease, and stays."),
@@ -101,19 +105,21 @@ export function RevertDialog({ revisions, onClose }: { revisions: bigint[]; onCl
   };
 
   async function run(field: (name: string) => string) {
-    if (isProposal) return submitProposal(parts.flat(), field("note"));
-    const saved = await writeAll(parts, field("note")).finally(() => keysChanged.value++);
-    notifySaved(saved, parts.flat());
+    if (isProposal) return submitProposal(changes, field("note"), true);
+    const saved = await writeAll(parts, { note: field("note"), isRestore: true }).finally(
+      () => keysChanged.value++,
+    );
+    notifySaved(saved, changes);
   }
 
   const undo = hasConflict ? t("Revert only the others") : t("Revert");
-  const action = isProposal ? t("Propose") : parts.length ? undo : undefined;
+  const action = isProposal ? t("Propose") : changes.length ? undo : undefined;
   return (
     <Dialog title={t("Revert revision {revision}?", { revision })} isWide {...{ action, run, onClose }}>
       <Problem error={hasConflict ? t("Keys were changed since. They stay as they are.") : ""} />
       {kept.length > 0 && (
         <Table label={t("Keys")} heads={[t("Key"), t("Reason")]} items={kept} keyOf={({ key }) => key}>
-          {({ key, obstacle }) => [<Literal of={key} />, obstacle && obstacles[obstacle]]}
+          {({ key, obstacle }) => [<Literal of={key} />, obstacles[obstacle]]}
         </Table>
       )}
       <p class="quiet">
@@ -124,14 +130,14 @@ export function RevertDialog({ revisions, onClose }: { revisions: bigint[]; onCl
       <SeveralTransactions parts={parts} />
       <Wait of={planned}>
         {() =>
-          parts.length ? (
-            <Changes changes={parts.flat()} />
+          changes.length ? (
+            <Changes changes={changes} />
           ) : (
             <p class="quiet">{t("There is nothing to undo.")}</p>
           )
         }
       </Wait>
-      <UndoneWarning keys={parts.flat().map(({ key }) => key)} />
+      <UndoneWarning keys={changes.map(({ key }) => key)} />
       <NoteField suggestion={`revert of revision ${revision}`} />
     </Dialog>
   );

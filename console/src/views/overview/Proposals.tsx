@@ -1,20 +1,15 @@
 /** The open proposals that the user may read; and reviewing one. */
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { user } from "../../api/identity";
-import {
-  close,
-  describe,
-  mayWrite,
-  type Open,
-  openProposals,
-  type Review,
-  reviewOf,
-} from "../../api/proposals";
-import { escaped } from "../../model/bytes";
-import { caveatOf, MAX_OPEN, type Verb } from "../../model/proposals";
+import { mayWrite } from "../../api/proposals";
+import { inquire, received, type SentChange } from "../../api/questions";
+import { type Bytes, escaped } from "../../model/bytes";
+import type { KeyChange } from "../../model/changeSet";
+import { type Phrase, said } from "../../model/phrases";
 import { count, moment } from "../../model/units";
 import { t } from "../../strings";
+import { useAnswer } from "../../ui/answers";
 import { Dialog, show } from "../../ui/dialogs";
 import { useCell, useLoad } from "../../ui/hooks";
 import { Badge, Facts, Field, Literal, Problem, Section, Table, Wait } from "../../ui/parts";
@@ -23,21 +18,44 @@ import { Changes, PAGE_CHANGES } from "../../ui/ValueDiff";
 import { named } from "../fleet/hosts";
 import { mayPlan, Plans } from "../fleet/Plan";
 import { UndoneWarning } from "../fleet/RolloutChanges";
-import { notifyWritten, spansOf } from "../fleet/saved";
+import { notifyWritten } from "../fleet/saved";
 import { keysChanged } from "../keys/drafts";
 
 const INTERVAL_S = 5;
 
-const proposerOf = ({ made }: Open) =>
-  made?.user ? <bdi>{made.user}</bdi> : <Badge tone="warn">{t("cannot be verified")}</Badge>;
-const timeOf = ({ made }: Open) => (made?.time ? moment(Number(made.time) * 1000) : "");
+/** `key`: where it is stored. `proposer` is "" if that is not known. */
+interface Open {
+  number: string;
+  key: Bytes;
+  firstKey: Bytes;
+  keyCount: number;
+  note: string;
+  proposer: string;
+  timeS: number;
+  problem: Phrase | null;
+  isOutdated?: boolean;
+}
+
+/** `obstacle`: why it cannot be approved. `caveat`: what an approver must accept. */
+type Review<Change = KeyChange> = Open & {
+  changes: Change[];
+  leased: Bytes[];
+  obstacle: string;
+  caveat: "OWN" | "UNVERIFIED" | null;
+};
+
+const proposerOf = ({ proposer }: Open) =>
+  proposer ? <bdi>{proposer}</bdi> : <Badge tone="warn">{t("cannot be verified")}</Badge>;
+const timeOf = ({ timeS }: Open) => (timeS ? moment(timeS * 1000) : "");
 
 export function Proposals() {
-  const known = useRef<Open[]>([]);
-  const found = useLoad(() => openProposals(known.current), [useCell(keysChanged)], INTERVAL_S);
-  const open = (known.current = found.value?.open ?? known.current);
+  const found = useAnswer<{ open: Open[]; total: number }>("proposals", () => ({}), [], {
+    intervalS: INTERVAL_S,
+  });
+  useEffect(() => keysChanged.subscribe(found.reload), []);
+  const open = found.value?.open ?? [];
   const linked = useCell(place).query.get("proposal");
-  const wanted = open.find(({ number }) => String(number) === linked);
+  const wanted = open.find(({ number }) => number === linked);
   const review = (proposal: Open) =>
     show((hide) => (
       <ReviewDialog proposal={proposal} onClose={() => (hide(), linked && go({ proposal: "" }))} />
@@ -58,7 +76,7 @@ export function Proposals() {
         keyOf={({ key }) => key}
       >
         {(proposal) => [
-          <a href={link("overview", { proposal: String(proposal.number) })}>{String(proposal.number)}</a>,
+          <a href={link("overview", { proposal: proposal.number })}>{proposal.number}</a>,
           timeOf(proposal),
           proposerOf(proposal),
           <ProposedKeys proposal={proposal} />,
@@ -66,44 +84,47 @@ export function Proposals() {
           <button onClick={() => review(proposal)}>{t("Review")}</button>,
         ]}
       </Table>
-      {found.value && found.value.total > MAX_OPEN && (
-        <p class="note warn">{t("and {count} more", { count: count(found.value.total - MAX_OPEN) })}</p>
+      {found.value && found.value.total > open.length && (
+        <p class="note warn">{t("and {count} more", { count: count(found.value.total - open.length) })}</p>
       )}
     </Section>
   );
 }
 
-function ProposedKeys({ proposal: { changes, folder, isOutdated } }: { proposal: Open }) {
+function ProposedKeys({ proposal: { firstKey, keyCount, problem, isOutdated } }: { proposal: Open }) {
   return (
     <div class="stack">
-      <Literal of={changes[0]?.key ?? folder} />
-      {!changes.length && <Badge tone="bad">{t("invalid")}</Badge>}
+      <Literal of={firstKey} />
+      {problem && <Badge tone="bad">{t("invalid")}</Badge>}
       {isOutdated && <Badge tone="warn">{t("outdated")}</Badge>}
-      {changes.length > 1 && (
-        <span class="quiet">{t("and {count} more", { count: count(changes.length - 1) })}</span>
-      )}
+      {keyCount > 1 && <span class="quiet">{t("and {count} more", { count: count(keyCount - 1) })}</span>}
     </div>
   );
 }
 
 /** It reads the proposal once and follows nothing, so that Approve is about what is on the screen. */
 function ReviewDialog({ proposal, onClose }: { proposal: Open; onClose(): void }) {
-  const loaded = useLoad(() => reviewOf(proposal), []);
+  const { number, key, proposer } = proposal;
+  const loaded = useLoad(async (): Promise<Review> => {
+    const found = await inquire<Review<SentChange>>("proposal", { number });
+    return { ...found, changes: received(found.changes) };
+  }, []);
   const review = loaded.value;
-  const { number, key, changes } = proposal;
-  const proposer = review?.made?.user ?? "";
+  const changes = review?.changes ?? [];
   const isApprover = mayWrite([key, ...changes.map((change) => change.key)]);
-  const mayApprove = review && isApprover && !review.problem && !review.outdated;
+  const mayApprove = review && isApprover && !review.problem && !review.obstacle;
   const mayWithdraw = mayWrite([key]) && (proposer ? proposer === user().name : !isApprover);
-  const caveat = mayApprove && caveatOf(proposer, user().name);
+  const caveat = mayApprove && review.caveat;
 
-  const closing = (verb: Verb, told: string) => async (field: (name: string) => string) => {
-    await close(verb, review as Review, field("comment")).finally(() => keysChanged.value++);
-    notifyWritten(told, verb === "approved" ? spansOf(changes) : []);
+  const closing = (verb: string, told: string) => async (field: (name: string) => string) => {
+    await inquire("close", { number, verb, caveat, comment: field("comment") }).finally(
+      () => keysChanged.value++,
+    );
+    notifyWritten(told, verb === "approve" ? changes : []);
   };
   const other = mayWithdraw
-    ? { action: t("Withdraw"), run: closing("withdrew", t("Proposal {number} was withdrawn.", { number })) }
-    : { action: t("Reject"), run: closing("rejected", t("Proposal {number} was rejected.", { number })) };
+    ? { action: t("Withdraw"), run: closing("withdraw", t("Proposal {number} was withdrawn.", { number })) }
+    : { action: t("Reject"), run: closing("reject", t("Proposal {number} was rejected.", { number })) };
   const mayClose = review && (mayWithdraw || isApprover);
 
   return (
@@ -111,7 +132,7 @@ function ReviewDialog({ proposal, onClose }: { proposal: Open; onClose(): void }
       title={t("Proposal {number}", { number })}
       isWide
       action={mayApprove ? t("Approve") : undefined}
-      run={mayApprove ? closing("approved", t("Proposal {number} was approved.", { number })) : undefined}
+      run={mayApprove ? closing("approve", t("Proposal {number} was approved.", { number })) : undefined}
       other={mayClose ? other : undefined}
       onClose={onClose}
     >
@@ -136,7 +157,7 @@ function ReviewDialog({ proposal, onClose }: { proposal: Open; onClose(): void }
 
 function Details({ review }: { review: Review }) {
   const [isPlanned, setPlanned] = useState(false);
-  const { number, key, changes, problem, outdated, leased } = review;
+  const { number, key, changes, problem, obstacle, leased } = review;
   const facts = [
     [t("Proposer"), proposerOf(review)],
     [t("Time"), timeOf(review) || "–"],
@@ -146,8 +167,8 @@ function Details({ review }: { review: Review }) {
   return (
     <>
       <Facts facts={facts} hasFocus />
-      <Problem error={problem && `${t("This proposal is invalid.")} ${describe(problem)}`} />
-      <Problem error={outdated && `${t("This proposal is outdated, and must be made again.")} ${outdated}`} />
+      <Problem error={problem ? `${t("This proposal is invalid.")} ${said(problem)}` : ""} />
+      <Problem error={obstacle && `${t("This proposal cannot be approved:")} ${obstacle}`} />
       {leased.length > 0 && (
         <p class="note warn">
           {t("These keys keep their leases: {keys}", { keys: named(leased.map(escaped)) })}
@@ -166,10 +187,7 @@ function Details({ review }: { review: Review }) {
       {isPlanned ? (
         <div class="stack plans" tabIndex={0} role="region" aria-label={t("What the hosts would change")}>
           <h3>{t("What the hosts would change")}</h3>
-          <Plans
-            request={{ proposal: btoa(key), number: String(number) }}
-            keys={changes.map(({ key }) => key)}
-          />
+          <Plans changes={changes} proposal={{ proposal: btoa(key), number }} />
         </div>
       ) : (
         changes.length > 0 &&

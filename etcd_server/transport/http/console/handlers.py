@@ -6,24 +6,22 @@ from collections.abc import Callable
 from functools import partial
 
 from etcd_server.api.errors import EtcdError
-from etcd_server.api.proto import history_pb2, rpc_pb2
+from etcd_server.api.proto import rpc_pb2
 from etcd_server.services.turn.events import Batch
 from etcd_server.transport.answers import JSON, NO_SNIFF, TEXT, HttpAnswer, Request, error_text, header_of
 from etcd_server.transport.connections import Connection
 from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.http import gateway
 from etcd_server.transport.http.access import AccessRules
-from etcd_server.transport.http.console import files, restores, undos
-from etcd_server.transport.http.console.imports import Imports
-from etcd_server.transport.http.console.processes import StartThread
+from etcd_server.transport.http.console import files
+from etcd_server.transport.http.console.processes import NOT_STORED
+from etcd_server.transport.http.console.questions import Questions
 from etcd_server.transport.http.protojson import dump
 from etcd_server.transport.http.routes import Route
 
 PREFIX = "/console/"
 ONLY_FOR_ROOT = "/etcdserverpb.Auth/UserList"
 """A call that changes nothing and needs the role root. Its result tells who may read the audit log."""
-FOR_ANY_USER = "/etcdpy.History/Secrets"
-_NOT_STORED = ("Cache-Control", "no-store")
 
 
 class Console:
@@ -35,7 +33,7 @@ class Console:
         beside: Beside,
         has_certified_user: Callable[[Connection], bool],
         audit_tail: Callable[[], bytes] | None,
-        start_thread: StartThread,
+        questions: Questions,
     ) -> None:
         """has_certified_user: whether the certificate of a client names its user. audit_tail: returns the
         latest lines of the audit log, in any thread; None if there is no such log."""
@@ -43,8 +41,7 @@ class Console:
         self._beside = beside
         self._has_certified_user = has_certified_user
         self._audit_tail = audit_tail
-        self._imports = Imports(start_thread)
-        self._undos = undos.Undos(start_thread)
+        self.questions = questions
 
     def routes(self, client: str) -> tuple[Route, ...]:
         """The routes of the console. client: the name of the listeners that serve clients over HTTP."""
@@ -52,9 +49,10 @@ class Console:
             Route((client,), "GET, HEAD", PREFIX.rstrip("/"), self._redirect),
             Route((client,), "POST", f"{PREFIX}session", self._session),
             Route((client,), "POST", f"{PREFIX}audit", self._audit),
-            Route((client,), "POST", f"{PREFIX}import", self._import),
-            Route((client,), "POST", f"{PREFIX}undo", self._undo),
-            Route((client,), "POST", f"{PREFIX}restore", self._restore),
+            *(
+                Route((client,), "POST", f"{PREFIX}ask/{name}", partial(self.questions.take, name))
+                for name in self.questions.lanes
+            ),
             Route((client,), "GET, HEAD", f"{PREFIX}*", self._file),
         )
 
@@ -68,7 +66,7 @@ class Console:
             "user": connection.caller.certificate_name if self._has_certified_user(connection) else "",
             "origins": sorted(self._access.member_origins()),
         }
-        exchange.respond(HttpAnswer(200, [JSON, _NOT_STORED], dump(document)))
+        exchange.respond(HttpAnswer(200, [JSON, NOT_STORED], dump(document)))
 
     def _file(self, request: Request, exchange: Exchange, batch: Batch) -> None:
         name = request.path.removeprefix(PREFIX) or files.INDEX
@@ -76,55 +74,6 @@ class Console:
         exchange.respond_beside(
             self._beside, partial(files.answer, name, encodings, self._access.member_origins())
         )
-
-    def _import(self, request: Request, exchange: Exchange, batch: Batch) -> None:
-        def checked(result: bytes | EtcdError) -> None:
-            if isinstance(result, EtcdError):
-                exchange.respond(gateway.failure(result))
-            else:
-                self._imports.start(request.body, partial(self._pass_to_loop, exchange))
-
-        exchange.ask(batch, FOR_ANY_USER, history_pb2.SecretsRequest(), checked, request.caller())
-
-    def _undo(self, request: Request, exchange: Exchange, batch: Batch) -> None:
-        question = undos.parse_question(request.body)
-        if question is None:
-            exchange.respond(error_text(400, undos.EXPECTED))
-            return
-
-        def read(result: bytes | EtcdError) -> None:
-            if isinstance(result, EtcdError):
-                exchange.respond(gateway.failure(result))
-            else:
-                self._undos.start("undo_scope", question, [result], partial(self._pass_to_loop, exchange))
-
-        exchange.ask(batch, undos.TXN, undos.reads_for(question), read, request.caller())
-
-    def _restore(self, request: Request, exchange: Exchange, batch: Batch) -> None:
-        question = undos.parse_question(request.body)
-        reads = restores.parse_reads(question, request.body) if question else None
-        if question is None or reads is None:
-            exchange.respond(error_text(400, restores.EXPECTED if question else undos.EXPECTED))
-            return
-        results: dict[int, bytes | EtcdError] = {}
-
-        def collect(index: int, result: bytes | EtcdError) -> None:
-            results[index] = result
-            if len(results) < len(reads):
-                return
-            if isinstance(of_group := results[0], EtcdError):
-                exchange.respond(gateway.failure(of_group))
-            else:
-                data = restores.input_of(reads, [results[each] for each in sorted(results)])
-                self._undos.start("restore_plan", question, data, partial(self._pass_to_loop, exchange))
-
-        # Not in one transaction: the plan goes on after a read that is refused or compacted.
-        for index, read in enumerate(reads):
-            exchange.ask(batch, restores.RANGE, read.request(), partial(collect, index), request.caller())
-
-    def _pass_to_loop(self, exchange: Exchange, answer: HttpAnswer) -> None:
-        """Respond from any thread."""
-        exchange.respond_beside(self._beside, lambda: answer)
 
     def _audit(self, request: Request, exchange: Exchange, batch: Batch) -> None:
         tail = self._audit_tail
@@ -135,7 +84,7 @@ class Console:
             elif tail is None:
                 exchange.respond(error_text(404, "this member has no --audit-log"))
             else:
-                headers = [TEXT, NO_SNIFF, _NOT_STORED]
+                headers = [TEXT, NO_SNIFF, NOT_STORED]
                 exchange.respond_beside(self._beside, lambda: HttpAnswer(200, headers, tail()))
 
         exchange.ask(batch, ONLY_FOR_ROOT, rpc_pb2.AuthUserListRequest(), checked, request.caller())

@@ -1,53 +1,86 @@
-"""Runs a module in a process of its own, for a request of the console.
+"""The process that answers the console's questions with the code of `etcd-pyctl` (`etcd_ctl/console/`).
 
-That process loads all its code from the installed release, which can be newer than the running member.
+It gets no address, token, file name or variable of the member. Its only way to the store is its pipe, and the
+member makes each call that comes from there as the caller who has asked the question.
 """
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 import sys
-import threading
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import etcd_server
-from etcd_server.transport.answers import HttpAnswer, error_text
+from etcd_common.frames import read_frame, write_frame
+from etcd_server.api.errors import Code
+from etcd_server.transport.answers import JSON, HttpAnswer
+from etcd_server.transport.http.protojson import dump
 
-StartThread = Callable[[str, Callable[[], None]], object]
-"""Takes its name and its function."""
+CallGateway = Callable[[str, bytes, str], HttpAnswer]
+"""Takes the path and the body of a call of the JSON gateway, and the percent-encoded note of a change."""
 
-LIMIT_S = 60
-_PROGRAM = "import runpy, sys; sys.path[:] = sys.argv[2:]; runpy.run_module(sys.argv[1], run_name='__main__')"
-
-
-class Threads:
-    """The threads that wait for such processes. `busy` is the answer while `at_once` of them run."""
-
-    def __init__(self, start_thread: StartThread, name: str, at_once: int, busy: str) -> None:
-        self._start_thread = start_thread
-        self._name = name
-        self._slots = threading.Semaphore(at_once)
-        self._busy = busy
-
-    def start(self, work: Callable[[], HttpAnswer], respond: Callable[[HttpAnswer], None]) -> None:
-        """Do the work in the background. `respond` is called once, from any thread."""
-        if not self._slots.acquire(blocking=False):
-            respond(error_text(429, self._busy))
-            return
-
-        def run() -> None:
-            try:
-                answer = work()
-            finally:
-                self._slots.release()
-            respond(answer)
-
-        self._start_thread(self._name, run)
+NOT_STORED = ("Cache-Control", "no-store")
+_PROGRAM = "import sys; sys.path[:] = sys.argv[1:]; from etcd_ctl.console.serving import main; main()"
 
 
-def run_module(name: str, stdin: bytes) -> subprocess.CompletedProcess[bytes]:
-    """Run a module to its end. Raises subprocess.TimeoutExpired, OSError and MemoryError."""
-    path = [str(Path(etcd_server.__file__).parents[1]), *sys.path]
-    command = [sys.executable, "-I", "-S", "-B", "-c", _PROGRAM, name, *path]
-    return subprocess.run(command, input=stdin, capture_output=True, timeout=LIMIT_S, check=False)
+def refusal(status: int, code: Code, text: str) -> HttpAnswer:
+    """Return an error in the form of the JSON gateway."""
+    return HttpAnswer(status, [JSON], dump({"code": int(code), "message": text}))
+
+
+class Process:
+    """Answers one question at a time. It starts with the first, and again after a failure."""
+
+    def __init__(self) -> None:
+        self._child: subprocess.Popen[bytes] | None = None
+
+    def answer(self, name: str, body: bytes, call: CallGateway) -> HttpAnswer:
+        """Return the answer to a question. The process limits its own time and memory."""
+        try:
+            return self._converse(name, body, call)
+        except Exception as error:  # It ends only this question, and not the member.
+            status = self.end()
+            cause = f"status {status}" if status else type(error).__name__
+            cause = "it took too long" if status == -signal.SIGALRM else cause
+            text = f"the member's process for the console has failed ({cause}); use etcd-pyctl"
+            return refusal(503, Code.UNAVAILABLE, text)
+
+    def _converse(self, name: str, body: bytes, call: CallGateway) -> HttpAnswer:
+        if self._child is None or self._child.poll() is not None:
+            self.end()
+            self._child = _start()
+        assert self._child.stdin and self._child.stdout
+        write_frame(self._child.stdin, body, question=name)
+        while True:
+            fields, content = read_frame(self._child.stdout)
+            if "status" in fields:
+                return HttpAnswer(fields["status"], [JSON, NOT_STORED], content)
+            result = call(fields["path"], content, fields["note"])
+            write_frame(self._child.stdin, result.body, status=result.status)
+
+    def end(self) -> int:
+        """End the process, and return its exit status; 0 if there is none."""
+        child, self._child = self._child, None
+        if child is None:
+            return 0
+        with suppress(OSError), child:
+            with suppress(subprocess.TimeoutExpired):
+                child.wait(0.1)  # One that has closed its pipe is about to tell its own status.
+            child.kill()
+        return child.wait()
+
+
+def _start() -> subprocess.Popen[bytes]:
+    path = [str(Path(etcd_server.__file__).parents[1]), *map(os.path.abspath, sys.path)]
+    return subprocess.Popen(
+        [sys.executable, "-I", "-S", "-B", "-X", "utf8", "-c", _PROGRAM, *path],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        cwd="/",
+        env={name: value for name, value in os.environ.items() if name == "LD_LIBRARY_PATH"},
+    )

@@ -1,0 +1,29 @@
+"""The messages between a member and the processes that answer its console.
+
+A frame is a line of JSON with its fields and the size of its body, and then that body. After an upgrade, a
+running member starts processes of the new release, so a field never changes its meaning.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import IO, Any
+
+
+def write_frame(stream: IO[bytes], body: bytes, **fields: object) -> None:
+    """Send a frame. Raises OSError."""
+    stream.write(json.dumps({**fields, "size": len(body)}).encode() + b"\n")
+    stream.write(body)
+    stream.flush()
+
+
+def read_frame(stream: IO[bytes]) -> tuple[dict[str, Any], bytes]:
+    """Return the fields and the body of the next frame. Raises EOFError if the other side has ended."""
+    line = stream.readline()
+    if not line.endswith(b"\n"):
+        raise EOFError
+    fields = json.loads(line)
+    body = stream.read(fields["size"])
+    if len(body) < fields["size"]:
+        raise EOFError
+    return fields, body

@@ -1,0 +1,45 @@
+"""Tells the page what to hide in a value, by the rules of the commands."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+
+from etcd_client._tools.sealed_text import has_plain_private_key, has_sealed_text, parse
+from etcd_client._tools.secret_places import whole
+from etcd_client._tools.secrets import read_secrets
+from etcd_client.errors import SealError
+from etcd_common.whole_files import has_pem_private_key
+from etcd_ctl.console.asking import Document, Question, bytes_of
+
+
+def is_file_of_keys(key: bytes, value: bytes) -> bool:
+    """Whether the diff of `apply --files` hides the value by its name, as it does a key in DER."""
+    return (
+        bool(value) and has_plain_private_key(key.decode("latin-1"), value) and not has_pem_private_key(value)
+    )
+
+
+def answer_mask(question: Question) -> list[Document]:
+    """Answer for each of the `values`. The `declarations` that a change would write count too."""
+    planned = {bytes_of(key): b64decode(value) for key, value in question.fields.get("declarations", ())}
+    secrets = read_secrets(question.client).including(planned).with_undeclared()
+    pairs = ((bytes_of(key), b64decode(value)) for key, value in question["values"])
+    return [
+        {
+            "places": whole(value) if is_file_of_keys(key, value) else secrets.places(key, value),
+            "isCovered": secrets.covers(key),
+            **_seal(key, value),
+        }
+        for key, value in pairs
+    ]
+
+
+def _seal(key: bytes, value: bytes) -> Document:
+    """Tell whether the value is sealed for this key, or why its sealed text cannot be opened there."""
+    if not has_sealed_text(value):
+        return {}
+    try:
+        parse(key, value)
+    except SealError as error:
+        return {"badSeal": str(error)}
+    return {"isSealed": True}

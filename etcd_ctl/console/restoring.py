@@ -1,0 +1,102 @@
+"""Compares the keys of a rollout with their last good values, to show them or to put them back."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from etcd_client import changeset
+from etcd_client.changeset import KeyChange
+from etcd_client.errors import OutOfRange
+from etcd_client.types import to_bytes
+from etcd_ctl.console.asking import Document, Question
+from etcd_ctl.console.records import change_documents
+from etcd_ctl.console.writes import guard_changes
+from etcd_fleet.operator.errors import NotApplicable, needing
+from etcd_fleet.operator.held import held_by, plan_held_restore
+from etcd_fleet.operator.queries import read_group
+from etcd_fleet.operator.restore_keys import plan_restore
+from etcd_fleet.operator.review import undone_rollouts
+from etcd_fleet.operator.undo import plan_undo
+from etcd_fleet.protocol.entries import key_text
+from etcd_fleet.protocol.progress import merge_changes
+from etcd_fleet.protocol.records import Change
+from etcd_fleet.protocol.subtrees import root_of
+from etcd_fleet.state.group import Group
+
+
+def answer_restore(question: Question) -> Document:
+    """Return what `rollout undo --keys` would write, or `only` these keys, as a choice for each write.
+
+    A key goes back to its last good value, so all writes to one key are one choice. Keys without a write,
+    such as a trigger, go along with any choice.
+    """
+    group = read_group(question.client, question.paths)
+    writes, changes = _plan(question, group, question["resource"], question["number"])
+    present, only = (
+        changeset.stored(question.client, (each.key for each in changes)),
+        question.fields.get("only"),
+    )
+    changes = [
+        replace(each, old_value=present[each.key].value if each.key in present else None)
+        for each in changes
+        if not only or key_text(each.key) in only
+    ]
+    guard_changes(question, changes, is_restore=True)
+    by_writes: dict[tuple[Change, ...], list[KeyChange]] = {}
+    for change in changes:
+        own = tuple(write for write in writes if key_text(change.key) in write.keys)
+        by_writes.setdefault(own, []).append(change)
+    along = by_writes.pop((), [])
+    choices = sorted(by_writes.items(), key=lambda choice: choice[0][-1].revision)
+    return {
+        "choices": [{"writes": change_documents(question, own), "changes": keys} for own, keys in choices],
+        "along": along,
+    }
+
+
+def _plan(
+    question: Question, group: Group, resource: str, number: int
+) -> tuple[Sequence[Change], list[KeyChange]]:
+    """Return the writes of a stopped rollout or of its held parts, and what puts their keys back."""
+    if held := held_by(group, resource, number):
+        writes = merge_changes(change for part in held for change in part.changes)
+        return writes, plan_held_restore(question.client, group, resource, number)
+    latest = group.resources[resource].progress
+    if not latest.is_open or latest.number != number:
+        raise NotApplicable(f"rollout {resource} #{number} holds no keys back any more")
+    targets = plan_undo(group, resource=resource)
+    writes = merge_changes(change for each in undone_rollouts(group, targets) for change in each.changes)
+    return writes, plan_restore(question.client, group, targets)
+
+
+def answer_diff(question: Question) -> list[KeyChange]:
+    """Return the change from the last good values to those that a rollout carries, whatever is stored now."""
+    group, resource = read_group(question.client, question.paths), question["resource"]
+    state, diff = group.resources[resource], []
+    rollout = state.progress
+    for subtree_id, target in rollout.targets.items():
+        root = root_of(subtree_id)
+        good = state.good_version(root)
+        try:
+            before = _subtree(question, root, good.revision or 1)
+        except OutOfRange:  # It is compacted. Just before the first change, the values were the same.
+            if not rollout.changes:
+                raise
+            before = _subtree(question, root, rollout.changes[0].revision - 1)
+        if good.in_store:  # While a part was held, the store's history does not have its last good values.
+            before |= {each.key: each.value for each in _plan(question, group, resource, rollout.number)[1]}
+        after = _subtree(question, root, target.revision)
+        for key in sorted({*before, *after}):
+            old, new = before.get(key), after.get(key)
+            if old != new and (not rollout.has_all_keys or key_text(key) in rollout.keys):
+                diff.append(KeyChange(key, new, int(old is not None), old))
+    return diff
+
+
+def _subtree(question: Question, root: str, revision: int) -> dict[bytes, bytes | None]:
+    kvs = list(question.read(f"{root}/", revision))
+    if not question.readable(f"{root}/") or (root and question.may_read(to_bytes(root))):
+        with needing(f"read {root}/"):
+            kvs += question.client.range(root or "/", revision=revision).kvs
+    return {kv.key: kv.value for kv in kvs}

@@ -1,0 +1,202 @@
+"""What needs a person. It arranges the verdicts and the advice of coordinators and hosts. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+
+from etcd_fleet.operator.held import advice_about, command_for
+from etcd_fleet.operator.problems import still_running
+from etcd_fleet.operator.status import all_held, rollouts_of
+from etcd_fleet.protocol.codes import Reason, RolloutPhase, State
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import Change, HeldPart
+from etcd_fleet.protocol.reports import HostReports, ResourceReport, held_of, is_only_held
+from etcd_fleet.state.group import Group
+
+Remedy = dict[str, object]
+"""The `kind` of the button that ends a situation, and what it acts on."""
+
+_ERROR_START = 200
+"""An error may have been cut short where it is quoted, so its beginning identifies it."""
+_FAILING = (State.FAILED, State.ROLLED_BACK, State.WAITING_PROBE, State.NOT_RUNNING)
+
+
+@dataclass(frozen=True, slots=True)
+class Situation:
+    """A halt, a stopped rollout, held parts, or hosts that fail."""
+
+    kind: str
+    cause: str
+    group: str = ""
+    resource: str = ""
+    rollout: Progress | None = None
+    parts: Sequence[str] = ()
+    hosts: Sequence[str] = ()
+    changes: Sequence[Change] = ()
+    """The writes at fault."""
+    behind: list[Change] = field(default_factory=list)
+    """The writes that wait behind those."""
+    old_value_fails: bool = False
+    remedy: Remedy | None = None
+    next: str = ""
+    """The command that does the same, or advice that no button can follow."""
+    running: Sequence[str] | None = None
+    """The hosts that may still run a held write; None if no write is held, or the cause tells it."""
+
+
+def situations_of(groups: Iterable[Group], hosts: Iterable[HostReports]) -> list[Situation]:
+    """A service that may be down comes first, and a planned pause last. Equal reports share a situation."""
+    of_groups = [situation for group in groups for situation in _of_group(group)]
+    alike: dict[object, Situation] = {}
+    for host in (host for host in hosts if host.is_alive):
+        for resource, report in host.resources.items():
+            known = [each for each in of_groups if (each.group, each.resource) == (host.group, resource)]
+            for each in _of_report(host.name, resource, report, known):
+                first = alike.setdefault(same := (resource, *each.parts, each.cause), each)
+                alike[same] = replace(first, hosts=[*first.hosts, host.name])
+    return sorted([*of_groups, *alike.values()], key=_rank)
+
+
+def without_errors(text: str, errors: Iterable[str]) -> str:
+    """Return the text without those of the errors that it is, or quotes after a colon."""
+    for error in filter(None, errors):
+        start = f": {text}".find(f": {error[:_ERROR_START]}")
+        if start >= 0:
+            pairs = zip(text[start:], error, strict=False)
+            length = next((at for at, (one, other) in enumerate(pairs) if one != other), len(error))
+            text = (text[: max(0, start - 2)] + text[start + length :]).lstrip(";,: ")
+    return text
+
+
+def is_stopped(rollout: Progress) -> bool:
+    """Whether a rollout does not go on without a person."""
+    return rollout.state not in (RolloutPhase.DONE, RolloutPhase.IN_PROGRESS)
+
+
+def _rank(situation: Situation) -> int:
+    if situation.old_value_fails or situation.kind == "hosts":
+        return 0
+    if situation.rollout and situation.rollout.state == RolloutPhase.PAUSED:
+        return 3
+    return 2 if situation.kind == "held" else 1
+
+
+def _of_group(group: Group) -> Iterator[Situation]:
+    halt, rollouts = group.halt, rollouts_of(group)
+    waiting = [each for each in rollouts if halt and each.reason_code == Reason.GROUP_HALTED]
+    stopped = [_of_rollout(group, each) for each in rollouts if is_stopped(each) and each not in waiting]
+    if halt:
+        behind = [change for each in waiting for change in _writes_of(each)]
+        if origin := next((each for each in stopped if each.resource == halt.resource), None):
+            origin.behind.extend(behind)
+        else:
+            yield Situation("halt", halt.error, group.paths.group, behind=behind, remedy={"kind": "resume"})
+    yield from stopped
+    by_writes: dict[tuple[str, int, object], list[HeldPart]] = {}
+    for resource, part in all_held(group):
+        by_writes.setdefault((resource, part.rollout, part.changes), []).append(part)
+    yield from (_of_held_parts(group, resource, parts) for (resource, _, _), parts in by_writes.items())
+
+
+def _writes_of(rollout: Progress) -> Sequence[Change]:
+    """Records of earlier releases list no writes."""
+    if rollout.changes or not rollout.keys:
+        return rollout.changes
+    return [Change(0, rollout.keys, rollout.author, rollout.note)]
+
+
+def _editing(changes: Sequence[Change]) -> Remedy | None:
+    return {"kind": "edit", "key": changes[-1].keys[0]} if changes and changes[-1].keys else None
+
+
+def _advised(group: Group, rollout: Progress) -> Remedy | None:
+    """Return the button that runs exactly the command which the coordinator advises."""
+    name, number = group.paths.group, rollout.number
+    undo, promote = (command_for(verb, name, rollout.resource, number) for verb in ("undo", "promote"))
+    kinds = {
+        undo: "undo",
+        f"{undo} --keys": "restore",
+        promote: "promote",
+        shlex.join(["rollout", "resume", name]): "resume",
+    }
+    kind = kinds.get(rollout.next.removeprefix("etcd-py-agent "))
+    return {"kind": kind, "number": number} if kind else None
+
+
+def _of_rollout(group: Group, rollout: Progress) -> Situation:
+    writes, blamed = _writes_of(rollout), rollout.blamed
+    revisions = rollout.suspects or [change.revision for part in blamed for change in part.changes]
+    changes = [each for each in writes if not revisions or each.revision in revisions]
+    old_value_fails = rollout.old_value_fails or any(part.is_old_target_dead for part in blamed)
+    if old_value_fails:
+        remedy = _editing(changes)
+    elif rollout.suspects:
+        remedy = {"kind": "revert", "revisions": rollout.suspects}
+    else:
+        remedy = _advised(group, rollout)
+    # The reason also names the hosts that an undo cannot take back.
+    tells_more = rollout.state == RolloutPhase.PAUSED or (rollout.is_undone and rollout.waiting)
+    return Situation(
+        "rollout",
+        rollout.reason if tells_more else rollout.cause or rollout.reason,
+        group.paths.group,
+        rollout.resource,
+        rollout,
+        parts=[part.name for part in blamed],
+        hosts=list(filter(None, dict.fromkeys([*rollout.failed, *(part.host for part in blamed)]))),
+        changes=changes,
+        behind=[each for each in writes if each not in changes],
+        old_value_fails=old_value_fails,
+        remedy=remedy,
+        next=rollout.next,
+        running=still_running(rollout) if blamed and not (rollout.is_undone and rollout.done) else None,
+    )
+
+
+def _of_held_parts(group: Group, resource: str, parts: Sequence[HeldPart]) -> Situation:
+    """The same writes have changed these parts, so their keys go back together."""
+    first = parts[0]
+    old_value_fails = any(part.old_value_fails or part.is_old_target_dead for part in parts)
+    remedy: Remedy | None = {"kind": "restore", "number": first.rollout, "only": first.keys}
+    if 0 < len(first.suspects) < len(first.changes):
+        remedy = {"kind": "revert", "revisions": first.suspects}
+    elif old_value_fails:
+        remedy = _editing(first.changes)
+    return Situation(
+        "held",
+        first.cause,
+        group.paths.group,
+        resource,
+        parts=[part.name for part in parts],
+        hosts=[first.host] if first.host else [],
+        changes=first.changes,
+        old_value_fails=old_value_fails,
+        remedy=remedy,
+        next=advice_about(group, resource, first),
+        running=(),
+    )
+
+
+def _of_report(
+    host: str, resource: str, report: ResourceReport, known: Sequence[Situation]
+) -> Iterator[Situation]:
+    """Yield what a host reports about a resource, unless the `known` situations of its group tell it."""
+    state, error = str(report.get("state")), str(report.get("error") or "")
+
+    def is_told(each: Situation) -> bool:
+        if each.rollout and (host in each.hosts or (each.rollout.is_undone and state == State.ROLLED_BACK)):
+            return True
+        return (
+            without_errors(each.cause, [error]) != each.cause or without_errors(error, [each.cause]) != error
+        )
+
+    is_failing = state in _FAILING or (state == State.APPLYING and error)
+    if is_failing and not is_only_held(report) and not any(map(is_told, known)):
+        yield Situation("hosts", error or state, resource=resource)
+    for part in held_of(report):
+        if not any(part.name in each.parts for each in known):
+            changes = [Change(keys=part.keys, author=", ".join(part.authors))]
+            held = Situation("held", part.cause, resource=resource, parts=[part.name], running=())
+            yield replace(held, changes=changes, remedy=_editing(changes))

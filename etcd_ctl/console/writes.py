@@ -1,0 +1,63 @@
+"""The page's writes, and its requests for plans. No value gets into the store without the guard of writes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from etcd_client import changeset, compare, ops
+from etcd_client._tools.guard import Write
+from etcd_client.changeset import KeyChange, KeysChanged
+from etcd_ctl.console.asking import Document, Question
+from etcd_ctl.console.records import read_hosts
+from etcd_fleet.operator.guarding import guard
+from etcd_fleet.operator.plans import readers_and_audiences, request_for
+from etcd_fleet.protocol.entries import key_text
+
+
+def guard_changes(question: Question, changes: Sequence[KeyChange], *, is_restore: bool = False) -> None:
+    """Raise Refused unless the guard accepts the changes. The page has no overrides; the commands do."""
+    guard(question.client, question.report_prefix, Write(changes, is_restore=is_restore))
+
+
+def guarded(question: Question) -> list[KeyChange]:
+    """Return the question's changes with the stored values as their old ones. Raises Refused."""
+    changes = question.changes
+    present = changeset.stored(question.client, (each.key for each in changes if question.may_read(each.key)))
+    changes = [
+        replace(each, old_value=present[each.key].value) if each.key in present else each for each in changes
+    ]
+    guard_changes(question, changes, is_restore=question.fields.get("isRestore") is True)
+    return changes
+
+
+def answer_check(question: Question) -> None:
+    """Refuse the `changes` before they are shown."""
+    guarded(question)
+
+
+def answer_write(question: Question) -> str:
+    """Make the `changes` in one transaction, and return its revision. One key can get a `lease`, or 0."""
+    changes, note, lease = guarded(question), question["note"], question.fields.get("lease")
+    if lease is None:
+        return str(changeset.write(question.client, changes, note=note))
+    (change,) = changes
+    put = ops.put(change.key, change.value or b"", lease=int(lease))
+    done = question.client.txn([compare.mod_revision(change.key) == change.mod_revision], [put], note=note)
+    if not done.succeeded:
+        raise KeysChanged([change.key])
+    return str(done.revision)
+
+
+def answer_plan(question: Question) -> Document:
+    """Return the request for the plans of the `changes`, its folders, and the hosts to expect."""
+    values = {key_text(each.key): each.value for each in guarded(question)}
+    hosts = read_hosts(question)
+    readers, audiences = readers_and_audiences(f"{question.agents_prefix}/plan", hosts, values)
+    asked = {name for audience in audiences.values() for name in audience.hosts}
+    return {
+        "request": request_for(values),
+        "folders": list(audiences),
+        "asked": sorted(asked),
+        "unable": [host.name for host in readers if host.name not in asked],
+    }
