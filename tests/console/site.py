@@ -19,7 +19,7 @@ from urllib.parse import urlencode
 
 from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect, sync_playwright
 
-from tests.limits import etcdctl_command
+from tests.limits import REQUEST_S, etcdctl_command
 from tests.servers import etcdctl_path
 from tests.waiting import WAIT_S
 

@@ -1,4 +1,4 @@
-"""The rules of `doctor`, by the cases of tests/data/findings.json. tests/integration/ctl/test_doctor.py causes
+"""The rules of `doctor`, by a table of cases. tests/integration/ctl/test_doctor.py causes
 the faults in real clusters."""
 
 from __future__ import annotations
