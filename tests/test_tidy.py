@@ -19,6 +19,7 @@ import pytest
 
 from etcd_agent.cli.main import MODULES
 from etcd_ctl import FAMILIES
+from etcd_ctl.console import serving
 from etcd_ctl.formats import FORMATS
 from tests.waiting import WAIT_S
 
@@ -313,9 +314,10 @@ def entry_points() -> set[str]:
 
 
 def imported_by_name() -> set[str]:
-    """The modules with the commands and the output formats of etcd-pyctl, and the agent's commands."""
+    """The modules with the commands, output formats and answers of etcd-pyctl, and the agent's commands."""
     places = [place.partition(":")[0] for family in FAMILIES.values() for place in family.values()]
     of_ctl = {f"etcd_ctl.{name}" for name in (*places, *(f"formats.{name}" for name in FORMATS))}
+    of_ctl |= {f"etcd_ctl.console.{name}" for name in ("serving", *serving.MODULES)}
     return of_ctl | {f"etcd_agent.cli.{name}" for name in MODULES.values()}
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 
 from etcd_ctl.cluster.examination import agents_of
 from etcd_ctl.cluster.findings import findings_of_hosts
@@ -19,6 +19,7 @@ from etcd_ctl.console.records import (
     read_records,
     rollout_document,
 )
+from etcd_ctl.console.returned import WAITING, Returned, is_behind, is_returned, read_returned
 from etcd_ctl.console.situations import Situation, is_stopped, situations_of, without_errors
 from etcd_fleet.operator.actions import promotable
 from etcd_fleet.operator.status import (
@@ -35,16 +36,12 @@ from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, State
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.policy import EVERY_HOST, stages_of
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.reports import HostReports, ResourceReport, held_of, is_only_held, warnings_of
+from etcd_fleet.protocol.reports import HostReports, held_of, is_only_held, warnings_of
 from etcd_fleet.state.group import Group
 from etcd_fleet.views import policies
 
 _SHOWN_INCIDENTS = 10
-_WAITING = (State.PENDING, State.WAITING_SLOT)
 _ORDER = (RolloutPhase.HALTED, RolloutPhase.BLOCKED, RolloutPhase.PAUSED, RolloutPhase.IN_PROGRESS)
-
-Returned = Mapping[tuple[str, str], int]
-"""By host and resource, the revision of the last good keys that an undo keeps the host at."""
 
 
 def answer_fleet(question: Question) -> Document:
@@ -57,7 +54,7 @@ def answer_fleet(question: Question) -> Document:
     groups += [Group(Paths(question.rollout_prefix, name)) for name in sorted(without_records)]
     cluster = Cluster((), time.time(), agents=agents_of(hosts))
     found = finding_documents(findings_of_hosts(cluster, groups))
-    returned = {place: revision for group in groups for place, revision in _returned(group)}
+    returned = read_returned(question, groups)
     chosen = question.fields.get("group")
     groups = [group for group in groups if chosen in (None, group.paths.group)]
     situations = situations_of(groups, [host for host in hosts if chosen in (None, host.group)])
@@ -71,17 +68,8 @@ def answer_fleet(question: Question) -> Document:
 
 def _further_kinds(group: Group, hosts: Sequence[HostReports]) -> list[str]:
     """Return those of the records for each host that the present state needs."""
-    is_undone = any(state.progress.is_undo_in_force for state in group.resources.values())
-    has_stopped_host = not all(host.is_alive for host in hosts)
-    wanted = {"position": is_undone, "good": is_undone or has_stopped_host, "exposed": bool(group.slots)}
+    wanted = {"good": not all(host.is_alive for host in hosts), "exposed": bool(group.slots)}
     return [kind for kind, is_wanted in wanted.items() if is_wanted]
-
-
-def _returned(group: Group) -> Iterator[tuple[tuple[str, str], int]]:
-    for resource, state in group.resources.items():
-        for member, status in group.living(resource).items() if state.progress.is_undo_in_force else ():
-            if state.has_last_good_for(member) and not state.is_off_last_good(member):
-                yield (group.members[member].host, resource), status.applied_revision
 
 
 # --- hosts; any host may write anything, so each field of a report is converted ---
@@ -97,19 +85,15 @@ def _number(field: object) -> float:
 
 def _host(host: HostReports, returned: Returned) -> Document:
     about = host.about or {}
-    resources = [
-        _resource(name, each, returned.get((host.name, name))) for name, each in host.resources.items()
-    ]
-    others = {each["name"]: host.resources[each["name"]] for each in resources if not each["isReturned"]}
     return {
         "name": host.name,
         "group": host.group,
         "isAlive": host.is_alive,
         "isCanary": about.get("canary") is True,
         "hasRefusedReload": host.has_refused_reload,
-        "isBehind": not HostReports(host.name, host.about, others).well,
+        "isBehind": is_behind(host, returned),
         "offers": [_offer(each) for each in _list(about.get("services")) if isinstance(each, dict)],
-        "resources": resources,
+        "resources": [_resource(host, name, returned) for name in host.resources],
     }
 
 
@@ -121,15 +105,14 @@ def _offer(service: Document) -> Document:
     }
 
 
-def _resource(name: str, report: ResourceReport, good_revision: int | None) -> Document:
-    """After an undo, the report is about the undone keys, which the host waits for and does not run."""
+def _resource(host: HostReports, name: str, returned: Returned) -> Document:
+    report = host.resources[name]
     state, held = str(report.get("state") or State.UNKNOWN), held_of(report)
-    is_returned = good_revision is not None and state in _WAITING
     return {
         "name": name,
         "state": state,
-        "isReturned": is_returned,
-        "revision": _number(report.get("revision")) if good_revision is None else good_revision,
+        "isReturned": is_returned(host, name, returned),
+        "revision": returned.get((host.name, name), _number(report.get("revision"))),
         "hash": str(report.get("hash", ""))[:8],
         "sinceS": _number(report.get("since")),
         "error": "" if is_only_held(report) else str(report.get("error") or ""),
@@ -163,12 +146,12 @@ def _group(
     stopped = sorted(former_hosts(group).intersection(view.stopped))
     done, total = sum(host.well for host in view.hosts), len(view.hosts) + len(stopped)
     remarks = list(template_remarks(group))
-    is_behind = done < total or bool(remarks or shared_names(group, {host.name for host in all_hosts}))
+    is_outdated = done < total or bool(remarks or shared_names(group, {host.name for host in all_hosts}))
     rollouts = sorted(view.rollouts, key=lambda each: (*_ORDER, each.state).index(each.state))
     return {
         "name": name,
         "top": group.paths.top,
-        "state": _state(view, total, is_behind=is_behind),
+        "state": _state(view, total, is_outdated=is_outdated),
         # Hosts that rightly keep the last good state are neither up to date nor behind.
         "progress": None if any(all_held(group)) or any(map(_holds_back, rollouts)) else (done, total),
         "policy": group.policy and policies.summary(policies.held_texts(group.policy)),
@@ -183,7 +166,7 @@ def _group(
     }
 
 
-def _state(view: GroupView, total: int, *, is_behind: bool) -> str:
+def _state(view: GroupView, total: int, *, is_outdated: bool) -> str:
     """Return one word for a group: a `RolloutPhase`, or how its hosts are when no rollout is open."""
     has_open_rollout = any(each.state != RolloutPhase.DONE for each in view.rollouts)
     if any(all_held(view.group)) and not (has_open_rollout or view.group.halt):
@@ -191,9 +174,9 @@ def _state(view: GroupView, total: int, *, is_behind: bool) -> str:
     if view.state != RolloutPhase.DONE:
         return view.state
     states = [report.get("state") for host in view.hosts for report in host.resources.values()]
-    if view.group.slots or any(state in (*_WAITING, State.APPLYING) for state in states):
+    if view.group.slots or any(state in (*WAITING, State.APPLYING) for state in states):
         return RolloutPhase.IN_PROGRESS
-    return "behind" if is_behind else "well" if total else "unreported"
+    return "behind" if is_outdated else "well" if total else "unreported"
 
 
 def _holds_back(rollout: Progress) -> bool:
@@ -216,7 +199,8 @@ def _failures(view: GroupView, told: list[str]) -> Iterator[Document]:
 def _course(question: Question, view: GroupView, rollout: Progress, own: Sequence[Situation]) -> Document:
     """Return the latest rollout of a resource, with its stages and with what a person can do."""
     group, resource = view.group, rollout.resource
-    told = [each.cause for each in own if each.rollout == rollout] + [group.halt.error if group.halt else ""]
+    told = [each.cause for each in own if each.rollout == rollout]
+    told += [each.error for each in (group.halt, *view.failures[:_SHOWN_INCIDENTS]) if each]
     reports = [host.resources.get(resource, {}) for host in view.hosts]
     waits_for_probe = rollout.reason_code == Reason.PROBE_FAILS
     is_probing = any(each.get("state") == State.WAITING_PROBE and not held_of(each) for each in reports)

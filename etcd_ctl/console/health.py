@@ -17,6 +17,7 @@ from etcd_ctl.cluster.observed import Cluster
 from etcd_ctl.cluster.survey import Seen
 from etcd_ctl.console.asking import Document, Question
 from etcd_ctl.console.records import group_paths, read_hosts, read_records
+from etcd_ctl.console.returned import is_behind, read_returned
 from etcd_fleet.operator.status import all_held, lacks_canary, template_remarks
 from etcd_fleet.protocol.reports import HostReports, held_in
 from etcd_fleet.protocol.wording import Phrase, Wording, listed
@@ -61,7 +62,8 @@ def answer_health(question: Question) -> Document:
     cluster = Cluster(list(map(_seen, question["members"])), question.fields.get("nowS") or time.time())
     hosts = _examine_keys(question, cluster) if cluster.reading else []
     found, groups = findings(cluster), cluster.groups
-    behind = [host.name for host in hosts if not host.well]
+    returned = read_returned(question, groups)
+    behind = [host.name for host in hosts if is_behind(host, returned)]
     remarks = [Wording.BEHIND(hosts=listed(behind, SHOWN_HOSTS))] * bool(behind)
     untested = sorted({name for agent in cluster.agents.values() if agent.running for name in agent.untested})
     other_templates = [remark for group in groups for remark in template_remarks(group)]

@@ -34,7 +34,7 @@ LIMIT_S = 35
 _MEMORY_BYTES = 1 << 30
 _INVALID, _INTERNAL, _UNAVAILABLE = 3, 13, 14
 """Codes of gRPC."""
-_MODULES = {
+MODULES = {
     "steering": ("halt", "resume", "review", "promote", "undo", "earlier"),
     "restoring": ("restore", "diff"),
     "fleet": ("fleet",),
@@ -64,7 +64,7 @@ class _Pipe:
 
 def answerer(name: str) -> Callable[[Question], object]:
     """Load the function that answers a question."""
-    module = next(module for module, names in _MODULES.items() if name in names)
+    module = next(module for module, names in MODULES.items() if name in names)
     function: Callable[[Question], object] = getattr(
         import_module(f"{__package__}.{module}"), f"answer_{name}"
     )

@@ -150,8 +150,7 @@ def test_a_draft_outlives_a_changed_password(site: Site) -> None:
     signing_in = page.get_by_role("dialog", name="Sign in")
     signing_in.get_by_label("Password").fill("new")
     button(signing_in, "Sign in").click()
-    expect(editor(page, "Afterwards")).to_have_text("typed")
-    button(page, "Cancel").click()
+    expect(editor(page, "New value")).to_have_text("typed")
     save(page)
     site.ctl_flags = ("--user", "root:new")
     assert site.values("/key") == {b"/key": b"typed"}

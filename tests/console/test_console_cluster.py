@@ -22,7 +22,6 @@ from tests.console.site import (
     editor,
     row,
     save,
-    try_to_save,
     type_value,
 )
 from tests.live import LiveServer
@@ -131,9 +130,11 @@ def test_a_lost_server_is_reported_and_nothing_typed_is_lost(browser: Browser, t
             page = site.open(key="/key")
             button(page, "Edit").click()
             type_value(page, "typed")
+            button(page, "Save").click()
+            expect(editor(page, "Afterwards")).to_have_text("typed")
             server.kill()
             expect(page.get_by_text("The connection is lost.")).to_be_visible()
-            try_to_save(page)
+            button(page.get_by_role("dialog"), "Save").click()
             expect(page.get_by_text("does not answer. It is unknown whether")).to_be_visible()
             button(page, "Cancel").click()
             for view in ("Leases", "Keys"):

@@ -40,6 +40,10 @@ def test_an_undone_change_stays_undone_when_a_colleague_saves_another_key(world:
     expect(page.locator(".course .grow").first).to_have_text("all hosts are in the last good state")
     expect(page.get_by_role("article").get_by_role("heading")).to_have_text("web · app #3")
     assert_accessible(page)
+    overview = world.open("ann", "overview")
+    expect(overview.get_by_text("Voters that answer")).to_be_visible()
+    expect(overview.get_by_text("Not up to date")).to_have_count(0)
+    expect(overview.get_by_text("No findings")).to_have_count(0)
 
     colleague = world.open("bob", "keys", key="/app/size")
     button(colleague, "Create").click()

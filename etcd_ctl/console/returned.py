@@ -1,0 +1,44 @@
+"""The hosts that an undo keeps at the last good keys. Their reports are about the undone keys, and say that
+they wait; only the group's records tell what they run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from etcd_ctl.console.asking import Question
+from etcd_ctl.console.records import read_records
+from etcd_fleet.protocol.codes import State
+from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.protocol.reports import HostReports
+from etcd_fleet.state.group import Group
+
+Returned = Mapping[tuple[str, str], int]
+"""By host and resource, the revision of the last good keys that the host runs."""
+
+WAITING = (State.PENDING, State.WAITING_SLOT)
+
+
+def read_returned(question: Question, groups: Iterable[Group]) -> Returned:
+    """Read the hosts' own records, in those groups that have an undo in force."""
+    returned = {}
+    for summary in groups:
+        undone = [name for name, state in summary.resources.items() if state.progress.is_undo_in_force]
+        paths = Paths(question.rollout_prefix, summary.paths.group)
+        group = Group(paths, read_records(question, paths, ("member", "position", "good") if undone else ()))
+        for resource in undone:
+            state = group.resources[resource]
+            for member, status in group.living(resource).items():
+                if state.has_last_good_for(member) and not state.is_off_last_good(member):
+                    returned[group.members[member].host, resource] = status.applied_revision
+    return returned
+
+
+def is_returned(host: HostReports, resource: str, returned: Returned) -> bool:
+    """Whether the host runs the last good keys of the resource, and has nothing else to report."""
+    return (host.name, resource) in returned and host.resources[resource].get("state") in WAITING
+
+
+def is_behind(host: HostReports, returned: Returned) -> bool:
+    """Whether the host is not well for another reason than an undo."""
+    others = {name: each for name, each in host.resources.items() if not is_returned(host, name, returned)}
+    return not HostReports(host.name, host.about, others).well
