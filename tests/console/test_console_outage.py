@@ -64,7 +64,7 @@ def test_a_saved_value_is_followed_through_its_stages(world: Invited) -> None:
     expect(stages.first).to_have_attribute("aria-current", "step")
     left = page.get_by_text(re.compile(r"Bake time left on h0\d: at least \d+ min.* after a restart"))
     expect(left).not_to_have_text(left.inner_text())  # It counts down.
-    expect(page.get_by_text("canary 1, waves 2:pause, bake 1h; 5s after a reload")).to_be_visible()
+    expect(page.get_by_text("canary 1, waves 2:pause, bake 1h0m0s; 5s after a reload")).to_be_visible()
     expect(page.get_by_role("status")).to_be_empty()
     assert_usable(page)
 
