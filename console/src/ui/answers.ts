@@ -7,10 +7,11 @@ import { Cell } from "../model/cell";
 import type { Span } from "../model/spans";
 import { type Loaded, useSource } from "./hooks";
 
-/** After an answer, the page waits this many times the processor time that the answer has taken. */
-const PAUSE_FACTOR = 120;
+/** After an answer, the page waits this many times the processor time that it has taken beyond CHEAP_S. */
+const PAUSE_FACTOR = 240;
+const CHEAP_S = 0.01;
 const LOOK_S = 0.5;
-const LONGEST_LOOK_S = 2;
+const LONGEST_LOOK_S = 5;
 const LONGEST_PAUSE_S = 60;
 
 /** Counts this page's actions on rollouts, whose effect is shown without a pause. */
@@ -34,7 +35,7 @@ export function useAnswer<T>(
       const { answer, costS } = await inquireWithCost<T>(name, await latest.current());
       [value, stamp] = [answer, now];
       if (isWanted) set({ value });
-      return (pauseS = Math.max(intervalS, Math.min(costS * PAUSE_FACTOR, LONGEST_PAUSE_S)));
+      return (pauseS = Math.max(intervalS, Math.min((costS - CHEAP_S) * PAUSE_FACTOR, LONGEST_PAUSE_S)));
     }
     async function run() {
       if (!isWanted) return;
