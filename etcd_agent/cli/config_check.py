@@ -59,9 +59,10 @@ def check_config(load_config: LoadConfig, sandbox: bool, fix: bool, is_inside: b
     if (sandbox or fix) and not found:
         place = place_of(click.get_current_context())
         failed = _check_inside(place, config, config.resources, {})
-        if fix:
-            failed = _fix(place, config, failed)
-        found = list(_sandbox_problems(place, config, failed))
+        if fix:  # What is left has failed with the drop-in too, so its lines are no advice.
+            found = list(_fix(place, config, failed).values())
+        else:
+            found = list(_sandbox_problems(place, config, failed))
     for problem in found:
         echo(problem, err=True)
     if found:

@@ -31,7 +31,6 @@ class Refusal(enum.Enum):
 
     NOT_SERVING = "they get no requests anyway"
     LAST = "no other instance serves"
-    OTHERS_DRAINED = "a person has drained the other instances"
     OTHERS_RESTART = "the other instances are drained for their own restarts"
 
 
@@ -103,9 +102,8 @@ class Drains:
                 if not marks:
                     return Refusal.NOT_SERVING
                 if not (others := listing.serving(folder, without=own)):
-                    if {*listing.marks} - {*by_hand, *own}:
-                        return Refusal.OTHERS_RESTART
-                    return Refusal.OTHERS_DRAINED if by_hand else Refusal.LAST
+                    restarting = {*listing.marks} - {*by_hand, *own}
+                    return Refusal.OTHERS_RESTART if restarting else Refusal.LAST
                 lease = lease or client.lease(max(each.ttl_s for each in services) + _EXTRA_TTL_S)
                 # One other instance is proof enough. A compare of the whole folder would let only one
                 # host of a large service succeed in each round.
@@ -129,6 +127,12 @@ class Drains:
         with contextlib.suppress(EtcdError), self._connect() as client:
             return all(client.get(service.key) for service in services)
         return True
+
+    def are_gone(self, keys: Collection[str]) -> bool:
+        """Whether the store has none of these registrations, as after their checks have failed."""
+        with contextlib.suppress(EtcdError), self._connect() as client:
+            return not any(map(client.get, keys))
+        return False
 
     def undrain(self, holder: str, keys: Collection[str]) -> None:
         """End the holder's drains, and remove the marks that an earlier run has left for these instances.

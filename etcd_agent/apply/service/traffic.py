@@ -111,20 +111,20 @@ class Traffic:
         name, keys = self._resource.name, ", ".join(service.key for service in services)
         ends_at = time.monotonic() + longest_s
         try:
-            while True:
+            for attempt in itertools.count():
                 with workers.idle():
                     answer = self._drains.drain(name, services)
                 may_wait = answer is Refusal.OTHERS_RESTART and time.monotonic() < ends_at
+                if may_wait and not attempt:
+                    logger.info("%s: the restart waits, because %s", name, Refusal.OTHERS_RESTART.value)
                 if not (may_wait and self._wait(_ASK_AGAIN_S)):
                     break
         except EtcdError as error:
             self._warn(fit_for_all(f"{keys} was not drained for the restart: {with_remedy(error)}"))
             return None
-        if answer in (Refusal.OTHERS_DRAINED, Refusal.OTHERS_RESTART):
-            self._warn(fit_for_all(f"{keys} was restarted in the traffic: {answer.value}"))
-            return None
         if isinstance(answer, Refusal):
-            logger.info("%s: %s is not drained for the restart: %s", name, keys, answer.value)
+            if answer is not Refusal.NOT_SERVING:
+                self._warn(fit_for_all(f"{keys} was restarted in the traffic: {answer.value}"))
             return None
         logger.info("%s: %s is drained for the restart", name, keys)
         return answer
@@ -169,6 +169,10 @@ class Traffic:
     def _try_to_put_back(self, *, is_healthy: bool) -> bool:
         """Undrain and run ``after`` if the service is ready. Returns whether all is done. With the lock."""
         keys = self._state.drained()  # None if the pass of a newer configuration has done it
+        if keys and self._drains and not is_healthy and self._has_failed and self._drains.are_gone(keys):
+            # No restart is under way, so no other host must wait for it. Its own check keeps it out.
+            self._drains.undrain(self._resource.name, keys)
+            self._state.save_drained(())
         if keys is not None and not (is_healthy and (not self._drains or self._drains.are_back(keys))):
             return False
         if self._drains:
@@ -185,6 +189,11 @@ class Traffic:
         self._state.forget_drained()
         self._memory.returning = None
         return True
+
+    @property
+    def _has_failed(self) -> bool:
+        """Whether the service has failed with the files on disk, and no rollback has cured that."""
+        return self._memory.old_files_fail or self._memory.is_service_lost
 
     def _is_healthy(self) -> bool:
         """Whether the services run, and fail no health check that they have passed before the change."""

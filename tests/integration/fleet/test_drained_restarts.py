@@ -208,6 +208,16 @@ def test_an_instance_stays_drained_until_it_has_registered_again(shop):
     wait_until(lambda: shop.serving == "ab", "the end of the drain")
 
 
+def test_no_host_waits_for_an_instance_that_stays_broken(shop):
+    a, b = shop.host("a"), shop.host("b")
+    a.on_restart = lambda: setattr(a, "value", "bad")
+    assert a.apply("good").kind is ROLLED_BACK and shop.serving == "b"
+    shop.client.delete(f"{shop.prefix}a")
+    wait_until(lambda: shop.client.get(f"{shop.prefix}_drained/a") is None, "the end of the drain")
+    b.apply("good")
+    assert b.restarts == [("good", "b", False)]
+
+
 def commands(folder):
     return f'action = "restart"\nbefore = "echo before >>{folder}/log"\nafter = "echo after >>{folder}/log"'
 

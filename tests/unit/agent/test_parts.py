@@ -98,7 +98,7 @@ def test_each_command_names_a_held_part_once(scheduler, tmp_path):
     report = json.loads(json.dumps(document_of(status.resources[0], sensitive=True)))
     assert (report["error"], report["other_parts"]) == (str(SHOP), "APPLIED")
     hosts = [HostReports(name, {}, {"res": report}) for name in "abc"]
-    cluster = Cluster([], 0, agents=examination._agents(hosts), held=held_in(hosts))
+    cluster = Cluster([], 0, agents=examination.agents_of(hosts), held=held_in(hosts))
     for output in (
         list(statuses.report(status, alive=True, now=0)),
         [*rows(hosts, 0), *held_lines(hosts)],
