@@ -21,6 +21,8 @@ _README = re.compile(r"(?i)readme(\.(md|txt|rst|adoc))?")
 _BACKUP = re.compile(r"(?s).*(~|\.(bak|orig|rej|swp|dpkg-\w+|ucf-\w+|rpm(new|save|orig)))|#.*#")
 _PUBLIC_KEY = re.compile(rb"-----BEGIN [A-Z0-9 ]{0,30}(PUBLIC KEY|CERTIFICATE)")
 _PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY")
+# PKCS #1, #8 and #12 and SEC 1 are sequences that begin with a small version. Certificates have none there.
+_DER_PRIVATE_KEY = re.compile(rb"\x30(?:[\x20-\x7f]|\x81.|\x82..)\x02\x01[\0\1\3][\x02\x04\x30]", re.DOTALL)
 _KEY_SUFFIXES = (".key", ".p12", ".pfx", ".jks")
 
 
@@ -35,8 +37,13 @@ def link_target(value: bytes) -> str | None:
 
 
 def has_private_key(name: str, content: bytes) -> bool:
-    """Whether a file has a private key in PEM, or the name of a file for keys and no public key."""
-    return has_pem_private_key(content) or (name.endswith(_KEY_SUFFIXES) and not _PUBLIC_KEY.search(content))
+    """Whether a file has a private key in PEM or DER, or the name of a file for keys and no public key."""
+    is_named_so = name.endswith(_KEY_SUFFIXES) and not _PUBLIC_KEY.search(content)
+    return is_named_so or has_pem_private_key(content) or is_der_private_key(content)
+
+
+def is_der_private_key(content: bytes) -> bool:
+    return _DER_PRIVATE_KEY.match(content) is not None
 
 
 def has_pem_private_key(content: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""Finds what is a secret whatever its key is called: a private key in PEM, and the password of a URL.
+"""Finds what is a secret whatever its key is called: a private key, and the password of a URL.
 
 Pure, and linear in the size of the value.
 """
@@ -8,7 +8,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 
-from etcd_client._tools.secret_places import Place
+from etcd_client._tools.secret_places import Place, whole
+from etcd_common.whole_files import is_der_private_key
 
 _BEGIN = re.compile(rb"-----BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY[A-Z ]{0,10}-----\s*")
 # JSON may escape the slashes. A URL ends with its line or string, or where the next URL begins.
@@ -23,6 +24,8 @@ _PLACEHOLDER = re.compile(rb"\$\{\w+\}")
 
 def certain_places(value: bytes) -> list[Place]:
     """Return the places of the private keys and passwords, in ascending order."""
+    if is_der_private_key(value):
+        return whole(value)
     found = (*_private_keys(value), *_passwords(value))
     return merged(each for each in found if not _PLACEHOLDER.fullmatch(value, each.start, each.end))
 

@@ -61,7 +61,10 @@ def parse_yaml(text: str, warn: Warn = _ignore) -> dict[bytes, bytes]:
     def scalar(node: Any) -> str | bytes:
         line = node.start_mark.line + 1
         if node.id != "scalar":
-            raise TextError("expected a key and its value as text; put [ and { in 'single quotes'", line)
+            cure = "put [ and { in 'single quotes'"
+            if not node.flow_style:
+                cure = "a file with levels needs `etcd-pyctl apply --nested`"
+            raise TextError(f"expected a key and its value as text; {cure}", line)
         return _from_base64(node.value, line) if node.tag == f"{TAG}binary" else str(node.value)
 
     mapping: Any = root

@@ -7,10 +7,15 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from etcd_agent.cli.main import cli
 from etcd_agent.daemon import logs
+from etcd_client._tools.certain_secrets import certain_places
+from etcd_client._tools.secret_places import whole
 from etcd_client.types import base64_text
+from etcd_common.whole_files import has_private_key
 from tests.integration.ctl.test_changes import Store, shared, store
 from tests.unit.agent.support import load_config
 
@@ -65,3 +70,12 @@ def test_the_plan_of_a_host_masks_them(store: Store, form: str, tmp_path: Path, 
     assert OLD not in shown and NEW not in shown
     assert "-port 80" in shown and "+port 81" in shown and shown.count("***") == 2
     assert NEW in plan("--show-secrets") and NEW not in plan("--json")
+
+
+@pytest.mark.parametrize("form", [PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL])
+def test_a_private_key_in_der_is_masked_whatever_its_name(form) -> None:
+    for key in (rsa.generate_private_key(65537, 2048), ec.generate_private_key(ec.SECP256R1())):
+        private = key.private_bytes(Encoding.DER, form, NoEncryption())
+        public = key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+        assert (certain_places(private), certain_places(public)) == (whole(private), [])
+        assert has_private_key("site.der", private) and not has_private_key("site.der", public)

@@ -109,6 +109,7 @@ CLIENT_PAIR = written_to(
 )
 SERVED_PAIR = written_to(pair(SITE, MIDDLE), pem="server.crt", key="server.key")
 OTHER = written_to({}, pem="other.pem")
+SIGNING = written_to({}, key="signing.pem")
 NGINX_SITE = serving(
     NGINX, "nginx", {"/servers/web/listen_tls": "127.0.0.1:<port2>", "/servers/web/certificate": "shop.pem"}
 )
@@ -178,10 +179,11 @@ CHANGES = (
     Change(HAPROXY_SITE, "renew the certificate of HAProxy", shop(leaf(MIDDLE, *NAMES), MIDDLE)),
 
     Change(OTHER, "rotate a public key", public_key(DB2), before=public_key(DB1)),
-    Change(OTHER, "rotate a private key for signing", {"/pem": DB2.key_pem()},
-           before={"/pem": DB1.key_pem()}),
+    Change(SIGNING, "rotate a private key for signing", {"/key": DB2.key_pem()},
+           before={"/key": DB1.key_pem()}),
     Change(OTHER, "update a revocation list", revoking(SITE), before=revoking()),
-    Change(OTHER, "rotate a CA that the host signs with", combined(NEXT_NAMED), before=combined(NAMED)),
+    Change(SIGNING, "rotate a CA that the host signs with", combined(NEXT_NAMED, key="/key"),
+           before=combined(NAMED, key="/key")),
     Change(OTHER, "rotate a CA of openssl req that the host signs with", combined(of_openssl("two.example")),
            before=combined(of_openssl("one.example"))),
 )

@@ -102,7 +102,7 @@ def test_each_command_names_a_held_part_once(scheduler, tmp_path):
     for output in (
         list(statuses.report(status, alive=True, now=0)),
         [*rows(hosts, 0), *held_lines(hosts)],
-        [*findings._agents(cluster), *findings._held_parts(cluster)],
+        [*findings._agents(cluster, []), *findings._held_parts(cluster)],
     ):
         assert str(output).count("upstream shop is held (/shop/1 by ann): answers 500") == 1
 

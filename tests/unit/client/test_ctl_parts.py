@@ -250,6 +250,7 @@ def test_a_signal_is_repeated_if_a_finalizer_drops_it(
         run = __enter__ = __exit__ = __iter__ = wait
 
     monkeypatch.setattr(f"etcd_ctl.data.{module}.{waiter}", Waiting)
+    monkeypatch.setattr("etcd_ctl.data.locks._refuse_other_keys", lambda client, name: None)
     with pytest.raises(SystemExit) as ended:
         main(arguments)
     assert (ended.value.code or 0, steps_done) == (status, ["cleaned up"])
