@@ -161,7 +161,7 @@ def test_the_undo(hosts, database):
     assert (users(hosts), starts(hosts)) == (["app_blue"] * 2, [3, 3])
 
 
-def test_a_wrong_password_reaches_only_the_canary(hosts, database):
+def test_a_wrong_password_restarts_nothing(hosts, database):
     wrong = ROTATE.replace("new secret", "wrong")
     assert database.run("sh", "-c", wrong.removeprefix("$ ")).returncode == 8
-    assert (users(hosts), sorted(starts(hosts))) == (["app_blue"] * 2, [3, 5])
+    assert (users(hosts), sorted(starts(hosts))) == (["app_blue"] * 2, [3, 3])
