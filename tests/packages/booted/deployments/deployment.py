@@ -110,7 +110,7 @@ class Deployment:
                 spread = max(reached())
                 self.expect(spread <= (1 if state == "bake" else 0), f"{spread} hosts have the held change")
                 if state != "halt":
-                    self.ctl("rollout undo web --keys")
+                    self.ctl("rollout undo web --keys --yes")
             finally:
                 self.write(before)
                 if state == "halt":
