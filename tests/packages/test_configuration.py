@@ -12,7 +12,7 @@ import pytest
 import toml
 
 from etcd_agent.config import agent_file
-from etcd_server.config.flags import FLAGS, HONOURED, find
+from etcd_server.config.flags import FLAGS, GROUPS, HONOURED, find
 from etcd_server.config.settings import load, parse_command_line
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -35,7 +35,7 @@ def environment(text: str) -> dict[str, str]:
 
 def settings() -> set[str]:
     special = {"config-file", "version", "help"}
-    return {name for name, flag in FLAGS.items() if flag.support is HONOURED} - special
+    return {flag.name for group in GROUPS.values() for flag in group if flag.support is HONOURED} - special
 
 
 def test_the_unchanged_environment_file(files: Path) -> None:

@@ -16,7 +16,7 @@ from etcd_agent.cli.main import cli as agent
 from etcd_agent.config.agent_file import load
 from etcd_agent.config.toml_table import Table
 from etcd_ctl import commands as ctl
-from etcd_server.config.flags import FLAGS, HONOURED
+from etcd_server.config.flags import FLAGS, GROUPS, HONOURED
 from etcd_server.proxy.flags import COMMANDS as PROXIES
 from etcd_server.utl.main import commands as utl
 from tests.waiting import WAIT_S
@@ -43,7 +43,7 @@ def page(folder: Path, name: str) -> str:
 
 
 def test_every_flag(folder: Path) -> None:
-    names = {name for name, flag in FLAGS.items() if flag.support is HONOURED}
+    names = {flag.name for group in GROUPS.values() for flag in group if flag.support is HONOURED}
     of_proxies = {flag.name for proxy in PROXIES.values() for flag in proxy.flags}
     assert set(re.findall(r"^--([\w-]+)$", page(folder, "etcd-py.8"), re.MULTILINE)) == names | of_proxies
     variables = {FLAGS[name].environment_name for name in names - {"help", "version", "config-file"}}
