@@ -6,6 +6,7 @@ import itertools
 import re
 import runpy
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -49,7 +50,9 @@ def test_the_environment_file_with_every_line(files: Path) -> None:
     assert variables.pop("ETCD_CONFIG_FILE") == "/etc/etcd-py/etcd-py.toml"
     assert variables.keys() == {FLAGS[name].environment_name for name in settings()}
     changed = load(parse_command_line([]), variables).config
-    assert changed == load(parse_command_line([]), environment((files / "etcd-py.conf").read_text())).config
+    unchanged = load(parse_command_line([]), environment((files / "etcd-py.conf").read_text())).config
+    # A bcrypt cost that is set holds for invited users too, even if it is the default.
+    assert changed == replace(unchanged, cheap_invited_logins=False)
 
 
 def test_the_unchanged_file(files: Path) -> None:

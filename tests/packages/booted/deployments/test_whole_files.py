@@ -106,9 +106,9 @@ def pipeline(deployment):
     return made
 
 
-def merge(deployment, pipeline, name="edge"):
+def merge(deployment, pipeline, name="edge", options=""):
     for command in (PULL_REQUEST, MERGE):
-        status, said = pipeline.job(command, name)
+        status, said = pipeline.job(f"{command.strip()} {options}", name)
         assert status == 0, f"{said}\n{deployment.describe()}"
 
 
@@ -170,7 +170,7 @@ def test_sites_come_and_go_and_a_host_that_was_off_catches_up(deployment, pipeli
             deployment.expect(statuses(name) == {status}, f"{script}: {statuses(name)}")
         deployment.site["m3"].shell("systemctl stop etcd-py-agent")
         pipeline.commit("rm edge/sites-enabled/blog")
-        merge(deployment, pipeline)
+        merge(deployment, pipeline, options="--allow-stopped")
         deployment.site["m3"].shell("systemctl start etcd-py-agent")
         deployment.site["m3"].wait_for("! curl -si -H 'Host: news.test' 127.0.0.1 | grep -q 'HTTP/1.1 301'")
         deployment.expect(statuses("news.test") == {"200"}, "Debian's default site does not answer")
