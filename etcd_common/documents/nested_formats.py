@@ -10,7 +10,7 @@ import codecs
 import json
 import re
 import tomllib
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -69,23 +69,32 @@ def read(
         documents.append(Document(nested.keys_of(nested.entries_of(root, values, names)), root.line))
         if sum(len(document.keys) for document in documents) > limits.MAX_KEYS:
             raise TextError(f"{limits.TOO_MANY_KEYS} in a file", root.line)
-    if lines := sorted(place.line for place in (*values.symbols, *names.symbols)):
-        reason = f"Ruby would read this string back as a symbol{nested.further_lines(lines)}"
-        warn(TextError(f"{reason}; --quotes keep prevents that", lines[0]))
-    if lines := sorted(place.line for place in values.templated):
-        reason = f"an export may lack the quotes around this placeholder{nested.further_lines(lines)}"
-        cure = "give --quotes keep if it is filled in before the file is parsed, or else --quotes drop"
-        warn(TextError(f"{reason}; {cure}", lines[0]))
-    if lines := sorted(place.line for place in names.templated):
-        reason = f"an export may lack the quotes around this name{nested.further_lines(lines)}"
-        warn(TextError(f"{reason}; those of a placeholder are kept only in a value", lines[0]))
-    if lines := sorted(place.line for place in values.fragile):
-        reason = f"this value is stored with !!plain before it, to keep its type{nested.further_lines(lines)}"
-        cure = "give --quotes drop if your own programs read the keys, or else --quotes keep"
-        warn(TextError(f"{reason}; {cure}", lines[0]))
-    if lines := sorted(place.line for place in names.fragile):
-        reason = f"this name comes back as a string{nested.further_lines(lines)}"
-        warn(TextError(f"{reason}; put it in quotes if that is meant", lines[0]))
+
+    def warn_of(places: Iterable[nested.Entry], reason: str, cure: str) -> None:
+        if lines := sorted(place.line for place in places):
+            warn(TextError(f"{reason}{nested.further_lines(lines)}; {cure}", lines[0]))
+
+    warn_of(
+        (*values.symbols, *names.symbols),
+        "Ruby would read this string back as a symbol",
+        "--quotes keep prevents that",
+    )
+    warn_of(
+        values.templated,
+        "an export may lack the quotes around this placeholder",
+        "give --quotes keep if it is filled in before the file is parsed, or else --quotes drop",
+    )
+    warn_of(
+        names.templated,
+        "an export may lack the quotes around this name",
+        "those of a placeholder are kept only in a value",
+    )
+    warn_of(
+        values.fragile,
+        "this value is stored with !!plain before it, to keep its type",
+        "give --quotes drop if your own programs read the keys, or else --quotes keep",
+    )
+    warn_of(names.fragile, "this name comes back as a string", "put it in quotes if that is meant")
     return combined(documents, profiles, form)
 
 
