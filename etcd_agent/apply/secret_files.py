@@ -68,7 +68,7 @@ class SecretFiles:
         known, finder = self._up_to_date(resource, snapshot), self._finders[resource.name]
         contents = {file.dest: file.content if file.own_part is None else file.own_part for file in files}
         found = finder.search(snapshot.entries, contents)
-        closed, lines = [], []
+        closed, lines, reload = [], [], resource.reload
         for file in files:
             secrets, on_disk = found[file.dest], disk[file.dest]
             if not (secrets or file.sensitive):
@@ -84,7 +84,7 @@ class SecretFiles:
                 new_owner=owner_of_new(before, (os.geteuid(), os.getegid()), folder_groups.get(file.dest)),
                 has_plain_secret=bool(secrets),
                 is_secret_new=is_changed and not secrets <= finder.secrets_in(old),
-                is_first_apply=not manifest.current.hash,
+                has_no_reader=not (manifest.current.hash or reload.cmd or reload.unit or reload.container),
                 readers=partial(self._readers, resource, known, file),
             ).closed()
             closed.append(result)

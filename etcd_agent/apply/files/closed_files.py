@@ -31,7 +31,8 @@ class SecretFile:
     has_plain_secret: bool
     is_secret_new: bool
     """Whether it gets a plain secret that the file on disk lacks."""
-    is_first_apply: bool
+    has_no_reader: bool
+    """The resource has no files yet and names no service, so there is nobody to lock out."""
     readers: Callable[[bool], Sequence[Reader]]
     """Returns the service's users. With False it asks only the units, with True the processes too."""
 
@@ -54,7 +55,7 @@ class SecretFile:
         reason = (
             "the group of its service is not known: set group in its template, or owner for a single user"
         )
-        if self.is_first_apply and self.before is None:  # No service has read the file, so none loses it.
+        if self.has_no_reader and self.before is None:
             return closed, fit_for_all(f"{file.dest} has a secret, so only its owner can read it; {reason}")
         if self._is_open:
             reason += "; or close the file to others yourself, with chgrp and chmod 640"

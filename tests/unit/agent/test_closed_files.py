@@ -128,6 +128,19 @@ def test_without_a_unit_the_change_is_refused_until_a_setting_says_who_reads(
     assert host.put().kind == "applied" and host.access == access
 
 
+@each_secret
+def test_a_first_file_is_refused_too_if_its_service_is_unknown(tmp_path, secret):
+    with pytest.raises(RenderError, match="set group in its template"):
+        Host(tmp_path, first=secret)
+    assert not (tmp_path / "app.conf").exists()
+
+
+@each_secret
+def test_a_first_file_without_a_service_is_only_for_its_owner(tmp_path, secret):
+    host = Host(tmp_path, resource=RESOURCE.partition("[reload]")[0], first=secret)
+    assert host.access == (0o600, 0) and "only its owner" in host.outcome.findings.warnings[0]
+
+
 @pytest.mark.parametrize(
     ("unit", "access"),
     [
