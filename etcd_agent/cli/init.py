@@ -452,6 +452,9 @@ def _ask(options: dict[str, Any], place: AgentPlace, *, store_known: bool) -> No
         ask("unit", "Unit of the service", sample.adapted(options["prefix"], options["target"]).unit, str)
     elif "\n#[reload]" in sample.text:
         ask("unit", "Unit to reload after a change (empty: none)", "", str)
+    if options["unit"] and "\n#[health]" in sample.text:
+        question = "URL that answers 200 while the service works (empty: none)"
+        ask("health_url", question, "", checked(converters.url))
     echo()
 
 

@@ -91,6 +91,7 @@ def test_questions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert status == 2 and "expected --plugin" in error
     monkeypatch.setattr(terminal, "is_interactive", lambda: True)
     answers = ["10.0.0.1:2379", "flies", "files", f"{tmp_path}/out/a.yaml", "shop", "/shop", "shop.service"]
+    answers.append("http://127.0.0.1:1/healthz")
     status, output, error = init_in(tmp_path, answers="\n".join(answers) + "\n")
     assert status == 0 and "did you mean 'files'?" in output + error
     assert "/shop/port=8080" in output
@@ -99,6 +100,7 @@ def test_questions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert (config.nodes, config.state_dir) == (("http://10.0.0.1:2379",), f"{tmp_path}/state")
     assert (resource.prefix, resource.reload.unit) == ("/shop", "shop.service")
     assert resource.templates[0].src == "files:yaml.j2"
+    assert resource.health.http == "http://127.0.0.1:1/healthz"
 
 
 @pytest.mark.parametrize(
