@@ -18,6 +18,7 @@ from etcd_agent.errors import ReloadError
 from etcd_agent.model.results import FileState
 from etcd_agent.model.settings import Template
 from etcd_agent.systemd import units
+from etcd_agent.systemd.accounts import Account, gid_of, user_of
 
 _PROPERTIES = ("User", "Group", "SupplementaryGroups", "EnvironmentFiles")
 _ASK_LIMIT_S = 30.0
@@ -45,19 +46,15 @@ def reader_of(unit: str, dest: str) -> Reader | None:
     """Return who opens the file for a unit; None if root or systemd does, or if that is not known."""
     try:
         shown = units.show("systemctl", units.full_name(unit), _PROPERTIES, _ASK_LIMIT_S)
-        name, group = shown.get("User", ""), shown.get("Group", "")
-        user = _user_of(name)
-        gid = _gid_of(group) if group else user.pw_gid
-        groups = {
-            *os.getgrouplist(user.pw_name, gid),
-            *map(_gid_of, shown.get("SupplementaryGroups", "").split()),
-        }
+        name, group, others = (shown.get(each, "") for each in _PROPERTIES[:3])
+        account = Account.of(name, group, others)
     except (ReloadError, KeyError):  # no systemd, no User=, or a dynamic user
         return None
+    user, gid = account.user, account.gid
     if user.pw_uid == 0 or dest in shown.get("EnvironmentFiles", "").split():
         return None
     has_own_group = bool(group) or group_name(gid) == user.pw_name
-    return Reader(unit, user.pw_name, user.pw_uid, gid, frozenset(groups), has_own_group)
+    return Reader(unit, user.pw_name, user.pw_uid, gid, account.groups, has_own_group)
 
 
 def access_settings(
@@ -93,9 +90,9 @@ def future_state(template: Template, present: FileState | None) -> FileState:
     state = agent if present is None or template.sensitive else present
     with suppress(KeyError):  # the plan reports an unknown name
         if template.owner is not None:
-            state = replace(state, uid=_user_of(str(template.owner)).pw_uid)
+            state = replace(state, uid=user_of(str(template.owner)).pw_uid)
         if template.group is not None:
-            state = replace(state, gid=_gid_of(str(template.group)))
+            state = replace(state, gid=gid_of(str(template.group)))
     return state if template.mode is None else replace(state, mode=template.mode)
 
 
@@ -126,16 +123,6 @@ def group_name(gid: int) -> str | int:
         return grp.getgrgid(gid).gr_name
     except KeyError:
         return gid
-
-
-def _user_of(user: str) -> pwd.struct_passwd:
-    """Return the user with this name or number. Raises KeyError."""
-    return pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
-
-
-def _gid_of(group: str) -> int:
-    """Return the number of the group with this name or number. Raises KeyError."""
-    return int(group) if group.isdecimal() else grp.getgrnam(group).gr_gid
 
 
 def _may_read(reader: Reader, state: FileState) -> bool:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import grp
-import os
 import pwd
 from dataclasses import replace
 
 from etcd_agent.errors import ReloadError
 from etcd_agent.model.readers import ROOT, UNKNOWN, Reader
 from etcd_agent.model.settings import Resource
+from etcd_agent.systemd.accounts import Account
 from etcd_agent.systemd.unit_state import UnitState
 from etcd_agent.systemd.units import Unit, full_name
 
@@ -47,10 +47,9 @@ def _user(state: UnitState) -> Reader:
     name, group = state.text("User"), state.text("Group")
     if not name:
         return ROOT
-    user = pwd.getpwuid(int(name)) if name.isdecimal() else pwd.getpwnam(name)
-    gid = _gid_of(group) if group else user.pw_gid
-    groups = {*os.getgrouplist(user.pw_name, gid), *map(_gid_of, state.text("SupplementaryGroups").split())}
-    return Reader(user.pw_uid, frozenset(groups), gid if group or is_own_group(user.pw_uid, gid) else None)
+    account = Account.of(name, group, state.text("SupplementaryGroups"))
+    uid, gid = account.user.pw_uid, account.gid
+    return Reader(uid, account.groups, gid if group or is_own_group(uid, gid) else None)
 
 
 def is_own_group(uid: int, gid: int) -> bool:
@@ -63,7 +62,3 @@ def is_own_group(uid: int, gid: int) -> bool:
     except KeyError:
         return gid != 0
     return group == user or (user, group) == ("nobody", "nogroup")
-
-
-def _gid_of(group: str) -> int:
-    return int(group) if group.isdecimal() else grp.getgrnam(group).gr_gid
