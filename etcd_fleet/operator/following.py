@@ -151,7 +151,7 @@ class ChangeFollower:
         hosts: Sequence[HostReports],
     ) -> Outcome:
         """Replace the outcome if the reports show that no template reads the new key."""
-        if not self._new_key or outcome.reach.changed:
+        if not self._new_key:
             return outcome
         reports = self._reports_of_readers(hosts)
         is_unfollowed = list(doubts) == [NO_READER] and any(host.is_alive for host in hosts)
@@ -277,13 +277,11 @@ class ChangeFollower:
 
     def _awaits_reports(self, hosts: Sequence[HostReports]) -> bool:
         """Whether further reports could still show that no template reads the new key."""
-        reports, before = self._reports_of_readers(hosts), self._files_before or {}
-        if any(
-            "key_count" not in each or each.get("hash") != before.get(name) for name, each in reports.items()
-        ):
+        reports = self._reports_of_readers(hosts)
+        if any("key_count" not in each for each in reports.values()):
             return False
-        current = [each for each in reports.values() if has_applied(each, self._revision)]
-        return len(current) < len(reports) and all(self._new_key in unread_keys(each) for each in current)
+        others = [each for each in reports.values() if self._new_key not in unread_keys(each)]
+        return bool(others) and not any(has_applied(each, self._revision) for each in others)
 
     def _lone_readers(
         self, views: Sequence[GroupView], hosts: Sequence[HostReports]

@@ -170,7 +170,7 @@ def test_an_undo_holds_although_the_undone_secret_was_sealed_again(site, fleet, 
         assert "#3: DONE" in site.ctl("rollout status web --wait")
     site.ctl(f"rollout undo web --yes {option}")
     runs(fleet, OLD)
-    assert "failed" not in site.ctl("put /app/other 1 --wait", status=None)
+    assert "no template reads /app/other" in site.ctl("put /app/other 1 --wait", status=12)
     assert all(fleet.content(name).startswith(OLD) for name in fleet.names)
     if option == "--no-keys":
         site.ctl("rollout undo web --yes --resource app --rollout 3 --keys")
