@@ -164,7 +164,7 @@ def test_the_service_follows_its_keys(host, case):
     else:
         await_state(host, "WAITING_PROBE")
         host.shell(answers(case, case.answer % 9))
-        host.shell(f"etcd-py-agent apply --force {case.plugin}")
+        host.shell("etcd-py-agent apply --force")
         await_success(host, f"! {answers(case, case.answer % 9)}")
         await_state(host, "APPLIED")
 
