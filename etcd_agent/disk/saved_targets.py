@@ -59,8 +59,9 @@ class SavedTargets:
 
 
 def _dumped(saved: SavedTarget) -> dict[str, Any]:
-    """Return one JSON object of the file. Release 0.5.0 refuses further fields in target and probe."""
+    """Return one JSON object of the file. The last release refuses further fields in target and probe."""
     dumped = asdict(saved)
+    dumped["is_routed"] = dumped["target"].pop("is_routed")
     if requests := dumped["target"].pop("requests"):
         dumped["requests"] = requests
     if not dumped["earlier"]:
@@ -84,8 +85,9 @@ def _parsed(saved: Mapping[str, Any]) -> SavedTarget:
         probe = None  # Release 0.5.0 has looked for fewer doubts, so today's doubts would all seem new.
     lists = {name: tuple(target[name]) for name in ("addresses", "drained")}
     tolerated = {"tolerated": tuple(saved.get("tolerated", ()))}
+    is_routed = saved.get("is_routed", True)  # If that is unknown, no route to it may count as new.
     return SavedTarget(
-        Target(**{**target, **lists}, requests=saved.get("requests", {})),
+        Target(**{**target, **lists}, requests=saved.get("requests", {}), is_routed=is_routed),
         saved["digest"],
         probe and _parsed_probe({**probe, **tolerated, "rights": saved.get("rights", {})}),
         _parsed_probe(saved["earlier"] | tolerated) if "earlier" in saved else None,

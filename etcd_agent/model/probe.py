@@ -40,6 +40,8 @@ class Target:
     """Addresses that are left out because they are drained."""
     requests: Mapping[str, str] = field(default_factory=dict)
     """What to ask the addresses for ``probe.compare``, in the plugin's own form. Not part of ``digest``."""
+    is_routed: bool = False
+    """Whether a site in the resource's own files passes requests to it. Not part of ``digest``."""
 
     @property
     def sites(self) -> list[str]:

@@ -46,6 +46,8 @@ def targets_in(view: View, conf: Sequence[str], files: Mapping[str, bytes]) -> I
         (backend, request) for each in proxies for _, backend, request in each.routes(site_name.of(each))
     ]
     pages = dict(sorted(routes, key=lambda route: -len(route[1].path)))
+    own = sections.proxies("\n".join(texts[path] for path in texts if path in staged))
+    routed = {backend for each in own for _, backend, _ in each.routes("")}
     parts = (part for text in texts.values() for part in sections.START.split(text))
     inherited = [
         words for part in parts if part.startswith("defaults") for words in _lines(part, "default-server")
@@ -65,6 +67,7 @@ def targets_in(view: View, conf: Sequence[str], files: Mapping[str, bytes]) -> I
                 target = replace(target, settings={**target.settings, **_OF_PATRONI})
             elif head[1] in backends:
                 target = _with_requests(target, backends[head[1]], pages.get(head[1], Request()), lines)
+                target = replace(target, is_routed=head[1] in routed)
             yield target
 
 

@@ -16,6 +16,7 @@ from . import fields, whole_files
 from .blocks import NO_SERVER
 from .configuration import Configuration, Directive, real_paths
 from .instance_health import LEFT_OUT
+from .references import PASSES, host_of
 from .server_requests import ServerRequests
 
 # ``names.py`` writes it after a server whose name it has replaced.
@@ -34,6 +35,8 @@ def targets_in(view: View, conf: str, files: Mapping[str, bytes]) -> Iterator[Ta
         if directive.blocks and directive.arguments:
             bodies[directive.blocks[-1]].append(directive)
     for_udp = {name for body in bodies.values() for name in _passed_by_udp(body)}
+    passes = (each for each in directives if each.name in PASSES and each.arguments and each.file.real in own)
+    routed = {host_of(each.arguments[0]).lower() for each in passes}
     known = registered.registrations(view, fields.PLUGIN)
     resource = view.resource
     sites = ServerRequests(bodies, resource.health.upstreams) if upstreams.compares(resource) else None
@@ -44,6 +47,7 @@ def targets_in(view: View, conf: str, files: Mapping[str, bytes]) -> Iterator[Ta
             target = upstreams.target_of(
                 fields.PLUGIN, title, _servers(bodies[block]), known, is_http=is_http
             )
+            target = replace(target, is_routed=is_http and name.lower() in routed)
             yield _with_requests(target, sites, name, bodies[block]) if sites and is_http else target
     if resource.has_whole_files:
         yield from whole_files.direct_targets(directives, own)

@@ -97,14 +97,14 @@ class Prober:
                 changed.append(target.name)
         if not plan.actions:
             return Comparison(plan, standing, old, new, (), None)
-        changed += sorted(self._taking_over(old, new).difference(changed, self.resource.held_parts))
+        changed += sorted(self._newly_routed(old, new).difference(changed, self.resource.held_parts))
         registrations = set(leased).union(*(each.target.registrations.values() for each in old.values()))
         loss = probes.loss_of_all_keys(self.resource, snapshot, standing.keys, registrations)
         return Comparison(plan, standing, old, new, tuple(changed), loss)
 
-    def _taking_over(self, old: Mapping[str, SavedTarget], new: Mapping[str, SavedTarget]) -> set[str]:
-        """Return the targets that get requests of a working site, and so must work as its target has."""
-        return probes.taking_over(_bare(old), _bare(new), self.state.record().proven_targets)
+    def _newly_routed(self, old: Mapping[str, SavedTarget], new: Mapping[str, SavedTarget]) -> set[str]:
+        """Return the names of the targets that begin to get requests with the plan."""
+        return probes.newly_routed(_bare(old), _bare(new), self.state.record().proven_targets)
 
     def needs_turn(self, comparison: Comparison) -> bool:
         """Whether a host of a group must wait for its turn before it probes, so that only the first does."""
@@ -307,10 +307,10 @@ class Prober:
             case = probes.Case(new[name].target, old[name], old_now.get(name), evidence, is_compared)
             found[name], losses[name] = probes.judged(case, found[name])
         worked = frozenset(proven | still_working | probes.with_result(found, ProbeResult.WORKS))
-        successors = () if is_accepted else self._taking_over(old, comparison.new)
+        routed = () if is_accepted else self._newly_routed(old, comparison.new)
         # A host that is cut off from one backend must still get the group's changes of the other parts.
         excused = probes.with_result(old_now, ProbeResult.FAILS) if is_accepted else ()
-        return probes.Probed(found, worked, set(comparison.changed).difference(excused), losses, successors)
+        return probes.Probed(found, worked, set(comparison.changed).difference(excused), losses, routed)
 
     def _try_old(
         self,
@@ -505,7 +505,7 @@ def _decide(comparison: Comparison, probed: probes.Probed, *, is_forced: bool) -
     return probes.decide(
         [*lost, *probed.found.values(), *lost_rights],
         changed=[*names, *probed.required],
-        worked=[*names, *probed.worked, *probed.successors],
+        worked=[*names, *probed.worked, *probed.newly_routed],
         is_forced=is_forced,
     )
 

@@ -86,8 +86,8 @@ class Probed:
     required: Collection[str]
     losses: Mapping[str, str]
     """For each replaced target, a warning about rights whose loss may be intended, or ""."""
-    successors: Collection[str] = ()
-    """The targets that take over requests of a proven one. They count as proven for this decision."""
+    newly_routed: Collection[str] = ()
+    """The targets that begin to get requests. They count as proven for this decision."""
 
 
 def depends_on_old(old: Target, new: Target, probe: Probe, needs_reference: bool) -> bool:
@@ -222,14 +222,21 @@ def decide(
     return Decision(tuple(obstacles), tuple(warnings))
 
 
-def taking_over(old: Mapping[str, Target], new: Mapping[str, Target], proven: Collection[str]) -> set[str]:
-    """Return the names of the new targets that begin to get requests of a site which a proven one serves."""
-    served = {site for name in old.keys() & proven for site in old[name].sites}
-    return {
-        name
-        for name, target in new.items()
-        if served.intersection(target.sites).difference(old[name].sites if name in old else ())
-    }
+def newly_routed(old: Mapping[str, Target], new: Mapping[str, Target], proven: Collection[str]) -> set[str]:
+    """Return the names of the targets that begin to get requests, and so must work like a proven one.
+
+    The requests are those of a site that a proven target serves, or of a route in the resource's own files.
+    Without any proven target none is named, because the failure may then be the probe's own.
+    """
+    working = [old[name] for name in old.keys() & proven]
+    served = {site for target in working for site in target.sites}
+
+    def gains_requests(before: Target, after: Target) -> bool:
+        gains_site = not served.isdisjoint(set(after.sites).difference(before.sites))
+        return gains_site or (after.is_routed and not before.is_routed)
+
+    absent = Target("", "")
+    return {name for name in new if working and gains_requests(old.get(name, absent), new[name])}
 
 
 def compared_with(earlier: Sequence[Probe | None], probe: Probe, target: Target) -> Probe:

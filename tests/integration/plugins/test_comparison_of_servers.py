@@ -361,3 +361,19 @@ def test_a_route_of_a_working_site_waits_for_its_upstream(site: Site) -> None:
     serves(site, "a")
     site.change(route("all", "next") | {"/upstreams/next/servers/a": origin(site, 200)})
     serves(site, "200")
+
+
+def test_a_new_site_waits_for_its_upstream(site: Site) -> None:
+    folder, address = "upstreams" if site.plugin == "nginx" else "backends", dead()
+
+    def blog(upstream: str) -> dict[str, Any]:
+        if site.plugin == "haproxy":
+            return {"/frontends/blog/": {"bind": address, "backend": upstream}}
+        fields = {"listen": site.address, "server_name": "blog.test", "locations/all": {"upstream": upstream}}
+        return {"/servers/zblog/": fields}
+
+    waits(site, blog("shpo"), "shpo: it has no server")
+    waits(site, blog("blog") | {f"/{folder}/blog/servers/a": dead()}, "blog: .*refused")
+    site.change({f"/{folder}/next/servers/a": dead()})
+    waits(site, blog("next"), "next: .*refused")
+    assert site.change(blog("shop")).kind == "applied"
