@@ -83,18 +83,18 @@ def answers(case, pattern):
     return f"({case.question}) | grep -E {quote(pattern)}"
 
 
+def resources(host):
+    path = host.root / "var/lib/etcd-py-agent/status.json"
+    return json.loads(path.read_text())["resources"] if path.exists() else []
+
+
 def await_state(host, state, *, has_warning=False):
     """Wait until the agent's only resource has this state."""
-
-    def resources():
-        path = host.root / "var/lib/etcd-py-agent/status.json"
-        return json.loads(path.read_text())["resources"] if path.exists() else []
-
     wait_until(
         lambda: (
-            [(found["state"], bool(found["warnings"])) for found in resources()] == [(state, has_warning)]
+            [(found["state"], bool(found["warnings"])) for found in resources(host)] == [(state, has_warning)]
         ),
-        lambda: f"{state}: {resources()}",
+        lambda: f"{state}: {resources(host)}",
     )
 
 
@@ -164,7 +164,7 @@ def test_the_service_follows_its_keys(host, case):
     else:
         await_state(host, "WAITING_PROBE")
         host.shell(answers(case, case.answer % 9))
-        host.shell("etcd-py-agent apply --force")
+        host.shell(f"etcd-py-agent apply --force {resources(host)[0]['name']}")
         await_success(host, f"! {answers(case, case.answer % 9)}")
         await_state(host, "APPLIED")
 
