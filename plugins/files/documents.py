@@ -44,7 +44,7 @@ def leaves(view: View, top: str, layer_lists: str, layer_names: str) -> list[tup
 
 def refuse_differences(view: View, top: str, form: str, written: Mapping[str, Any]) -> None:
     """Refuse if the data ``written`` by the mapping "json" differs from that of the mapping "nested"."""
-    keys, start = _keys(view, top, form, "replace", ""), top.rstrip("/")
+    keys, start = _keys(view, top, form, "replace", "exact"), top.rstrip("/")
     try:
         imported = comparison.data_of(form, nested_formats.write(form, keys, "keep"))
     except ValueError:  # no valid file gives these keys
@@ -67,9 +67,9 @@ def _keys(view: View, top: str, form: str, layer_lists: str, layer_names: str) -
 
     def keeps_list(name: bytes) -> bool:
         if not layer_lists:
-            warn(
-                f"a layer has only some fields of the first item of {printable(name)}, so the rest of that "
-                'list stays; set plugins.files.layer_lists to "merge" or "replace" to say what is meant'
+            refuse_change(
+                f"a layer has only some fields of the first item of {printable(name)}; set "
+                'plugins.files.layer_lists to "merge" if the rest of that list stays, or to "replace"'
             )
         return not layer_lists
 
@@ -95,20 +95,20 @@ def _keys(view: View, top: str, form: str, layer_lists: str, layer_names: str) -
         if layer_names == "relaxed":
             keys = {key: value for key, value in keys.items() if key not in respelled}
         elif not layer_names and (doubled := sorted(respelled & keys.keys())):
-            warn(
-                f"a later layer spells {', '.join(map(printable, doubled[:_NAMED]))} in another way, so the "
-                'file has both values; set plugins.files.layer_names to "relaxed" to keep only the later one '
-                '(for Spring and .NET), or to "exact" if they are different settings'
+            refuse_change(
+                f"a later layer spells {', '.join(map(printable, doubled[:_NAMED]))} in another way; set "
+                'plugins.files.layer_names to "relaxed" to keep only the later value (for Spring and .NET), '
+                'or to "exact" if they are different settings'
             )
     return dict(sorted(keys.items()))
 
 
 def _with_numbered_names(kept: merging.Keys, lower: merging.Keys, upper: merging.Keys) -> dict[bytes, bytes]:
-    """Add the keys of ``lower`` that may be no items of a list, with a warning."""
+    """Add the keys of ``lower`` that may be no items of a list. An ordinary change with any is refused."""
     numbered = merging.numbered_names(lower, upper) if lower else {}
     if names := sorted(numbered.keys() - kept.keys()):
-        warn(
-            f"the file keeps {', '.join(map(printable, names[:_NAMED]))} of an earlier layer; set "
+        refuse_change(
+            f"the file would keep {', '.join(map(printable, names[:_NAMED]))} of an earlier layer; set "
             'plugins.files.layer_lists to "replace" if the numbers mean a list, or else to "merge"'
         )
     return {**kept, **numbered}

@@ -82,6 +82,7 @@ def test_symbols_stay_symbols():
 def test_layers(lower, upper, settings, expected, warning_count):
     text, warnings = on_host("json", imported("yaml", f"a: {lower}"), upper, mapping="nested", **settings)
     assert (json.loads(text), len(warnings)) == ({"a": expected}, warning_count)
+    assert all(isinstance(each, omissions.Refusal) for each in warnings)
 
 
 def test_a_list_of_properties_is_replaced():
@@ -115,6 +116,7 @@ def test_a_layer_spells_a_name_in_another_way(lower, upper):
     layers = imported("yaml", f"{lower}\nz: 1"), imported("yaml", upper)
     both, (warning,) = on_host("yaml", *layers, mapping="nested")
     assert next(iter(layers[0])) in warning and "layer_names" in warning
+    assert isinstance(warning, omissions.Refusal)
     assert imported("yaml", both) == layers[0] | layers[1]
     assert on_host("yaml", *layers, mapping="nested", layer_names="exact") == (both, [])
     text, warnings = on_host("yaml", *layers, mapping="nested", layer_names="relaxed")
@@ -145,6 +147,7 @@ def test_numbered_names_stay_in_a_format_without_lists(form):
     layers = {"shard/0/url": "first", "shard/1/url": "second"}, {"shard/0/url": "own"}
     text, (warning,) = on_host(form, *layers, mapping="nested")
     assert "own" in text and "second" in text and "shard/1/url" in warning
+    assert isinstance(warning, omissions.Refusal)
     assert on_host(form, *layers, mapping="nested", layer_lists="merge") == (text, [])
     assert "second" not in on_host(form, *layers, mapping="nested", layer_lists="replace")[0]
 
