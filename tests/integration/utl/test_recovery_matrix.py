@@ -214,7 +214,7 @@ def import_from_etcd(site: Site, expected: Expected) -> Result:
         expected = replace(Expected.of(gateway), has_alarm=False, has_v2=False)
         etcd.kill()
     source_flags = ["--source-wal-dir", folder / "wal"] if wal_flags else []
-    return restore(site, "import", etcd.data_dir, *source_flags), expected
+    return restore(site, "import", etcd.data_dir, "--leave-v2", *source_flags), expected
 
 
 PROCEDURES = [

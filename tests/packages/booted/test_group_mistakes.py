@@ -234,7 +234,7 @@ def test_one_host_is_off(judge):
     with judge.mistake(f"put {SERVER} {GREEN}", harms=0):
         off.cut_power()
         try:
-            assert "m3" in judge.succeeds(f"put {SERVER} {BLUE}")
+            assert "m3" in judge.succeeds(f"put {SERVER} {BLUE} --allow-stopped")
             judge.watch(judge.start("ann", f"put {SERVER} {BROKEN}"))
         finally:
             off.host.plug_in()
