@@ -13,6 +13,8 @@ AGENTS = "/_agents"
 """Reports, plans and rollouts."""
 APPLIED = f"{AGENTS}/applied"
 """The record of the last `apply` to each prefix."""
+DELETIONS = f"{AGENTS}/deletions"
+"""The permits by which writers tell the hosts that a deletion of many keys is meant."""
 LAST_GOOD = "/_last_good"
 """Copies of the keys that rollouts can return to."""
 PROPOSALS = prefixes.PROPOSALS

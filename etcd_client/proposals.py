@@ -233,16 +233,23 @@ class Proposals:
             raise self._outdated(review.proposal, review.outdated)
 
     def approve(
-        self, review: Review, *, own: bool = False, unverified: bool = False, comment: str = ""
+        self,
+        review: Review,
+        *,
+        own: bool = False,
+        unverified: bool = False,
+        comment: str = "",
+        beside: Sequence[KeyChange] = (),
     ) -> int:
         """Makes the changes and closes the proposal, in one transaction. Returns its revision.
 
-        own: although the user is the proposer. unverified: although that is not known. Raises OwnProposal,
-        Unverified, Outdated, NotOpen and PermissionDenied, and then nothing is written.
+        own: although the user is the proposer. unverified: although that is not known. beside: further
+        changes for that transaction. Raises OwnProposal, Unverified, Outdated, NotOpen and PermissionDenied,
+        and then nothing is written.
         """
         self.check_approval(review, own=own, unverified=unverified)
         proposal = review.proposal
-        return self._close("approved", proposal, review.proposer, comment, proposal.changes)
+        return self._close("approved", proposal, review.proposer, comment, [*proposal.changes, *beside])
 
     def reject(self, proposal: Proposal, *, comment: str = "") -> int:
         """Close a proposal without applying it; for those who could approve it.

@@ -28,7 +28,7 @@ class Override(StrEnum):
 
 
 _HELP = {
-    Override.DELETIONS: "Delete keys even if they are most of their prefix.",
+    Override.DELETIONS: "Delete keys even if they are most of their prefix, and let the hosts accept that.",
     Override.OLDER_COMMIT: "Apply this commit even if a later one was applied.",
     Override.OVERWRITE: "Also take back what others have changed since the last apply.",
     Override.PLAIN: "Store a private key, or replace a sealed value, without sealing it.",

@@ -71,6 +71,7 @@ from etcd_agent.model.results import (
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource
 from etcd_agent.model.version import HostVersion
 from etcd_agent.selinux.denials import Denial, denials
+from etcd_agent.store.permits import Permits
 from etcd_client._tools.secrets import Secrets
 from etcd_fleet.protocol.holds import has_stopped_write, keys_of, wanted_with_write
 
@@ -136,6 +137,10 @@ class ResourceApplier:
     def declare(self, secrets: Secrets) -> None:
         """Close the files with these declared secrets, which the caller has read from the store."""
         self._planner.secret_files.read_declared = lambda: secrets
+
+    def honour(self, permits: Permits) -> None:
+        """Let the deletions with these permits pass the guard against a loss of keys."""
+        self._planner.permitted = permits.covered
 
     def request_retry(self, resource: Resource) -> None:
         """Allow the resource another attempt after its last one, because a person has asked for it."""

@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import cache, lru_cache, partial
 
 from etcd_agent.apply.context import ApplyContext
-from etcd_agent.apply.files.plan import Plan, guard_no_keys, make_plan, record_of
+from etcd_agent.apply.files.plan import Permitted, Plan, guard_no_keys, make_plan, record_of
 from etcd_agent.apply.files.shared import with_lines_of_others
 from etcd_agent.apply.files.way_back import go_back
 from etcd_agent.apply.holds import Holds
@@ -75,6 +75,7 @@ class Planner:
         self.renderer = self._renderers(())
         self._isolated: Isolated | None = None
         self._cache = RenderCache()
+        self.permitted: Permitted = lambda gone: ()
         self.opener = Opener(config)
         plugins.open_values = self.opener.partly_opened
         self._sealed = SealedResources(config.resources, context.files, self._state_folder)
@@ -213,6 +214,7 @@ class Planner:
             leased=state.leased(),
             of_programs=self._patterns_of_programs(resource, snapshot, manifest.current),
             folder_groups=folder_groups,
+            permitted=self.permitted,
         )
         if override is not Override.ALL:
             plan = guard_no_keys(resource, snapshot, plan, manifest)

@@ -27,10 +27,15 @@ from etcd_fleet.protocol.exclusion import Exclusion
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """Keys to write and keys to delete, all absolute."""
+    """Keys to write and keys to delete, all absolute. ``has_permit``: the write permits its deletions."""
 
     values: Mapping[str, bytes] = field(default_factory=dict)
     deleted: Sequence[str] = ()
+    has_permit: bool = False
+
+    @property
+    def permitted(self) -> Sequence[str]:
+        return self.deleted if self.has_permit else ()
 
     @property
     def keys(self) -> list[str]:

@@ -370,6 +370,7 @@ def put(
     """
     logs.set_up("warning", "text")
     change, overrides = _change(settings, deleted), take_overrides(options)
+    change = replace(change, has_permit=Override.DELETIONS in overrides)
     if not change.keys:
         raise ConfigError("nothing to write: expected KEY=VALUE or --delete KEY")
     if config.backend.type == "etcd":
@@ -418,7 +419,7 @@ def _prepare(
     config: AgentConfig, store: Store, change: Change, overrides: Collection[Override], *, guarded: bool
 ) -> Put:
     pending = Put(store, change, guarded=guarded)
-    guard_write(config, store.client, pending.changes, overrides)
+    pending.permits = guard_write(config, store.client, pending.changes, overrides)
     for key in pending.losing_leases:
         name = printable(key.decode(errors="surrogateescape"))
         echo(f"Warning: {name} has a lease, and put makes it permanent; `etcd-pyctl edit` keeps it", err=True)

@@ -33,6 +33,7 @@ from etcd_agent.model.service import LONGEST_START_TIMEOUT_S
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.follower import Store, connect, declared_secrets
+from etcd_agent.store.permits import Permits
 from etcd_fleet.state.authors import find_writes
 
 logger = logging.getLogger(__name__)
@@ -82,7 +83,7 @@ def make_applier(
     )
     audit = Audit(f"{config.state_dir}/audit.jsonl")
     declared = DeclaredSecrets(partial(declared_secrets, store)) if store else None
-    return ResourceApplier(
+    applier = ResourceApplier(
         config,
         plugins,
         context,
@@ -92,6 +93,9 @@ def make_applier(
         declared=declared,
         find_writes=lambda wanted: find_writes(store.client, wanted) if store else {},
     )
+    if store:
+        applier.honour(Permits(store.client))
+    return applier
 
 
 def applier_of(config: AgentConfig, gate: Gate | None = None, store: Store | None = None) -> ResourceApplier:

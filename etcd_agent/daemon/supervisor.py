@@ -28,6 +28,7 @@ from etcd_agent.model.settings import AgentConfig, Resource, Wait
 from etcd_agent.render.sealed import Opener
 from etcd_agent.store import apis
 from etcd_agent.store.follower import Store
+from etcd_agent.store.permits import Permits
 from etcd_agent.store.sources import Sources
 from etcd_agent.store.watch_groups import GroupEvent
 
@@ -294,8 +295,9 @@ class Supervisor:
             )
             if snapshot.cluster_id != before.cluster_id and not is_accepted:
                 raise GuardError(f"another cluster answers: {snapshot.cluster_id:x}")
-            lasting = [key for key, entry in before.entries.items() if not entry.leased]
-            if reason := vanished(lasting, snapshot, safety.max_removed_ratio):
+            lasting = {key: entry.mod_revision for key, entry in before.entries.items() if not entry.leased}
+            permits = Permits(self._store.client)
+            if reason := vanished(lasting, snapshot, safety.max_removed_ratio, permits.covered):
                 raise GuardError(reason)
         for warning in apis.warnings(backend, snapshot):
             if before is None or warning not in apis.warnings(backend, before):

@@ -4,6 +4,7 @@
                                   or {changes: [{key, value}]}, where a value of null is a deletion
                                   or {proposal, number}: the key of a proposal in base64, and its number
                                   each may have {prefix, exclude}: the keys whose values are to be masked
+                                  and {has_permit: true}: the write will permit its deletions
     <prefix>/group/<group>/<id>   the same, for the hosts of one group, with only the keys that they read
     <prefix>/answer/<host>/<id>   {resources: [{name, diff, error}]}, with a lease of ``ANSWER_TTL_S``
                                   a resource has fails_anyway if it has the same error without the change
@@ -37,6 +38,7 @@ from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, grant_command, read_resource
 from etcd_agent.store.keyspace import key_text
+from etcd_agent.store.permits import Permits
 from etcd_agent.store.public_errors import public_error
 from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing, PermissionDenied
 from etcd_client._tools.proposal_format import Proposal, decode, folder_of, stored_prefix
@@ -204,17 +206,20 @@ class PlanResponder:
         if parse_object(value).get("in_parts"):
             parts = (client.get(plan_part(request.key, number)) for number in range(PLAN_PARTS))
             value = b"".join(part.value for part in parts if part)
-        exclusion = load(Exclusion, value)
+        has_permit = parse_object(value).get("has_permit") is True
+        plan = partial(self._plan, exclusion=load(Exclusion, value), has_permit=has_permit)
         if named := parse_proposal_request(value):
-            documents = self._plan_proposal(*named, exclusion)
+            documents = self._plan_proposal(*named, plan)
         else:
-            documents = self._plan(parse_request(value) or Change(), exclusion)
+            documents = plan(parse_request(value) or Change())
         if documents:
             key = answers_prefix(config).encode() + request.key.removeprefix(requests_prefix(config).encode())
             answer = json.dumps({"resources": documents}, separators=(",", ":"))
             client.put(key, answer, lease=client.lease(ANSWER_TTL_S).lease_id)
 
-    def _plan_proposal(self, key: bytes, number: int, exclusion: Exclusion) -> list[dict[str, Any]]:
+    def _plan_proposal(
+        self, key: bytes, number: int, plan: Callable[[Change], list[dict[str, Any]]]
+    ) -> list[dict[str, Any]]:
         """Plan a proposal if it is still the one that was asked about, or say that it may not be read."""
         try:
             found = self._store.client.get(key)
@@ -229,11 +234,9 @@ class PlanResponder:
                 for resource in self._config.resources
                 if any(overlap(top, root) for root in resource.ranges)
             ][:MAX_RESOURCES]
-        return (
-            self._plan(change_of(decode(found)), exclusion) if found and found.mod_revision == number else []
-        )
+        return plan(change_of(decode(found))) if found and found.mod_revision == number else []
 
-    def _plan(self, change: Change, exclusion: Exclusion) -> list[dict[str, Any]]:
+    def _plan(self, change: Change, exclusion: Exclusion, *, has_permit: bool) -> list[dict[str, Any]]:
         """Return the answer of each resource that reads a key of the change."""
         config = self._config
         resources = {resource.name: resource for key in change.keys for resource in readers(config, key)}
@@ -241,6 +244,7 @@ class PlanResponder:
             return []
         declared = declared_secrets(self._store).with_undeclared()
         applier = self._new_applier()
+        applier.honour(Permits(self._store.client, change.deleted if has_permit else ()))
         read = partial(read_resource, self._store, config.schema_prefix)
         try:
             documents = []

@@ -20,6 +20,7 @@ from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.operations.held_keys import without_held_parts
 from etcd_agent.store.follower import Store, declared_secrets
 from etcd_agent.store.layers import read_keys
+from etcd_agent.store.permits import Permits
 from etcd_client._tools.secrets import Secrets
 
 
@@ -39,6 +40,7 @@ def preview_all(
     Raises ConfigError; all other errors are in the previews.
     """
     applier = applier_of(config, store=store)
+    applier.honour(Permits(store.client, change.permitted))
     masks_secrets = not show_secrets and any(resource.ranges for resource in resources)
     try:
         declared = declared_secrets(store) if masks_secrets else None

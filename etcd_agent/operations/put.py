@@ -26,7 +26,7 @@ from etcd_client.compare import Compare
 from etcd_client.errors import InputError
 from etcd_client.types import prefix_range_end, to_bytes
 from etcd_common.overrides import Override
-from etcd_fleet.operator.guarding import Refused, guard
+from etcd_fleet.operator.guarding import NotPermitted, Refused, guard, permits
 
 
 class Put:
@@ -49,6 +49,8 @@ class Put:
             KeyChange.of(key, value, present.get(key), keeps_lease=False) for key, value in wanted.items()
         ]
         """One for each key, even if its value stays: the put of a trigger is what makes the hosts apply."""
+        self.permits: Sequence[KeyChange] = ()
+        """They are written too, so that the hosts accept the deletions."""
 
     def write(self, note: str, previews: Sequence[Preview]) -> int:
         """Write all keys in one transaction, and return its revision. A guard also covers the previews."""
@@ -57,7 +59,11 @@ class Put:
         changes = [replace(each, keeps_lease=each.keeps_lease and self._is_guarded) for each in self.changes]
         with _errors_of_the_agent():
             return changeset.write(
-                self._client, changes, note=note, conditions=conditions, guarded=self._is_guarded
+                self._client,
+                [*changes, *self.permits],
+                note=note,
+                conditions=conditions,
+                guarded=self._is_guarded,
             )
 
     def _read(self, keys: Mapping[bytes, object]) -> dict[bytes, KeyValue]:
@@ -93,12 +99,17 @@ def check_unread_values(config: AgentConfig, store: Store, change: Change) -> No
 
 def guard_write(
     config: AgentConfig, client: Client, changes: Sequence[KeyChange], overrides: Collection[Override]
-) -> None:
-    """Raise GuardError for changes that would lose or leak something, or StoreError."""
+) -> list[KeyChange]:
+    """Return the permits to write with the changes.
+
+    Raises GuardError for changes that would lose or leak something, or StoreError.
+    """
+    write = Write(changes, overrides)
     with _errors_of_the_agent():
         try:
-            guard(client, config.report.prefix, Write(changes, overrides))
-        except Refused as error:
+            guard(client, config.report.prefix, write)
+            return permits(client, config.report.prefix, write)
+        except (Refused, NotPermitted) as error:
             raise GuardError(str(error)) from None
 
 

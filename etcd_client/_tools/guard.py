@@ -88,6 +88,11 @@ class Write:
     unread: Mapping[bytes, str] = field(default_factory=dict)
     """For a deleted key, the path that may still have it, but is no longer read."""
 
+    @property
+    def permits_deletions(self) -> bool:
+        """Whether it may delete any number of keys. The hosts must be told: see `deletion_permits`."""
+        return self.is_restore or Override.DELETIONS in self.overrides
+
 
 @dataclass(frozen=True, slots=True)
 class Stored:
@@ -120,6 +125,11 @@ def refusals(write: Write, stored: Stored) -> list[Refusal]:
     ]
 
 
+def is_mass_deletion(deleted: int, total: int) -> bool:
+    """Whether so many of a prefix's keys are too many. By default, the hosts have the same rule."""
+    return deleted > max(FEW_DELETIONS, total // 2)
+
+
 def _of_commit(commit: str, stored: Stored) -> Iterator[Refusal]:
     for prefix, commits in stored.commits.items():
         if commit in commits[1:]:
@@ -130,7 +140,7 @@ def _of_commit(commit: str, stored: Stored) -> Iterator[Refusal]:
 def _of_deletions(deleted: set[bytes], unread: Mapping[bytes, str], stored: Stored) -> Iterator[Refusal]:
     for prefix, keys in stored.prefixes.items():
         lost = sorted(deleted.intersection(keys))
-        if len(lost) > max(FEW_DELETIONS, len(keys) // 2):
+        if is_mass_deletion(len(lost), len(keys)):
             names = ", ".join(map(printable, lost[:_NAMED_KEYS]))
             cause = f"{len(lost)} of the {len(keys)} keys of {printable(prefix)} would be deleted"
             yield Refusal(Code.MASS_DELETION, prefix, f"{cause}, such as {names}")

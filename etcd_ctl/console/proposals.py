@@ -14,7 +14,7 @@ from etcd_client.changeset import KeysChanged
 from etcd_client.errors import FailedPrecondition
 from etcd_client.proposals import Proposals, Proposer, Review
 from etcd_ctl.console.asking import Document, Question
-from etcd_ctl.console.writes import guard_changes, guarded
+from etcd_ctl.console.writes import guard_changes, guarded, permits_of
 from etcd_ctl.data.revert import is_revert_of_one_change
 from etcd_fleet.operator.guarding import Refused
 from etcd_fleet.protocol.wording import Wording
@@ -53,10 +53,11 @@ def answer_proposals(question: Question) -> Document:
     return {"open": list(map(row, found)), "total": total}
 
 
-def _guard(question: Question, review: Review) -> None:
-    guard_changes(
-        question, review.changes, is_restore=is_revert_of_one_change(question.client, review.proposal)
-    )
+def _guard(question: Question, review: Review) -> bool:
+    """Raise Refused unless the guard accepts a proposal. Returns whether that takes one change back."""
+    is_restore = is_revert_of_one_change(question.client, review.proposal)
+    guard_changes(question, review.changes, is_restore=is_restore)
+    return is_restore
 
 
 def answer_proposal(question: Question) -> Document:
@@ -94,7 +95,9 @@ def answer_close(question: Question) -> None:
     proposal = library.get(int(question["number"]))
     if question["verb"] == "approve":
         review, caveat = library.review(proposal), question.fields.get("caveat")
-        _guard(question, review)
-        library.approve(review, own=caveat == "OWN", unverified=caveat == "UNVERIFIED", comment=comment)
+        permits = permits_of(question, review.changes, is_restore=_guard(question, review))
+        library.approve(
+            review, own=caveat == "OWN", unverified=caveat == "UNVERIFIED", comment=comment, beside=permits
+        )
     else:
         {"reject": library.reject, "withdraw": library.withdraw}[question["verb"]](proposal, comment=comment)

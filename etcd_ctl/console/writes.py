@@ -10,7 +10,7 @@ from etcd_client._tools.guard import Write
 from etcd_client.changeset import KeyChange, KeysChanged
 from etcd_ctl.console.asking import Document, Question
 from etcd_ctl.console.records import read_hosts
-from etcd_fleet.operator.guarding import guard
+from etcd_fleet.operator.guarding import guard, permits
 from etcd_fleet.operator.plans import readers_and_audiences, request_for
 from etcd_fleet.protocol.entries import key_text
 
@@ -20,6 +20,15 @@ def guard_changes(question: Question, changes: Sequence[KeyChange], *, is_restor
     guard(question.client, question.report_prefix, Write(changes, is_restore=is_restore))
 
 
+def permits_of(question: Question, changes: Sequence[KeyChange], *, is_restore: bool) -> list[KeyChange]:
+    """Return the keys to write with the changes, so that the hosts accept their deletions."""
+    return permits(question.client, question.report_prefix, Write(changes, is_restore=is_restore))
+
+
+def _is_restore(question: Question) -> bool:
+    return question.fields.get("isRestore") is True
+
+
 def guarded(question: Question) -> list[KeyChange]:
     """Return the question's changes with the stored values as their old ones. Raises Refused."""
     changes = question.changes
@@ -27,7 +36,7 @@ def guarded(question: Question) -> list[KeyChange]:
     changes = [
         replace(each, old_value=present[each.key].value) if each.key in present else each for each in changes
     ]
-    guard_changes(question, changes, is_restore=question.fields.get("isRestore") is True)
+    guard_changes(question, changes, is_restore=_is_restore(question))
     return changes
 
 
@@ -40,6 +49,7 @@ def answer_write(question: Question) -> str:
     """Make the `changes` in one transaction, and return its revision. One key can get a `lease`, or 0."""
     changes, note, lease = guarded(question), question["note"], question.fields.get("lease")
     if lease is None:
+        changes += permits_of(question, changes, is_restore=_is_restore(question))
         return str(changeset.write(question.client, changes, note=note))
     (change,) = changes
     put = ops.put(change.key, change.value or b"", lease=int(lease))

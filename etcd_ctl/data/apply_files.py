@@ -51,9 +51,9 @@ class FilesApply:
         """Show the plan and carry it out. Returns whether any key differed. Raises Failure or InputError."""
         prefix, settings = self.selection.prefix, self.delivery.settings
         wanted, skipped = self._read()
-        delivery = self.delivery.covering([*wanted, prefix] if self.prune else wanted)
         with settings.client() as client:
-            last_apply = LastApply(client, self.selection, self.path, delivery)
+            last_apply = LastApply(client, self.selection, self.path, self.delivery)
+            delivery = last_apply.delivery.covering([*wanted, prefix] if self.prune else wanted)
             with waiting("comparing the keys"):
                 _refuse_too_many_new(client, prefix, len(wanted))
                 if self.prune:

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from etcd_client import changeset
 from etcd_client.admin import gateway
-from etcd_client.changeset import MAX_CHANGES, KeyChange, KeysChanged, TooLarge
+from etcd_client.changeset import MAX_CHANGES, KeyChange, KeysChanged, TooLarge, count_of
 from etcd_client.client import Client
 from etcd_client.compare import Compare
 from etcd_client.copies.mirror import portions
@@ -85,7 +85,7 @@ def make(
     client: Client, parts: Sequence[Sequence[KeyChange]], note: str = "", conditions: Sequence[Compare] = ()
 ) -> int:
     """Make the `transactions`, and return the last revision. Raises Failure, which says what was made."""
-    made, revision, total = 0, 0, sum(map(len, parts))
+    made, revision, total = 0, 0, sum(map(count_of, parts))
     for each in parts:
         so_far = f"{made} of {total} changes were made"
         try:
@@ -93,9 +93,9 @@ def make(
         except KeysChanged as error:
             raise Failure(f"{error}; {so_far}; run the command again") from None
         except EtcdError as error:
-            unknown = f", and perhaps {len(each)} more" if isinstance(error, OutcomeUnknown) else ""
+            unknown = f", and perhaps {count_of(each)} more" if isinstance(error, OutcomeUnknown) else ""
             raise Failure(f"{told(error)}; {so_far}{unknown}") from error
-        made += len(each)
+        made += count_of(each)
     return revision
 
 

@@ -91,9 +91,12 @@ def carry_out(
     if propose:
         submit(delivery, client, changes, note, dry_run=dry_run, on_proposed=lambda: on_made(0))
         return
+    permits = [] if dry_run else delivery.permits(client, changes)
     denials: list[bool] = []
     with waiting(f"checking {len(changes)} changes"):
-        parts = transactions(client, changes, (lambda: denials.append(True)) if dry_run else None)
+        parts = transactions(
+            client, [*permits, *changes], (lambda: denials.append(True)) if dry_run else None
+        )
     if denials:
         echo("Warning: this user may not make all of these changes", err=True)
     elif len(parts) > 1 and not in_parts:

@@ -202,10 +202,11 @@ def copy(
             compare.mod_revision(origin.prefix + name) == (wanted[name].mod_revision if name in wanted else 0)
             for name in planned
         ]
+        permits = [] if dry_run else delivery.permits(client, changes)
         delivery.before(client, changes)
         if not dry_run:
             confirm(f"Make these {len(changes)} changes?", yes=yes)
-            delivery.after(client, changes, _write(client, changes, unchanged, note))
+            delivery.after(client, changes, _write(client, [*permits, *changes], unchanged, note))
 
 
 def _check_limits(client: Client, changes: Sequence[KeyChange], *, dry_run: bool) -> None:
@@ -229,7 +230,7 @@ def _write(client: Client, changes: Sequence[KeyChange], conditions: Sequence[Co
     except changeset.KeysChanged as error:
         cause = error if error.keys else "a key of the source has changed since the plan"
         raise Failure(f"{cause}; nothing was changed; run the command again") from None
-    echo(f"{len(changes)} changes made")
+    echo(f"{changeset.count_of(changes)} changes made")
     warn_of_lost_note(client, note)
     return revision
 

@@ -314,7 +314,7 @@ def set_(settings: Settings, /, *, key: str, value: str, **options: Any) -> None
 def delete(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None:
     """Delete KEY, the range from KEY to RANGE_END (exclusive), or a prefix; print the number of keys.
 
-    It deletes any number of keys. Only a proposal to delete most of a prefix needs --allow-deletions.
+    It deletes any number of keys. If they are most of a prefix, hosts and proposals need --allow-deletions.
 
     \b
     Examples:
@@ -329,7 +329,7 @@ def delete(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None
             options["key"], options["range_end"], prefix=options["prefix"], from_key=options["from_key"]
         )
         propose_deletion(delivery, *keys, note)
-    elif delivery.check or delivery.wait:
+    elif delivery.check or delivery.wait or delivery.overrides:
         _delete_for_hosts(delivery, delete_request(**options), note)
     else:
         write_and_show(delivery, "DeleteRange", delete_request(**options), note)
@@ -342,12 +342,13 @@ def _delete_for_hosts(delivery: Delivery, request: Json, note: str) -> None:
     start, end = b64decode(request.get("key", "")), b64decode(request.get("range_end", ""))
     with delivery.settings.client(lasting=True) as client:
         found = client.range(start, end or None, keys_only=True)
-        changes = [KeyChange(kv.key, None) for kv in found.kvs]
+        changes = [KeyChange(kv.key, None, kv.mod_revision) for kv in found.kvs]
+        permits = [each.operation().body for each in delivery.permits(client, changes)]
         if changes:
             delivery.before(client, changes)
         has_no_new_key: Json = {name: request[name] for name in ("key", "range_end") if name in request}
         has_no_new_key |= {"target": "CREATE", "result": "LESS", "create_revision": str(found.revision + 1)}
-        body = {"compare": [has_no_new_key], "success": [{"request_delete_range": request}]}
+        body = {"compare": [has_no_new_key], "success": [{"request_delete_range": request}, *permits]}
         response = call(client, "Txn", body, note=note)
         if not response["succeeded"]:
             raise Failure("a key has been created there meanwhile, so nothing was deleted; run it again")

@@ -6,6 +6,7 @@ import re
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any, TypeVar
 
 import click
@@ -207,16 +208,18 @@ def approve(
             review = proposals.review(proposals.get(number))
             if digest not in (None, review.proposal.digest):
                 raise FailedPrecondition(f"proposal {number} has the digest {review.proposal.digest}")
-            delivery.guard(
-                client, review.changes, is_restore=is_revert_of_one_change(client, review.proposal)
-            )
+            delivery = replace(delivery, is_restore=is_revert_of_one_change(client, review.proposal))
+            delivery.guard(client, review.changes)
             if not (yes and settings.write_out == "json"):
                 _show(review, secrets_of(client, show_secrets))
             proposals.check_approval(review, own=self_approve, unverified=unverified)
+        permits = delivery.permits(client, review.changes)
         delivery.before(client, review.changes, review.proposal)
         confirm(f"Approve proposal {number}?", yes=yes, otherwise="--yes")
         with _refusals("approve", number):
-            revision = proposals.approve(review, own=self_approve, unverified=unverified, comment=note)
+            revision = proposals.approve(
+                review, own=self_approve, unverified=unverified, comment=note, beside=permits
+            )
         _closed(settings, review.proposal, "approved", revision)
         warn_of_lost_note(client, note or review.proposal.note)
         delivery.after(client, review.changes, revision)
@@ -307,6 +310,7 @@ def roles(
     """
     from etcd_client.admin.access import Access, written
     from etcd_client.admin.permissions import Permission, Span
+    from etcd_client.internal_keys import DELETIONS
     from etcd_client.ops import prefix_of
     from etcd_ctl.data.last_apply import record_key
     from etcd_fleet.operator.roles import to_follow, to_steer
@@ -316,7 +320,9 @@ def roles(
         raise Failure("expected printable names, and no dash at the start of --name", ARGUMENTS)
     found = {f"{name}-{role}": each for role, each in library.roles(to_bytes(prefix)).items()}
     found[f"{name}-approver"] += to_steer(agents_prefix, groups)
-    found[f"{name}-approver"].append(Permission("readwrite", Span(*prefix_of(record_key(to_bytes(prefix))))))
+    for records in (record_key(to_bytes(prefix)), to_bytes(DELETIONS + prefix)):
+        found[f"{name}-approver"].append(Permission("readwrite", Span(*prefix_of(records))))
+    found[f"{name}-reader"].append(Permission("read", Span(*prefix_of(f"{DELETIONS}/"))))
     if pipeline:
         found[f"{name}-proposer"] += to_follow(agents_prefix)
     if settings.write_out == "json":

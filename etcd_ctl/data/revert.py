@@ -113,12 +113,12 @@ def revert(
             _leave_out(undone, changed, "was changed since")
         wanted = {key: each.prev_kv.value for key, each in undone.items() if each.prev_kv}
         changes = plan({key: kv for key, kv in present.items() if key in undone}, wanted)
-        delivery = delivery.covering(undone)
+        delivery = replace(delivery.covering(undone), is_restore=bool(change))
         if not changes:
             echo("there is nothing to revert")
             delivery.after(client, (KeyChange(key, wanted.get(key)) for key in undone))
             return
-        delivery.guard(client, changes, lambda: selection.permanent_keys(client), is_restore=bool(change))
+        delivery.guard(client, changes, lambda: selection.permanent_keys(client))
         if not in_parts and not propose:
             require_one_transaction(client, changes, FEWER_OR_IN_PARTS)
         show_plan(changes)

@@ -364,7 +364,7 @@ def apply(
             _warn_of_remaining(
                 client, selection, lambda key: key in wanted or key in present or is_excluded(key)
             )
-        delivery = delivery.covering([*wanted, selection.prefix] if prune else [*wanted, *lists])
+        delivery = last_apply.delivery.covering([*wanted, selection.prefix] if prune else [*wanted, *lists])
         if nested and changes:
             written = {each.key for each in changes}
             exposed = [key for key in split_secrets(wanted, secrets_of(client, False)) if key in written]

@@ -29,13 +29,16 @@ def check_on_hosts(
     exclusion: Exclusion | None = None,
     *,
     allows_stopped: bool = False,
+    has_permit: bool = False,
 ) -> None:
     """Print the hosts' plans on standard error. Raises Failure unless each reader accepts."""
     # Only the proposal's readers learn its values from this request.
     request = {"proposal": base64_text(proposal.key), "number": proposal.number} if proposal else None
     try:
         with waiting("asking the hosts"):
-            answers, silent, stopped = ask_hosts(client, agents_prefix, values, request, exclusion)
+            answers, silent, stopped = ask_hosts(
+                client, agents_prefix, values, request, exclusion, has_permit=has_permit
+            )
     except NotApplicable as error:
         raise Failure(str(error)) from error
     hosts_by_plan: dict[ResourcePlan, list[str]] = {}

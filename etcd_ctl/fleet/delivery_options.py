@@ -31,3 +31,5 @@ class DeliveryOptions:
     """The hashes of the hosts' files before the write. `Delivery.before` fills it in."""
     exclusion: Exclusion | None = None
     overrides: frozenset[Override] = frozenset()
+    is_restore: bool = False
+    """The command takes one change back."""

@@ -23,6 +23,7 @@ from etcd_ctl.fleet.delivery_options import DeliveryOptions
 from etcd_ctl.settings import Duration, Settings
 
 if TYPE_CHECKING:
+    from etcd_client._tools.guard import Write
     from etcd_client._tools.proposal_format import Proposal
     from etcd_client.changeset import KeyChange
     from etcd_fleet.operator.guarding import Prefixes
@@ -71,6 +72,7 @@ class Delivery(DeliveryOptions):
                 proposal,
                 self.exclusion,
                 allows_stopped=self.allows_stopped,
+                has_permit=self._write(()).permits_deletions,
             )
 
     def after(
@@ -98,14 +100,27 @@ class Delivery(DeliveryOptions):
 
         about: further fields of the guard's `Write`.
         """
-        from etcd_client._tools.guard import Write
         from etcd_fleet.operator.guarding import Refused, guard
 
-        write = Write(changes, self.overrides, **about)
+        write = self._write(changes, **about)
         try:
             guard(client, f"{self.agents_prefix}/status", write, read_prefixes=read_prefixes, commits=commits)
         except Refused as error:
             raise Failure(str(error), REJECTED) from None
+
+    def permits(self, client: Client, changes: Sequence[KeyChange]) -> list[KeyChange]:
+        """Return the keys to write with the changes, so that the hosts accept their deletions."""
+        from etcd_fleet.operator.guarding import NotPermitted, permits
+
+        try:
+            return permits(client, f"{self.agents_prefix}/status", self._write(changes))
+        except NotPermitted as error:
+            raise Failure(str(error), REJECTED) from None
+
+    def _write(self, changes: Sequence[KeyChange], **about: Any) -> Write:
+        from etcd_client._tools.guard import Write
+
+        return Write(changes, self.overrides, self.is_restore, **about)
 
     def warn_of_undone(self, client: Client, keys: Collection[str], revision: int = 0) -> None:
         """Name the held writes beside these keys; with --wait, after that. revision: the one before."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from etcd_client.admin.permissions import Permission, Span, grants
-from etcd_client.internal_keys import AGENTS, PROPOSALS
+from etcd_client.internal_keys import AGENTS, DELETIONS, PROPOSALS
 from etcd_client.ops import prefix_of
 from etcd_common.implied_permissions import orphaned
 from etcd_common.invited import GROUP_ROLE_PREFIX, HOST_PREFIX, own_role
@@ -43,7 +43,7 @@ def _wanted(role: str, held: Sequence[Permission]) -> Iterator[Permission]:
     if group := group_of(role, held):
         read = _folders([each for each in held if each.kind == "read"], "read")
         today = permissions.of_group(group, [folder for folder in read if not folder.startswith("/_")], ())
-        newer = tuple(top.encode() for top in (_PLANS, _ROLLOUTS, PROPOSALS, LOGINS))
+        newer = tuple(top.encode() for top in (_PLANS, _ROLLOUTS, PROPOSALS, LOGINS, DELETIONS))
         yield from (each for each in today if each.span.key.startswith(newer))
     elif role.startswith(own_role(HOST_PREFIX)):
         for is_shared in (False, True):
@@ -54,6 +54,7 @@ def _wanted(role: str, held: Sequence[Permission]) -> Iterator[Permission]:
         if role.startswith(own_role("")):
             for steered in _steered_groups(held):
                 yield Permission("readwrite", Span(Paths(_ROLLOUTS, steered).policy.encode()))
+                yield Permission("readwrite", Span(*prefix_of(f"{DELETIONS}/")))
         if f"{_PLANS}/request/" in _folders(held, "write"):  # who may ask all hosts may ask a group
             yield Permission("write", Span(*prefix_of(f"{_PLANS}/group/")))
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from etcd_client.admin.permissions import Permission, Span
-from etcd_client.internal_keys import AGENTS, LAST_GOOD, PROPOSALS, SCHEMAS
+from etcd_client.internal_keys import AGENTS, DELETIONS, LAST_GOOD, PROPOSALS, SCHEMAS
 from etcd_client.ops import prefix_of
 from etcd_common.invited import GROUP_ROLE_PREFIX
 from etcd_fleet.operator.roles import to_follow
@@ -39,6 +39,7 @@ def of_group(group: str, read: Sequence[str], write: Iterable[str]) -> list[Perm
         _below("readwrite", f"{LAST_GOOD}/{key_part(group)}/"),
         _below("read", f"{REPORTS}/"),
         _below("readwrite", LOGINS),
+        _below("read", DELETIONS),
         Permission("read", Span(SCHEMAS.encode(), f"{SCHEMAS}0".encode())),  # One range needs only one watch.
         _below("read", plan_requests(_PLANS, group)),
         *(permission for prefix in read for permission in _read_subtree(prefix)),
@@ -79,8 +80,12 @@ def of_operator(
 
 
 def _control(paths: Paths) -> list[Permission]:
-    """Return the permissions to steer a group's rollouts, and to set its policy."""
-    return [_below("readwrite", paths.top), Permission("readwrite", Span(paths.policy.encode()))]
+    """Return the permissions to steer a group's rollouts, to set its policy, and to permit deletions."""
+    return [
+        _below("readwrite", paths.top),
+        Permission("readwrite", Span(paths.policy.encode())),
+        _below("readwrite", DELETIONS),
+    ]
 
 
 def _read_subtree(prefix: str) -> Iterable[Permission]:

@@ -22,8 +22,8 @@ def upgrade(settings: Settings, *, dry_run: bool, yes: bool) -> None:
     """Give older groups and users what new ones get.
 
     Run it once as an administrator, after the packages of all hosts are upgraded. Invited hosts and people
-    get the permissions for --check and for policies. A group loses the proposals for a prefix that it may
-    not read. It shows the plan and asks.
+    get the permissions for --check, for policies and for --allow-deletions. A group loses the proposals for a
+    prefix that it may not read. It shows the plan and asks.
 
     \b
     Example:

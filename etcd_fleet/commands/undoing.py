@@ -19,7 +19,7 @@ from etcd_fleet.commands.held import held_changes, name_held
 from etcd_fleet.commands.reviewing import changes_to_review, check_number, review
 from etcd_fleet.operator.actions import check_is_latest
 from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
-from etcd_fleet.operator.guarding import Refused, guard
+from etcd_fleet.operator.guarding import NotPermitted, Refused, guard, permits
 from etcd_fleet.operator.held import (
     held_by,
     latest_stops,
@@ -252,10 +252,11 @@ class Undo:
         write = Write(changes, [Override.FORCE] * self.is_forced, is_restore=True)
         try:
             guard(self.client, self.caller.report_prefix, write)
-        except Refused as error:
+            beside = permits(self.client, self.caller.report_prefix, write)
+        except (Refused, NotPermitted) as error:
             raise KeysNotRestored(f"the keys were not put back: {error}") from None
         confirm = partial(_confirm_keys, changes, is_sure=bool(self.keys))
-        if (revision := restore_keys(self.client, group, targets, changes, confirm)) is None:
+        if (revision := restore_keys(self.client, group, targets, [*changes, *beside], confirm)) is None:
             return False
         echo(f"{counted(len(changes), 'key')} put back at revision {revision}")
         return True

@@ -5,23 +5,37 @@ Most writes need no request here. A rule whose keys the caller may not read is s
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from etcd_client import Client, PermissionDenied, internal_keys
-from etcd_client._tools.guard import FEW_DELETIONS, OVERRIDES, Code, Refusal, Stored, Write, refusals
+from etcd_client import Client, PermissionDenied, changeset, internal_keys
+from etcd_client._tools.deletion_permits import permits_for
+from etcd_client._tools.guard import (
+    FEW_DELETIONS,
+    OVERRIDES,
+    Code,
+    Refusal,
+    Stored,
+    Write,
+    is_mass_deletion,
+    refusals,
+)
 from etcd_client._tools.proposal_format import folder_of
 from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client._tools.secrets import read_public_keys
+from etcd_client.changeset import KeyChange
 from etcd_client.errors import InputError
+from etcd_client.types import to_bytes
+from etcd_common.display import printable
 from etcd_common.display.sizes import counted
 from etcd_common.overrides import TRAILER, Override
 from etcd_common.whole_files import has_pem_private_key
 from etcd_fleet.operator.errors import FleetError
 from etcd_fleet.operator.queries import read_hosts
-from etcd_fleet.protocol.reports import HostReports
+from etcd_fleet.protocol.reports import HostReports, roots_read
 
 Prefixes = Mapping[bytes, Collection[bytes]]
 
@@ -46,6 +60,17 @@ class Refused(FleetError):
         if is_of_commit and Override.OLDER_COMMIT not in overrides:
             advice += f", or commit with the line `{TRAILER}: {' '.join(overrides)}` in the message"
         super().__init__(f"{'; '.join(causes)}; nothing was written. {advice}")
+
+
+class NotPermitted(FleetError):
+    """The user may not write the permit that the hosts need for a deletion."""
+
+    def __init__(self, folder: bytes) -> None:
+        grant = ["etcd-pyctl", "role", "grant-permission", "ROLE", "readwrite", printable(folder), "--prefix"]
+        super().__init__(
+            f"this user may not write {printable(folder)}, which tells the hosts that the deletion is meant; "
+            f"nothing was written. An administrator permits it with `{shlex.join(grant)}`"
+        )
 
 
 def guard(
@@ -78,6 +103,38 @@ def guard(
         found = refusals(write, replace(stored, hosts=_hosts(client, report_prefix)))
     if found:
         raise Refused(found, is_of_commit=bool(write.commit))
+
+
+def permits(client: Client, report_prefix: str, write: Write) -> list[KeyChange]:
+    """Return the keys to write in the same transaction, so that the hosts accept its deletions.
+
+    Raises NotPermitted if the user may not write them. A restore that no host minds goes without them then.
+    """
+    found = permits_for(write.changes) if write.permits_deletions else []
+    try:
+        for each in found:
+            changeset.check(client, [each])
+    except PermissionDenied:
+        if write.is_restore and not _may_hosts_refuse(client, report_prefix, write.changes):
+            return []
+        raise NotPermitted(folder_of([each.key for each in found])) from None
+    return found
+
+
+def _may_hosts_refuse(client: Client, report_prefix: str, changes: Sequence[KeyChange]) -> bool:
+    """Whether the changes delete most keys of a resource; without reports, most keys of their folder."""
+    deleted = [each.key for each in changes if each.value is None]
+    reports = (each for host in _hosts(client, report_prefix) for each in host.resources.values())
+    resources = {tuple(to_bytes(f"{root}/") for root in roots_read(each)) for each in reports}
+    for folders in resources or [(folder_of(deleted),)]:
+        if (lost := sum((key + b"/").startswith(folders) for key in deleted)) > FEW_DELETIONS:
+            total = 0
+            for folder in folders:
+                with suppress(PermissionDenied):
+                    total += sum(not kv.lease for kv in client.get_prefix(folder).kvs)
+            if is_mass_deletion(lost, total):
+                return True
+    return False
 
 
 def _top_folders(client: Client, deleted: Iterable[bytes]) -> Prefixes:

@@ -79,10 +79,13 @@ def ask_hosts(
     values: Values,
     proposal: Mapping[str, object] | None = None,
     exclusion: Exclusion | None = None,
+    *,
+    has_permit: bool = False,
 ) -> Plans:
     """Send the requests, and wait for each host that reports to read the keys and to answer requests.
 
-    ``proposal`` is the request that names the proposal of these values, if there is one.
+    ``proposal`` is the request that names the proposal of these values, if there is one. ``has_permit``: the
+    write will tell the hosts that its deletions are meant.
     """
     prefix, hosts = f"{agents_prefix}/plan", read_hosts(client, f"{agents_prefix}/status")
     readers, audiences = readers_and_audiences(prefix, hosts, values)
@@ -90,8 +93,8 @@ def ask_hosts(
         folder: proposal or request_for({key: value for key, value in values.items() if key in audience.keys})
         for folder, audience in audiences.items()
     }
-    if exclusion:
-        requests = {folder: {**request, **asdict(exclusion)} for folder, request in requests.items()}
+    about = (asdict(exclusion) if exclusion else {}) | ({"has_permit": True} if has_permit else {})
+    requests = {folder: {**request, **about} for folder, request in requests.items()}
     answers: dict[str, Answer] = {}
     reasons: dict[str, str] = {}
     if requests:

@@ -20,7 +20,9 @@ from etcd_agent.errors import GuardError, ReplacedStoreError, fit_for_all
 from etcd_agent.model.protection import NextChange
 from etcd_agent.model.results import Action, ActionKind, FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Safety
+from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.history import ACCEPT, replaced
+from etcd_agent.store.permits import UNREADABLE
 from etcd_client._discovery import drain
 from etcd_common.textfiles.differences import unified_diff
 from etcd_fleet.protocol.entries import tops_of
@@ -30,6 +32,9 @@ NEW_FILE_MODE = 0o644
 SENSITIVE_FILE_MODE = 0o600
 _FEW_KEYS = 3
 _CONTROL = re.compile(rb"[\x01-\x08\x0e-\x1f]")
+
+Permitted = Callable[[Mapping[str, int]], Collection[str] | None]
+"""As ``Permits.covered``: returns those of the deleted keys whose writers have permitted that."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +88,7 @@ def make_plan(
     force: bool = False,
     leased: Collection[str] = (),
     of_programs: tuple[str, ...] = (),
+    permitted: Permitted = lambda gone: (),
 ) -> Plan:
     """The plan that changes the files on disk to ``files``.
 
@@ -99,7 +105,9 @@ def make_plan(
         unread = _unread(resource, snapshot, manifest)
         # If the files change too, the cause may be a typo in the prefix.
         excused = unread if unread and _have_same_contents(files, disk, manifest) else ()
-        guard_removed(snapshot, manifest, safety.max_removed_ratio, {*leased, *excused}, of_programs)
+        guard_removed(
+            snapshot, manifest, safety.max_removed_ratio, {*leased, *excused}, of_programs, permitted
+        )
     standing = manifest.on_disk.files
     actions: list[Action] = []
     records: dict[str, FileRecord] = {}
@@ -222,25 +230,37 @@ def guard_removed(
     max_ratio: float,
     excused: Collection[str] = (),
     of_programs: tuple[str, ...] = (),
+    permitted: Permitted = lambda gone: (),
 ) -> None:
     """Refuse if the number of keys falls by more than ``max_ratio``, and by more than three, at once:
-    probably data loss. The ``excused`` keys and those that match ``of_programs`` do not count.
+    probably data loss. Keys that are ``excused`` or ``permitted``, or match ``of_programs``, do not count.
     """
-    lasting = [key for key in manifest.current.keys if key not in excused]
+    lasting = {key: revision for key, revision in manifest.current.keys.items() if key not in excused}
     if of_programs:
-        lasting = [key for key in lasting if not is_urgent(key, of_programs)]
+        lasting = {key: revision for key, revision in lasting.items() if not is_urgent(key, of_programs)}
         # A registration must not make up for a lost setting.
         snapshot = replace(snapshot, entries=split_urgent(snapshot.entries, of_programs).staged)
-    if reason := vanished(lasting, snapshot, max_ratio):
+    if reason := vanished(lasting, snapshot, max_ratio, permitted):
         cure = f"if that is meant: etcd-py-agent apply --force {manifest.resource}"
         raise GuardError(fit_for_all(f"{reason}; {cure}"))
 
 
-def vanished(known: Collection[str], snapshot: Snapshot, max_ratio: float) -> str:
+def vanished(known: Mapping[str, int], snapshot: Snapshot, max_ratio: float, permitted: Permitted) -> str:
     """Why ``guard_removed`` refuses the snapshot after the keys ``known``; "" if it does not.
 
-    Each new key makes up for one that is gone, so servers may be replaced by others.
+    ``known`` has their revisions. It is judged as if the permitted deletions had been applied before.
     """
+    reason = _loss(known, snapshot, max_ratio)
+    if not reason or is_of_v2(snapshot):
+        return reason
+    meant = permitted({key: revision for key, revision in known.items() if key not in snapshot.entries})
+    if meant is None:
+        return f"{reason}; {UNREADABLE}"
+    return _loss(known.keys() - meant, snapshot, max_ratio)
+
+
+def _loss(known: Collection[str], snapshot: Snapshot, max_ratio: float) -> str:
+    """Describe too great a loss. Each new key makes up for one that is gone, so servers may be replaced."""
     gone = sum(key not in snapshot.entries and not drain.is_mark(key) for key in known)
     if gone <= _FEW_KEYS:
         return ""

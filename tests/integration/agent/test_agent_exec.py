@@ -19,6 +19,7 @@ from etcd_agent.daemon.environment import variables
 from etcd_agent.errors import GuardError
 from etcd_agent.model.results import Entry
 from etcd_client import Client
+from tests.ctl import run_ctl
 from tests.limits import REQUEST_S, with_agent_limits
 from tests.servers import start_server
 from tests.unit.agent.command import run
@@ -110,6 +111,15 @@ def test_a_change_sends_a_signal_unless_most_keys_vanish(tmp_path: Path, client:
         process.terminate()
         assert process.wait(WAIT_S) == 128 + signal.SIGTERM
     assert (tmp_path / "out").read_text() == "started\ntold\n"
+
+
+def test_a_permitted_deletion_of_most_keys_reaches_the_child(tmp_path: Path, client: Client) -> None:
+    for name in "abcde":
+        client.put(f"/permitted/{name}", "1")
+    with running(tmp_path, client, "--prefix /permitted", f'echo "A is ${{A-gone}}"; {LOOP}'):
+        shows(tmp_path / "out", "A is 1")
+        run_ctl(client.endpoints[0], "del", "--prefix", "/permitted/", "--allow-deletions")
+        shows(tmp_path / "out", "A is gone")
 
 
 def test_stop_ends_the_whole_group_and_then_the_agent(tmp_path: Path, client: Client) -> None:

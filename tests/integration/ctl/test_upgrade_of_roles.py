@@ -26,7 +26,7 @@ def is_newer(permission):
     return (
         is_answer
         or key == "/_agents/rollout/web"
-        or key.startswith(("/_proposals", "/_agents/plan/group", "/_agents/logins"))
+        or key.startswith(("/_proposals", "/_agents/plan/group", "/_agents/logins", "/_agents/deletions"))
     )
 
 

@@ -274,7 +274,7 @@ def test_warnings_are_shown_and_checked_again(
 def test_the_guard_counts_the_net_loss(kept: int, new: int, is_refused: bool) -> None:
     known = [f"/blue/{number}" for number in range(10)]
     keys = dict.fromkeys([*known[:kept], *(f"/green/{number}" for number in range(new))], "")
-    assert bool(vanished(known, snapshot(keys), 0.5)) == is_refused
+    assert bool(vanished(dict.fromkeys(known, 1), snapshot(keys), 0.5, lambda gone: ())) == is_refused
 
 
 def test_keys_with_a_lease_may_expire_but_hide_no_loss(tmp_path: Path) -> None:

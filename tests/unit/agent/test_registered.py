@@ -190,5 +190,5 @@ def test_a_drained_host_of_one_key_has_no_address():
 
 def test_many_instances_can_be_undrained_at_once():
     keys = [f"/services/web/{number}" for number in range(9)]
-    assert vanished(keys, snapshot_of({}), 0.5)
-    assert not vanished([Mark(key, "").key for key in keys], snapshot_of({}), 0.5)
+    assert vanished(dict.fromkeys(keys, 1), snapshot_of({}), 0.5, lambda gone: ())
+    assert not vanished({Mark(key, "").key: 1 for key in keys}, snapshot_of({}), 0.5, lambda gone: ())

@@ -1,0 +1,54 @@
+"""Permits: the keys by which a writer tells the hosts that its deletion of many keys is meant. Pure.
+
+A permit is written with the deletion, and stays, so that a host finds it however late it looks. It has hashes
+of the names of the deleted keys. It covers only keys of its own folder, and only values that are older than
+itself: a key that is created again is guarded again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from hashlib import sha256
+
+from etcd_client._tools.guard import FEW_DELETIONS
+from etcd_client._tools.proposal_format import folder_of
+from etcd_client.changeset import MAX_CHANGES, KeyChange
+from etcd_client.internal_keys import DELETIONS, RECORDS
+from etcd_client.types import KeyValue, to_bytes
+
+_TOP = DELETIONS.encode()
+
+
+def permits_for(changes: Iterable[KeyChange]) -> list[KeyChange]:
+    """Return the permits to write with these changes; none if no host could mind their deletions."""
+    deleted = [each for each in changes if each.value is None and _may_be_followed(each.key)]
+    if len(deleted) <= FEW_DELETIONS:
+        return []
+    return [_permit(deleted[start : start + MAX_CHANGES]) for start in range(0, len(deleted), MAX_CHANGES)]
+
+
+def permitted(permits: Iterable[KeyValue], revisions: Mapping[str, int]) -> set[str]:
+    """Return those of the keys whose deletion is permitted. revisions: of the values that a host has."""
+    keys = {_hash(to_bytes(key)): key for key in revisions}
+    found = set()
+    for permit in permits:
+        folder = folder_of([permit.key]).removeprefix(_TOP)
+        for key in (keys[name] for name in permit.value.split() if name in keys):
+            if revisions[key] < permit.mod_revision and to_bytes(key).startswith(folder):
+                found.add(key)
+    return found
+
+
+def _may_be_followed(key: bytes) -> bool:
+    return key.startswith(b"/") and not key.startswith(RECORDS)
+
+
+def _permit(deleted: Sequence[KeyChange]) -> KeyChange:
+    """Return a permit with a name of its own, because a late host needs the earlier ones too."""
+    name = _hash(repr([(each.key, each.mod_revision) for each in deleted]).encode())
+    keys = [each.key for each in deleted]
+    return KeyChange(_TOP + folder_of(keys) + name, b" ".join(map(_hash, keys)))
+
+
+def _hash(name: bytes) -> bytes:
+    return sha256(name).hexdigest()[:12].encode()
