@@ -45,6 +45,7 @@ class Code(StrEnum):
     MASS_DELETION = "mass-deletion"
     UNREAD_FILE = "unread-file"
     OLDER_COMMIT = "older-commit"
+    SHIFTED_LIST = "shifted-list"
     UNSEALED = "unsealed"
     PRIVATE_KEY = "private-key"
     STAND_IN = "stand-in"
@@ -57,6 +58,7 @@ OVERRIDES = {
     Code.MASS_DELETION: Override.DELETIONS,
     Code.UNREAD_FILE: Override.DELETIONS,
     Code.OLDER_COMMIT: Override.OLDER_COMMIT,
+    Code.SHIFTED_LIST: Override.OVERWRITE,
     Code.UNSEALED: Override.PLAIN,
     Code.PRIVATE_KEY: Override.PLAIN,
     Code.STAND_IN: Override.CIPHERTEXT,
@@ -87,6 +89,8 @@ class Write:
     """The commit of git that is applied."""
     unread: Mapping[bytes, str] = field(default_factory=dict)
     """For a deleted key, the path that may still have it, but is no longer read."""
+    shifted: Mapping[bytes, bytes] = field(default_factory=dict)
+    """For a key that somebody else has changed, its list, if the commit moves the items of that list."""
 
     @property
     def permits_deletions(self) -> bool:
@@ -114,6 +118,7 @@ def refusals(write: Write, stored: Stored) -> list[Refusal]:
     sealed = {each.key: each.value for each in puts if each.value and has_sealed_text(each.value)}
     found = (
         *_of_commit(write.commit, stored),
+        *_of_shifted_lists(write.shifted),
         *_of_deletions(deleted, write.unread, stored),
         *(refusal for each in puts if each.key not in sealed for refusal in _of_plain_value(each, stored)),
         *_of_sealed_values(sealed, stored),
@@ -135,6 +140,15 @@ def _of_commit(commit: str, stored: Stored) -> Iterator[Refusal]:
         if commit in commits[1:]:
             cause = f"{printable(prefix)} has the commit {commits[0]} already, which is later than {commit}"
             yield Refusal(Code.OLDER_COMMIT, prefix, cause)
+
+
+def _of_shifted_lists(shifted: Mapping[bytes, bytes]) -> Iterator[Refusal]:
+    for key, name in shifted.items():
+        cause = (
+            f"{printable(key)} was changed by someone else since the last apply, and that could be lost, "
+            f"because the files add, remove or move items of {printable(name)}: commit that change too"
+        )
+        yield Refusal(Code.SHIFTED_LIST, key, cause)
 
 
 def _of_deletions(deleted: set[bytes], unread: Mapping[bytes, str], stored: Stored) -> Iterator[Refusal]:

@@ -14,6 +14,7 @@ from hashlib import sha256
 
 from etcd_client._tools.sealed_text import LINE
 from etcd_client.changeset import KeyChange
+from etcd_client.types import KeyValue
 
 _ABSENT = "-"
 _UNKNOWN = "?"
@@ -110,15 +111,23 @@ class Record:
             return is_newer or not change.mod_revision
         return is_newer or _fingerprint(change.key, change.old_value) not in recorded.split(">")
 
+    def has_applied_value(self, key: bytes, value: bytes | None) -> bool:
+        """Whether the files gave the key this value; for None, whether they lacked the key."""
+        recorded = self.values.get(hash_of(key), _ABSENT).rpartition(">")[2]
+        if recorded == _UNKNOWN:
+            return value is not None
+        fingerprint = _fingerprint(key, value)
+        return recorded == fingerprint or _is_sealed_anew(recorded, fingerprint)
+
     def takes_back_others(self, change: KeyChange) -> bool:
         """Whether the change only takes back what somebody else did: the files have not changed that key."""
-        recorded = self.values.get(hash_of(change.key), _ABSENT).rpartition(">")[2]
-        if recorded == _UNKNOWN:
-            is_same_in_files = change.value is not None
-        else:
-            wanted = _fingerprint(change.key, change.value)
-            is_same_in_files = recorded == wanted or _is_sealed_anew(recorded, wanted)
-        return is_same_in_files and bool(self.is_changed_by_others(change))
+        return self.has_applied_value(change.key, change.value) and bool(self.is_changed_by_others(change))
+
+    def differs_by_others(self, key: bytes, stored: KeyValue | None) -> bool:
+        """Whether somebody else has changed the key, and has not merely written the same value again."""
+        change = KeyChange.of(key, None, stored)
+        is_as_applied = self.values.get(hash_of(key)) == _fingerprint(key, change.old_value)
+        return not is_as_applied and bool(self.is_changed_by_others(change))
 
     def lineage_before(self, lineage: Sequence[str], times: tuple[int, ...]) -> Sequence[str]:
         """Return the recorded commits, and a shallow clone's own if only its time shows it to be earlier."""

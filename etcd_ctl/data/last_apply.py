@@ -28,6 +28,7 @@ from etcd_ctl.data.apply_record import Record, fingerprints, hash_of
 from etcd_ctl.data.confirmation import show_plan
 from etcd_ctl.data.git_commit import MOST_COMMITS, commit_of
 from etcd_ctl.data.selection import Selection
+from etcd_ctl.data.shifted_lists import Verdict
 from etcd_ctl.fleet.options import Delivery
 from etcd_ctl.output import write_json
 from etcd_fleet.operator.guarding import Prefixes
@@ -65,31 +66,24 @@ class LastApply:
         """The command's, with the overrides of the commits."""
         self.staying: Sequence[KeyChange] = ()
         """The changes that are not made, because they would only take back somebody else's."""
+        self._shifted: Mapping[bytes, bytes] = {}
 
-    def spare_others(
-        self, planned: Sequence[KeyChange], list_of: Callable[[bytes], bytes | None] = lambda key: None
-    ) -> list[KeyChange]:
-        """Return the changes to make, and set `staying`. list_of: returns the list that a key is in."""
-        staying = [each for each in planned if self._is_kept and self.record.takes_back_others(each)]
-        if not staying or Override.OVERWRITE in self.delivery.overrides or self._is_emptied(staying):
+    def spare_others(self, planned: Sequence[KeyChange], of_lists: Verdict | None = None) -> list[KeyChange]:
+        """Return the changes to make, and set `staying`. The guard refuses what `of_lists` cannot spare."""
+        if not self._is_kept or Override.OVERWRITE in self.delivery.overrides or self._is_emptied(planned):
             return list(planned)
-        keys = {each.key for each in staying}
-        # An item that somebody has appended would follow a gap once the files shorten that list.
-        shortened = {list_of(each.key) for each in planned if each.value is None and each.key not in keys} - {
-            None
-        }
-        keys -= {each.key for each in staying if each.value is None and list_of(each.key) in shortened}
-        # So would an item that the files append, if somebody has deleted an earlier one.
-        appended = (each for each in planned if not each.mod_revision and each.key not in keys)
-        extended = {list_of(each.key) for each in appended} - {None}
-        keys -= {each.key for each in staying if not each.mod_revision and list_of(each.key) in extended}
-        self.staying = [each for each in staying if each.key in keys]
+        of_lists = of_lists or Verdict()
+        self._shifted = of_lists.lost
+        others = (each for each in planned if self.record.takes_back_others(each))
+        self.staying = [each for each in others if each.key not in of_lists.settled]
+        keys = {each.key for each in self.staying}
         return [each for each in planned if each.key not in keys]
 
-    def _is_emptied(self, staying: Sequence[KeyChange]) -> bool:
+    def _is_emptied(self, planned: Sequence[KeyChange]) -> bool:
         """Whether all keys of the prefix were deleted. The files are then the way to get them back."""
+        is_new = bool(self.record.revision and planned) and not any(each.mod_revision for each in planned)
         with suppress(PermissionDenied):
-            return not any(each.mod_revision for each in staying) and not self._permanent_keys()
+            return is_new and not self._permanent_keys()
         return False
 
     def _permanent_keys(self) -> list[bytes]:
@@ -109,7 +103,9 @@ class LastApply:
             known = self.record.lineage_before(self._commit.lineage, self._commit.times)
         commits = {self._selection.prefix: known} if self._is_kept and not dry_run else {}
         commit = self._commit.id if self._commit else ""
-        self.delivery.guard(self._client, changes, read_prefixes, commits, commit=commit, unread=unread)
+        self.delivery.guard(
+            self._client, changes, read_prefixes, commits, commit=commit, unread=unread, shifted=self._shifted
+        )
 
     def show(self, changes: Sequence[KeyChange]) -> None:
         """Print the plan, with the keys that stay."""

@@ -45,6 +45,7 @@ from etcd_ctl.data.last_apply import LastApply
 from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked, secrets_of, split_secrets
 from etcd_ctl.data.selection import Selection, with_selection
+from etcd_ctl.data.shifted_lists import judge_lists
 from etcd_ctl.data.whole_files import write_files
 from etcd_ctl.fleet.options import Delivery, with_delivery
 from etcd_ctl.formats import write
@@ -343,7 +344,9 @@ def apply(
             planned = [
                 each for each in plan(present, wanted) if each.key not in kept and each.key not in leased
             ]
-            changes = last_apply.spare_others(planned, partial(list_around, lists=lists))
+            unleased = {key: kv for key, kv in present.items() if key not in leased}
+            of_lists = judge_lists(last_apply.record, lists, planned, unleased, wanted)
+            changes = last_apply.spare_others(planned, of_lists)
         # A path that the last apply has skipped too, such as an example, was not the source of its keys.
         newly_unread = {
             key: printable(os.fsencode(source))

@@ -213,11 +213,88 @@ def test_a_commit_that_only_seals_anew_leaves_an_emergency_password(repository):
     assert repository.keys() == {"password": later}
 
 
-def test_an_appended_item_follows_no_gap(repository):
-    repository.merge(hosts=["a", "b"])
-    repository.client.delete("/shop/hosts/1")
-    repository.merge(hosts=["a", "b", "c"])
-    assert list(repository.keys()) == ["hosts/0", "hosts/1", "hosts/2"]
+def listed(items):
+    """Return the list for a short form. In "a1 b1" the items are maps of a host and a weight."""
+    return [{"host": each[0], "weight": int(each[1])} if each[1:] else each for each in items.split()]
+
+
+def change_by_hand(repository, before, changes):
+    repository.merge(x=listed(before))
+    for name, value in changes.items():
+        repository.ctl(f"put /shop/x/{name} {value}" if value else f"del /shop/x/{name}")
+
+
+@pytest.mark.parametrize(
+    ("before", "changes", "after"),
+    [
+        ("a b c", {"1": "e"}, "n a b c"),
+        ("a b c", {"1": "e"}, "b c"),
+        ("a b c", {"2": "e"}, "b c"),
+        ("a b c", {"1": "e"}, "b c n"),
+        ("a b c", {"1": "e"}, "b a c"),
+        ("a b c", {"1": "a"}, "n a b c"),
+        ("a b c", {"2": ""}, "b c"),
+        ("a b c", {"1": ""}, "n a b c"),
+        ("a b", {"1": ""}, "a b n"),
+        ("a b", {"2": "e"}, "a b n"),
+        ("a b", {"2": "e"}, "a"),
+        ("a1 b1", {"0/weight": "0"}, "n1 a1 b1"),
+        ("a1 b1", {"0/backup": "on"}, "b1 a1"),
+        ("a1 b1", {"1/weight": "0"}, "n2 a2 b2"),
+    ],
+)
+def test_a_commit_that_shifts_an_emergency_change_is_refused(repository, before, changes, after):
+    change_by_hand(repository, before, changes)
+    stored = repository.keys()
+    repository.commit(x=listed(after))
+    told = repository.job("--prune --dry-run", 7)
+    assert f"/shop/x/{next(iter(changes))} was changed" in told and "give --allow-overwrite" in told
+    repository.job("", 7)
+    assert repository.keys() == stored
+    repository.merge("Shift\n\nEtcd-Override: --allow-overwrite", x=listed(after))
+    repository.job("--prune --dry-run --exit-code")
+
+
+@pytest.mark.parametrize(
+    ("before", "changes", "after", "result"),
+    [
+        ("a b c", {"0": "e"}, "a n b c", "e n b c"),
+        ("a b c", {"0": "e"}, "a c", "e c"),
+        ("a b c", {"1": "e"}, "n b m", "n e m"),
+        ("a b c", {"1": "e"}, "a n c", "a n c"),
+        ("a b c", {"1": "e"}, "a c", "a c"),
+        ("a b c", {"1": "e"}, "n a e c", "n a e c"),
+        ("a b c", {"2": ""}, "n a b", "n a b"),
+        ("a b c", {"0": "b", "1": "c", "2": ""}, "b c n", "b c n"),
+        ("a b", {"2": "e"}, "a b n e", "a b n e"),
+        ("a b", {"2": "e"}, "n b", "n b e"),
+        ("a b", {"1": "b"}, "n a b", "n a b"),
+        ("a1 b1", {"0/weight": "0"}, "a1 b1 n1", "a0 b1 n1"),
+        ("a1 b1", {"0/weight": "0"}, "n1 a0 b1", "n1 a0 b1"),
+        ("a1 b1", {"0/weight": "0"}, "b1", "b1"),
+    ],
+)
+def test_a_commit_passes_if_it_spares_takes_over_or_changes_the_item(
+    repository, before, changes, after, result
+):
+    change_by_hand(repository, before, changes)
+    repository.merge(x=listed(after))
+    assert list(repository.keys().values()) == list(result.replace(" ", ""))
+
+
+@pytest.mark.parametrize(
+    ("file", "before", "key", "after"),
+    [
+        ("a.yaml", "x: [{y: [a, b]}]", "x/0/y/1", "x: [{y: [n, a, b]}]"),
+        ("a.properties", "x[0]=a\nx[1]=b", "x[1]", "x[0]=n\nx[1]=a\nx[2]=b"),
+    ],
+)
+def test_lists_within_lists_and_in_properties_shift_too(repository, file, before, key, after):
+    write(file, before)
+    repository.job()
+    repository.client.put(f"/shop/{key}", "emergency")
+    write(file, after)
+    assert f"/shop/{key} was changed" in repository.job(status=7)
 
 
 def test_a_job_fails_if_another_has_run_since_its_plan(repository, monkeypatch):
@@ -280,7 +357,8 @@ def test_a_list_keeps_leased_items_and_gets_no_gap(repository):
     repository.job("")
     assert repository.keys() == {"x/0": "A", "x/1": "b", "x/2": "appended", "x/own": "up"}
     repository.commit(x=["A"])
-    repository.job("")
+    repository.job("", 7)
+    repository.job("--allow-overwrite")
     assert repository.keys() == {"x/0": "A", "x/own": "up"}
 
 

@@ -1,0 +1,147 @@
+"""What a commit does to somebody else's change of an item of a list. Pure.
+
+The key of an item is its position, so `apply` cannot spare such a change key by key once items move. This
+compares three versions of a list: that of the last apply, that of the store, and that of the files.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from etcd_client.changeset import KeyChange
+from etcd_client.types import KeyValue
+from etcd_ctl.data.apply_record import Record
+
+_POSITION = re.compile(rb"/(0|[1-9][0-9]{0,8})(?=[/\[]|\Z)|\[(0|[1-9][0-9]{0,8})\]")
+_MOST_LOOKUPS = 200_000
+
+_Item = dict[bytes, bytes]
+"""The values of an item, by what follows the position in their keys."""
+
+
+@dataclass(slots=True)
+class Verdict:
+    """What follows for the keys that others have changed in the lists of a commit."""
+
+    lost: dict[bytes, bytes] = field(default_factory=dict)
+    """The keys whose changes could be lost or end up in another item, each with its list."""
+    settled: set[bytes] = field(default_factory=set)
+    """The keys of the items that the commit removes, or takes over as they are. None of them stays."""
+
+
+def judge_lists(
+    record: Record,
+    lists: Collection[bytes],
+    planned: Sequence[KeyChange],
+    present: Mapping[bytes, KeyValue],
+    wanted: Mapping[bytes, bytes],
+) -> Verdict:
+    """Judge each list in which the plan changes a key. present: the stored keys without a lease."""
+    touched = {top for top, _, _ in _places((each.key for each in planned), lists if record.revision else ())}
+    found = {top: _List(record, top, present) for top in touched}
+    names = {name for name, _ in found}
+    for top, position, key in _places(wanted, names):
+        if top in found:
+            found[top].add(found[top].new, position, key, wanted[key])
+    for top, position, key in _places(present, names):
+        if top in found:
+            found[top].add(found[top].stored, position, key, present[key].value)
+    verdict = Verdict()
+    for top in sorted(found):  # An outer list comes first, and may settle the lists within it.
+        found[top].judge(verdict)
+    return verdict
+
+
+def _places(
+    keys: Iterable[bytes], lists: Collection[bytes]
+) -> Iterator[tuple[tuple[bytes, bytes], int, bytes]]:
+    """Yield the list, the position and the key for each list that a key lies in.
+
+    A list is given by its name and the form of its positions, which are in brackets in a .properties file.
+    """
+    for key in keys if lists else ():
+        for found in _POSITION.finditer(key):
+            if (name := key[: found.start()]) in lists:
+                yield (name, b"/%d" if found[1] else b"[%d]"), int(found[1] or found[2]), key
+
+
+class _List:
+    """One list. Its items of the last apply are known only by their fingerprints."""
+
+    def __init__(self, record: Record, top: tuple[bytes, bytes], present: Mapping[bytes, KeyValue]) -> None:
+        self._record, (self._name, self._form), self._present = record, top, present
+        self.stored: dict[int, _Item] = {}
+        self.new: dict[int, _Item] = {}
+
+    def add(self, items: dict[int, _Item], position: int, key: bytes, value: bytes) -> None:
+        items.setdefault(position, {})[key.removeprefix(self._start(position))] = value
+
+    def judge(self, verdict: Verdict) -> None:
+        """Add the items that others have changed to the verdict, except those that can stay key by key."""
+        for at in sorted({*self._old, *self.stored}):
+            names = {*self._old.get(at, ()), *self.stored.get(at, ()), *self.new.get(at, ())}
+            keys = sorted(self._start(at) + name for name in names)
+            changed = [key for key in keys if key not in verdict.settled and self._is_changed_by_others(key)]
+            if not changed or self._keeps_its_place(at):
+                continue
+            if self._is_taken_over(at) or self._is_removed(at):
+                verdict.settled.update(keys)
+            else:
+                verdict.lost.setdefault(changed[0], self._name)
+
+    def _start(self, position: int) -> bytes:
+        return self._name + self._form % position
+
+    @cached_property
+    def _old(self) -> dict[int, set[bytes]]:
+        """The names in each item of the last apply. The record has only hashes, so known names are tried."""
+        known: defaultdict[int, set[bytes]] = defaultdict(set)
+        for at, item in (*self.stored.items(), *self.new.items()):
+            known[at].update(item)
+        every = {b""}.union(*known.values())
+        is_small = len(every) * len(known) <= _MOST_LOOKUPS
+        found, positions = {}, sorted(known)
+        while positions:
+            at = positions.pop()
+            tried = every if is_small or at not in known else known[at]
+            if names := {name for name in tried if self._record.has_applied(self._start(at) + name)}:
+                found[at] = names
+                if at + 1 not in known:
+                    positions.append(at + 1)
+        return found
+
+    def _is_changed_by_others(self, key: bytes) -> bool:
+        return self._record.differs_by_others(key, self._present.get(key))
+
+    def _was(self, at: int, item: _Item) -> bool:
+        """Whether the last apply had this item at this position."""
+        return self._old.get(at, set()) == item.keys() and all(
+            self._record.has_applied_value(self._start(at) + name, value) for name, value in item.items()
+        )
+
+    @cached_property
+    def _edited(self) -> set[int]:
+        """The positions at which the files differ from the last apply."""
+        return {at for at in (*self._old, *self.new) if not self._was(at, self.new.get(at, {}))}
+
+    def _keeps_its_place(self, at: int) -> bool:
+        """Whether the position means the same item in all three versions, and no gap arises beside it."""
+        if at in self._edited:
+            return self._edited == {at} and at in self._old and at in self.new
+        is_added_or_deleted = (at in self._old) != (at in self.stored)
+        return not is_added_or_deleted or self._old.keys() == self.new.keys()
+
+    def _is_taken_over(self, at: int) -> bool:
+        """Whether the files have the stored item, and bring the one that it has replaced back nowhere."""
+        returns = any(self._was(at, item) and self.stored.get(to) != item for to, item in self.new.items())
+        return not returns and (at not in self.stored or self.stored[at] in self.new.values())
+
+    def _is_removed(self, at: int) -> bool:
+        """Whether the commit does nothing to the list but remove items, and this is one of them."""
+        others = iter(sorted(self._old.keys() - {at}))
+        items = (self.new[to] for to in sorted(self.new))
+        return at in self._old and all(any(self._was(old, item) for old in others) for item in items)
