@@ -13,8 +13,7 @@ AGENTS = "/_agents"
 """Reports, plans and rollouts."""
 APPLIED = f"{AGENTS}/applied"
 """The record of the last `apply` to each prefix."""
-DELETIONS = f"{AGENTS}/deletions"
-"""The permits by which writers tell the hosts that a deletion of many keys is meant."""
+DELETIONS = prefixes.DELETIONS
 LAST_GOOD = "/_last_good"
 """Copies of the keys that rollouts can return to."""
 PROPOSALS = prefixes.PROPOSALS

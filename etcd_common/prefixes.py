@@ -5,3 +5,5 @@
 
 PROPOSALS = "/_proposals"
 """Changes that wait for approval."""
+DELETIONS = "/_agents/deletions"
+"""The permits by which writers tell the hosts that a deletion of many keys is meant."""

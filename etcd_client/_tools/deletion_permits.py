@@ -13,7 +13,7 @@ from hashlib import sha256
 from etcd_client._tools.guard import FEW_DELETIONS
 from etcd_client._tools.proposal_format import folder_of
 from etcd_client.changeset import MAX_CHANGES, KeyChange
-from etcd_client.internal_keys import DELETIONS, RECORDS
+from etcd_client.internal_keys import DELETIONS, PREFIXES
 from etcd_client.types import KeyValue, to_bytes
 
 _TOP = DELETIONS.encode()
@@ -40,7 +40,7 @@ def permitted(permits: Iterable[KeyValue], revisions: Mapping[str, int]) -> set[
 
 
 def _may_be_followed(key: bytes) -> bool:
-    return key.startswith(b"/") and not key.startswith(RECORDS)
+    return key.startswith(b"/") and not key.startswith(PREFIXES)
 
 
 def _permit(deleted: Sequence[KeyChange]) -> KeyChange:

@@ -54,7 +54,8 @@ def _wanted(role: str, held: Sequence[Permission]) -> Iterator[Permission]:
         if role.startswith(own_role("")):
             for steered in _steered_groups(held):
                 yield Permission("readwrite", Span(Paths(_ROLLOUTS, steered).policy.encode()))
-                yield Permission("readwrite", Span(*prefix_of(f"{DELETIONS}/")))
+            if f"{permissions.REPORTS}/" in _folders(held, "read"):  # A person has that, and no program.
+                yield from permissions.to_permit_deletions(_folders(held, "write"))
         if f"{_PLANS}/request/" in _folders(held, "write"):  # who may ask all hosts may ask a group
             yield Permission("write", Span(*prefix_of(f"{_PLANS}/group/")))
 

@@ -68,24 +68,26 @@ def of_program(read: Iterable[str], write: Iterable[str]) -> list[Permission]:
 
 
 def of_operator(
-    read: Iterable[str], write: Iterable[str], groups: Iterable[str], *, plans: bool
+    read: Iterable[str], write: Sequence[str], groups: Iterable[str], *, plans: bool
 ) -> list[Permission]:
     """Return the permissions of a person, who sees the fleet, and controls the rollouts of `groups`."""
     return [
         *(_below("read", prefix) for prefix in (f"{REPORTS}/", f"{_ROLLOUTS}/", f"{SCHEMAS}/")),
         *of_program(read, write),
+        *to_permit_deletions(write),
         *(permission for group in groups for permission in _control(paths_of(group))),
         *(to_follow(AGENTS) if plans else ()),
     ]
 
 
+def to_permit_deletions(write: Iterable[str]) -> list[Permission]:
+    """Return the permissions to tell the hosts that a deletion below these prefixes is meant."""
+    return [_below("readwrite", DELETIONS + prefix) for prefix in write if not prefix.startswith("/_")]
+
+
 def _control(paths: Paths) -> list[Permission]:
-    """Return the permissions to steer a group's rollouts, to set its policy, and to permit deletions."""
-    return [
-        _below("readwrite", paths.top),
-        Permission("readwrite", Span(paths.policy.encode())),
-        _below("readwrite", DELETIONS),
-    ]
+    """Return the permissions to steer a group's rollouts, and to set its policy."""
+    return [_below("readwrite", paths.top), Permission("readwrite", Span(paths.policy.encode()))]
 
 
 def _read_subtree(prefix: str) -> Iterable[Permission]:

@@ -252,7 +252,7 @@ class Undo:
         write = Write(changes, [Override.FORCE] * self.is_forced, is_restore=True)
         try:
             guard(self.client, self.caller.report_prefix, write)
-            beside = permits(self.client, self.caller.report_prefix, write)
+            beside = permits(self.client, self.caller.report_prefix, write, self.paths.group)
         except (Refused, NotPermitted) as error:
             raise KeysNotRestored(f"the keys were not put back: {error}") from None
         confirm = partial(_confirm_keys, changes, is_sure=bool(self.keys))

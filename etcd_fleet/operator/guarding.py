@@ -105,28 +105,33 @@ def guard(
         raise Refused(found, is_of_commit=bool(write.commit))
 
 
-def permits(client: Client, report_prefix: str, write: Write) -> list[KeyChange]:
+def permits(client: Client, report_prefix: str, write: Write, undone_group: str = "") -> list[KeyChange]:
     """Return the keys to write in the same transaction, so that the hosts accept its deletions.
 
     Raises NotPermitted if the user may not write them. A restore that no host minds goes without them then.
+    undone_group: its hosts go back to these keys anyway.
     """
     found = permits_for(write.changes) if write.permits_deletions else []
     try:
         for each in found:
             changeset.check(client, [each])
     except PermissionDenied:
-        if write.is_restore and not _may_hosts_refuse(client, report_prefix, write.changes):
+        if write.is_restore and not _may_hosts_refuse(client, report_prefix, write.changes, undone_group):
             return []
         raise NotPermitted(folder_of([each.key for each in found])) from None
     return found
 
 
-def _may_hosts_refuse(client: Client, report_prefix: str, changes: Sequence[KeyChange]) -> bool:
+def _may_hosts_refuse(
+    client: Client, report_prefix: str, changes: Sequence[KeyChange], undone_group: str
+) -> bool:
     """Whether the changes delete most keys of a resource; without reports, most keys of their folder."""
     deleted = [each.key for each in changes if each.value is None]
-    reports = (each for host in _hosts(client, report_prefix) for each in host.resources.values())
+    hosts = _hosts(client, report_prefix)
+    others = (host for host in hosts if not undone_group or host.group != undone_group)
+    reports = (each for host in others for each in host.resources.values())
     resources = {tuple(to_bytes(f"{root}/") for root in roots_read(each)) for each in reports}
-    for folders in resources or [(folder_of(deleted),)]:
+    for folders in resources if hosts else {(folder_of(deleted),)}:
         if (lost := sum((key + b"/").startswith(folders) for key in deleted)) > FEW_DELETIONS:
             total = 0
             for folder in folders:

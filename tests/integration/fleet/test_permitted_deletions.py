@@ -146,7 +146,7 @@ def test_keys_that_return_after_a_failed_deletion_are_guarded_again(site):
     assert site.names == MANY
 
 
-def test_a_writer_who_cannot_state_the_deletion_writes_nothing(site):
+def test_a_writer_who_cannot_state_the_deletion_makes_none_that_a_host_refuses(site):
     site.revoke("app-approver", f"{PERMITS}app/")
     told = site.apply("a", "--allow-deletions", 7)
     assert f"role grant-permission ROLE readwrite {PERMITS}app/ --prefix" in told
@@ -156,6 +156,9 @@ def test_a_writer_who_cannot_state_the_deletion_writes_nothing(site):
     site.apply(MANY + "123456789")
     assert PERMITS in site.ctl(f"revert /app/ --change {site.revision} --yes", 7)
     assert site.root.get_prefix("/app/").count == 17
+    site.ctl("rollout undo web --keys --yes")  # The group goes back without a permit.
+    assert site.root.get_prefix("/app/").count == 8
+    site.await_host(MANY)
 
 
 def test_a_host_that_cannot_read_the_statement_fails_the_job_and_names_the_way_out(site):

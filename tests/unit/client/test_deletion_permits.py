@@ -12,7 +12,10 @@ def deletions(count):
 
 
 def stored(changes, revision):
-    return [KeyValue(each.key, each.value, mod_revision=revision) for each in permits_for(changes)]
+    return [
+        KeyValue(each.key, each.value, create_revision=revision, mod_revision=revision, version=1)
+        for each in permits_for(changes)
+    ]
 
 
 def test_a_permit_covers_older_values_of_its_own_keys():
