@@ -32,8 +32,8 @@ Warn = Callable[[TextError], object]
 IsLiteral = Callable[[str], bool]
 
 _JSON_LITERAL = re.compile(r"true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
-_JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|[\[{\n]|[^\s,:\]}]+')
-_JSON_STRING = r'("(?:[^"\\\n]|\\.)*+"?)'
+_JSON_TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"|[\[{\n]|[^\s,:\]}]+')
+_JSON_STRING = r'("(?:[^"\\\n]++|\\.)*+"?)'
 _JSON_COMMENT = re.compile(rf"{_JSON_STRING}|//.*|/\*(?s:.*?)\*/|(/\*(?s:.*))")
 _JSON_LAST_COMMA = re.compile(rf"{_JSON_STRING}|([\[{{]\s*+,)|,(?=\s*+[\]}}])")
 _TOML_WORD = re.compile(r"[\w+:.-]+( [\w+:.-]+)?", re.ASCII)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from typing import NamedTuple
 
 from etcd_common.limits import MAX_DEPTH, MAX_KEYS, TOO_DEEP, TOO_MANY_KEYS
 from etcd_common.textfiles import error_at
@@ -17,24 +18,49 @@ _TOML_TEXT = (
     rf'''"""(?:[^"\\]++|\\[\s\S]|"(?!""))*+(?:""")?|\'\'\'[\s\S]*?(?:\'\'\'|\Z)|{_STRING}|'[^'\n]*+'?'''
 )
 _SYNTAXES = {
-    "json": (",", rf"{_STRING}|//.*|/\*[\s\S]*?(?:\*/|\Z)|{_COMMA}"),
-    "toml": (",=", rf"{_TOML_TEXT}|#.*|{_COMMA}|(?P<equals>=)(?![ \t]*+[\[{{])"),
-    "properties": ("\n", r"(?m)^[ \t]*+(?:[#!].*|(?P<setting>\S)(?:[^\\\n]++|\\[\s\S])*+)"),
+    "json": (",", rf"(?P<text>{_STRING})|//.*|/\*[\s\S]*?(?:\*/|\Z)|{_COMMA}"),
+    "toml": (",=", rf"(?P<text>{_TOML_TEXT})|#.*|{_COMMA}|(?P<equals>=)(?![ \t]*+[\[{{])"),
+    "properties": ("\n", r"(?m)^[ \t]*+(?:[#!].*|(?P<setting>\S(?:[^\\\n]++|\\[\s\S])*+))"),
 }
-"""The characters of which each value needs one, and a pattern whose named groups each match once a value."""
+"""The characters of which each value needs one, and a pattern. Its named groups each match once a value,
+except for `text`, which matches the strings."""
+_NEXT_DOCUMENT = re.compile(r"(?m)^[#!]---")
+
+
+class Amount(NamedTuple):
+    """A number of keys, and the size of their names and values."""
+
+    keys: int = 0
+    size_bytes: int = 0
 
 
 def refuse_too_many_values(form: str, text: str) -> None:
     """Raise TextError if a text in JSON, TOML or .properties has more than MAX_KEYS values."""
-    marks, pattern = _SYNTAXES[form]
-    if all(text.count(mark) <= MAX_KEYS for mark in marks):
-        return
-    counts: Counter[str] = Counter()
-    for token in re.finditer(pattern, text):
-        if token.lastgroup:
-            counts[token.lastgroup] += 1
-            if counts[token.lastgroup] > MAX_KEYS:
+    if any(text.count(mark) >= MAX_KEYS for mark in _SYNTAXES[form][0]):
+        least_amount(form, text)
+
+
+def least_amount(form: str, text: str) -> Amount:
+    """Return how much a text in one of these formats has at least. Raises as `refuse_too_many_values`."""
+    if form not in _SYNTAXES:
+        return Amount()
+    counts = Counter({"comma": 1})  # The first value has no comma.
+    characters = 0
+    for token in re.finditer(_SYNTAXES[form][1], text):
+        if (kind := token.lastgroup) in ("text", "setting"):
+            characters += _least_length(text, *token.span())
+        if kind and kind != "text":
+            counts[kind] += 1
+            if counts[kind] > MAX_KEYS:
                 raise error_at(text, token.start(), f"{TOO_MANY_KEYS} in a file")
+    if not characters or (form == "properties" and _NEXT_DOCUMENT.search(text)):
+        return Amount()  # A profile may leave a document out.
+    return Amount(max(counts.values()), characters // 2 if '"base64"' in text else characters)
+
+
+def _least_length(text: str, start: int, end: int) -> int:
+    """Return a length that a string or a setting keeps without its quotes, escapes and indentation."""
+    return max(1, end - start - 6 - 9 * text.count("\\", start, end) - text.count(" ", start, end))
 
 
 def refuse_deep_toml_keys(text: str) -> None:

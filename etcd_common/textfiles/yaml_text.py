@@ -24,6 +24,7 @@ from etcd_common.textfiles import (
     look_alike,
     refuse_fence,
 )
+from etcd_common.textfiles.counting import Amount
 
 TAG = "tag:yaml.org,2002:"
 _TAGS = {f"{TAG}{name}" for name in ("str", "binary", "int", "float", "bool", "null", "timestamp")}
@@ -160,12 +161,15 @@ class _Open(NamedTuple):
     characters: int
 
 
-def _refuse_past_limits(text: str) -> None:
-    """Raise TextError for too many values or levels. An alias counts as all that it stands for.
+def scan_yaml(text: str) -> Amount:
+    """Return how much a text has at least. Raises TextError for too many values or levels.
+
+    For those limits, an alias counts as all that it stands for. The result has only what is written out,
+    because a map may replace what it merges; and nothing of several documents, among which profiles choose.
 
     This uses libyaml, which is ten times as fast as `_Loader`. Errors of syntax are left to the latter.
     """
-    values = characters = 0
+    values = characters = written_values = written_bytes = documents = 0
     anchors: dict[str | None, tuple[int, int]] = {}
     parents = [_Open(None, repeat(True), 0, 0)]
     events: Iterator[Any] = yaml.parse(text, yaml.CSafeLoader)
@@ -173,11 +177,17 @@ def _refuse_past_limits(text: str) -> None:
         for event in events:
             line = event.start_mark.line + 1
             if isinstance(event, yaml.ScalarEvent):
-                anchors[event.anchor] = (1, len(event.value))
-            if isinstance(event, yaml.ScalarEvent | yaml.AliasEvent):
+                is_value, length = next(parents[-1].places), len(event.value)
+                anchors[event.anchor] = (1, length)
+                values, characters = values + is_value, characters + length
+                written_values += is_value
+                written_bytes += is_value * (length // 2 if event.tag else length)  # !!binary is base64
+            elif isinstance(event, yaml.AliasEvent):
                 more_values, more_characters = anchors.get(event.anchor, (0, 0))
                 values += more_values * next(parents[-1].places)
                 characters += more_characters
+            elif isinstance(event, yaml.DocumentStartEvent):
+                documents += 1
             elif isinstance(event, yaml.CollectionStartEvent):
                 next(parents[-1].places)
                 places = cycle((False, True)) if isinstance(event, yaml.MappingStartEvent) else repeat(True)
@@ -190,12 +200,13 @@ def _refuse_past_limits(text: str) -> None:
                 raise TextError(limits.TOO_DEEP, line)
             if values > limits.MAX_KEYS or characters > limits.MAX_TOTAL_BYTES:
                 raise TextError(f"{limits.TOO_MANY_KEYS} in a file", line)
+    return Amount(written_values, written_bytes) if documents == 1 else Amount()
 
 
 def compose_yaml(text: str) -> Document:
     """The nodes of the only document, whose values are still text. Raises TextError."""
     refuse_fence(text)
-    _refuse_past_limits(text)
+    scan_yaml(text)
     with _errors_of(text):
         loader = _Loader(text)
         root = loader.get_single_node()
@@ -205,7 +216,7 @@ def compose_yaml(text: str) -> Document:
 def compose_documents(text: str) -> tuple[list[yaml.Node], list[Slip]]:
     """As `compose_yaml`, for any number of documents."""
     refuse_fence(text)
-    _refuse_past_limits(text)
+    scan_yaml(text)
     roots = []
     with _errors_of(text):
         loader = _Loader(text)

@@ -48,6 +48,19 @@ def require_one_transaction(client: Client, changes: Sequence[KeyChange], remedy
             raise too_large(changes, remedy) from error
 
 
+def fits_one_request(client: Client, key: bytes, size_bytes: int) -> bool:
+    """Whether the store takes a request of this size. The probes grow, so a refusal needs little memory."""
+    probe_bytes = 0
+    while probe_bytes < size_bytes:
+        probe_bytes = min(2 * probe_bytes or _FIRST_PROBE_BYTES, size_bytes)
+        try:
+            with suppress(PermissionDenied):  # The store has checked the size first.
+                changeset.check(client, [KeyChange(key, bytes(probe_bytes))])
+        except TooLarge:
+            return False
+    return True
+
+
 def too_large(changes: Sequence[KeyChange], remedy: str) -> Failure:
     """Return the error for changes that need several transactions."""
     return Failure(

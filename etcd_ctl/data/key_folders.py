@@ -74,10 +74,14 @@ def _add_folder(
     *,
     recursive: bool,
 ) -> None:
-    names = [name for name in os.listdir(folder) if name != ".git"]
-    listing.count(len(names))
-    for path in (folder / name for name in sorted(names)):
-        is_folder, files_before = path.is_dir(), len(listing.files)
+    with os.scandir(folder) as entries:  # They know their types, which saves a system call for each file.
+        are_plain = {
+            each.name: each.is_file(follow_symlinks=False) for each in entries if each.name != ".git"
+        }
+    listing.count(len(are_plain))
+    for name, is_plain in sorted(are_plain.items()):
+        path, files_before = folder / name, len(listing.files)
+        is_folder, exists = not is_plain and path.is_dir(), is_plain or path.exists()
         if is_folder and is_excluded(listing.key_folder(path)):
             continue
         if path.name.startswith(".") and (recursive or is_folder or not path.suffix):
@@ -89,14 +93,14 @@ def _add_folder(
             below = sorted(islice(_files_below(path), limits.MAX_FILES + 1))
             listing.count(len(below))
             listing.skipped |= dict.fromkeys(below or [path], reason)
-        elif path.exists() and not path.is_file():
+        elif exists and not (is_plain or path.is_file()):
             listing.skipped[path] = "it is no regular file"
         elif path.suffix[1:].lower() in suffixes:
             listing.files.append(path)
         else:
             listing.skipped[path] = f"expected the suffix {', '.join(suffixes)}"
         # A broken link may have led to a folder.
-        if (is_folder or not path.exists()) and len(listing.files) == files_before:
+        if (is_folder or not exists) and len(listing.files) == files_before:
             listing.unread_folders.append(path)
 
 

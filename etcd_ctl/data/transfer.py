@@ -42,6 +42,7 @@ from etcd_ctl.data.confirmation import (
 )
 from etcd_ctl.data.key_folders import Listing, is_emptied, list_files
 from etcd_ctl.data.last_apply import LastApply
+from etcd_ctl.data.oversized import refuse_too_large_commit, scan
 from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked, secrets_of, split_secrets
 from etcd_ctl.data.selection import Selection, with_selection
@@ -303,27 +304,30 @@ def apply(
     )
     for skipped, reason in listing.skipped.items():
         warn(f"{printable(os.fsencode(skipped))} is not read: {reason}")
-    files, lists = {}, set[bytes]()
-    key_count = size_bytes = 0
-    for source in listing.files:
-        is_flat = not nested or (source != path and form_of(source.name) == "env")
-        files[str(source)] = read(source) if is_flat else _read_nested(source, quotes, profiles, warn)
-        key_count += len(files[str(source)])
-        size_bytes += sum(len(key) + len(value) for key, value in files[str(source)].items())
-        if key_count > limits.MAX_KEYS or size_bytes > limits.MAX_TOTAL_BYTES:
-            raise InputError(f"{path}: {limits.TOO_MANY_KEYS} in all files")
-        if not is_flat:
-            start = selection.prefix + listing.key_folder(source.parent)
-            lists |= {start + name for name in lists_of(files[str(source)])}
-    folders = {str(source): listing.key_folder(source.parent) for source in listing.files if prefix}
-    as_json = dry_run and settings.write_out == "json"
-    if prune and not any(files.values()):
-        text = f"{path}: has no keys, so --prune would delete all keys below {prefix}"
-        raise Failure(f"{text}; `etcd-pyctl del --prefix {prefix}` does that", ARGUMENTS)
-    for file, keys in files.items():
-        if not keys:
-            warn(f"{file}: has no keys")
+    amount = scan(path, listing.files)
     with settings.client() as client:
+        if not in_parts and not excluded:
+            refuse_too_large_commit(client, selection, amount)
+        files, lists = {}, set[bytes]()
+        key_count = size_bytes = 0
+        for source in listing.files:
+            is_flat = not nested or (source != path and form_of(source.name) == "env")
+            files[str(source)] = read(source) if is_flat else _read_nested(source, quotes, profiles, warn)
+            key_count += len(files[str(source)])
+            size_bytes += sum(len(key) + len(value) for key, value in files[str(source)].items())
+            if key_count > limits.MAX_KEYS or size_bytes > limits.MAX_TOTAL_BYTES:
+                raise InputError(f"{path}: {limits.TOO_MANY_KEYS} in all files")
+            if not is_flat:
+                start = selection.prefix + listing.key_folder(source.parent)
+                lists |= {start + name for name in lists_of(files[str(source)])}
+        folders = {str(source): listing.key_folder(source.parent) for source in listing.files if prefix}
+        as_json = dry_run and settings.write_out == "json"
+        if prune and not any(files.values()):
+            text = f"{path}: has no keys, so --prune would delete all keys below {prefix}"
+            raise Failure(f"{text}; `etcd-pyctl del --prefix {prefix}` does that", ARGUMENTS)
+        for file, keys in files.items():
+            if not keys:
+                warn(f"{file}: has no keys")
         last_apply = LastApply(client, selection, path, delivery)
         with waiting("comparing the keys"):
             wanted = whole_keys(files, selection.prefix, kind, lookup_in(client), warn, folders)

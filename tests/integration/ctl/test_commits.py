@@ -470,3 +470,54 @@ def test_a_month_of_commits_with_the_user_and_the_jobs_of_the_pages(tmp_path, ki
             f"commit {git('rev-parse HEAD^')[:12]}"
             in run_ctl(store.url, "log", "/shop/", "--user=root:pw").stdout
         )
+
+
+LINES = {
+    "yaml": ("", "k{}: {}\n", ""),
+    "json": ("{", '"k{}": "{}",', "}"),
+    "toml": ("", 'k{} = "{}"\n', ""),
+    "properties": ("", "k{}={}\n", ""),
+    "env": ("", "k{}={}\n", ""),
+}
+
+
+def write_many(suffix, numbers, value):
+    start, line, end = LINES[suffix]
+    write(f"{numbers[0]}.{suffix}", start + "".join(line.format(each, value) for each in numbers) + end)
+
+
+@pytest.mark.parametrize("suffix", LINES)
+@pytest.mark.parametrize(
+    ("files", "keys", "value_bytes", "told"),
+    [
+        (1, 9000, 1, "do not fit into one transaction"),
+        (1, 100, 50_000, "do not fit into one transaction"),
+        (3, 40_000, 1, "at most 100000 keys and 64 MiB in all files"),
+    ],
+    ids=["changes", "bytes", "keys"],
+)
+def test_too_much_is_refused_before_it_is_parsed(
+    repository, monkeypatch, suffix, files, keys, value_bytes, told
+):
+    for first in range(0, files * keys, keys):
+        write_many(suffix, range(first, first + keys), "v" * value_bytes)
+    for reader in ("read", "_read_nested"):
+        monkeypatch.setattr(f"etcd_ctl.data.transfer.{reader}", None)
+    assert told in repository.job(status=1) and not repository.keys()
+
+
+@pytest.mark.parametrize("suffix", LINES)
+def test_large_files_with_few_changes_are_applied(repository, suffix):
+    write_many(suffix, range(2500), "v" * 1000)
+    repository.job("--in-parts")
+    write_many(suffix, range(4000), "v" * 1000)
+    assert "1500 changes made" in repository.job()
+
+
+def test_what_does_not_become_a_key_is_no_change(repository):
+    many = "".join(f"  k{number}: value\n" for number in range(7000))
+    write("a.yaml", f"a: 1\nof_programs:\n{many}")
+    repository.job("--exclude of_programs")
+    write("a.yaml", f"a: 2\n---\nspring.config.activate.on-profile: test\nb:\n{many}")
+    repository.job("--spring-profile default")
+    assert repository.keys() == {"a": "2"}
