@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
+from etcd_client._tools.named_secrets import is_secret_key, may_be_secret
 from etcd_client._tools.sealed_text import KEY_FILE_MARK, has_sealed_text, parse
 from etcd_client._tools.sealed_writes import CURE, Reports, lacks, replacements
 from etcd_client._tools.secrets import sealing_prefix
@@ -87,6 +88,8 @@ class Write:
     """It takes one change back. Only a value that a host cannot open is refused then."""
     commit: str = ""
     """The commit of git that is applied."""
+    is_order_unknown: bool = False
+    """Nothing tells whether that commit is earlier or later than the one applied last."""
     unread: Mapping[bytes, str] = field(default_factory=dict)
     """For a deleted key, the path that may still have it, but is no longer read."""
     shifted: Mapping[bytes, bytes] = field(default_factory=dict)
@@ -117,10 +120,11 @@ def refusals(write: Write, stored: Stored) -> list[Refusal]:
     puts = [each for each in write.changes if each.value not in (None, each.old_value)]
     sealed = {each.key: each.value for each in puts if each.value and has_sealed_text(each.value)}
     found = (
-        *_of_commit(write.commit, stored),
+        *_of_commit(write, stored),
         *_of_shifted_lists(write.shifted),
         *_of_deletions(deleted, write.unread, stored),
         *(refusal for each in puts if each.key not in sealed for refusal in _of_plain_value(each, stored)),
+        *_of_renamed_secrets(write.changes),
         *_of_sealed_values(sealed, stored),
     )
     return [
@@ -135,11 +139,16 @@ def is_mass_deletion(deleted: int, total: int) -> bool:
     return deleted > max(FEW_DELETIONS, total // 2)
 
 
-def _of_commit(commit: str, stored: Stored) -> Iterator[Refusal]:
+def _of_commit(write: Write, stored: Stored) -> Iterator[Refusal]:
     for prefix, commits in stored.commits.items():
-        if commit in commits[1:]:
-            cause = f"{printable(prefix)} has the commit {commits[0]} already, which is later than {commit}"
-            yield Refusal(Code.OLDER_COMMIT, prefix, cause)
+        if write.commit in commits[1:]:
+            order = f"is later than {write.commit}"
+        elif write.is_order_unknown:
+            order = f"has the same time as {write.commit}, and may be later: run `git fetch --unshallow`"
+        else:
+            continue
+        cause = f"{printable(prefix)} has the commit {commits[0]} already, which {order}"
+        yield Refusal(Code.OLDER_COMMIT, prefix, cause)
 
 
 def _of_shifted_lists(shifted: Mapping[bytes, bytes]) -> Iterator[Refusal]:
@@ -178,6 +187,21 @@ def _of_plain_value(change: KeyChange, stored: Stored) -> Iterator[Refusal]:
         # A key that has such text already has it on purpose. A .properties file makes a name of a header.
         if (pattern.search(value) or pattern.search(key)) and not pattern.search(old):
             yield Refusal(Code.STAND_IN, key, f"{name} would be {what}")
+
+
+def _of_renamed_secrets(changes: Sequence[KeyChange]) -> Iterator[Refusal]:
+    """Find a new plain key that takes the place of a deleted sealed one. Only the names can tell that."""
+    gone = [each.key for each in changes if each.value is None and has_sealed_text(each.old_value or b"")]
+    by_name = {name: key for key in gone if not (name := key.rpartition(b"/")[2]).isdigit()}
+    for each in changes if gone else ():
+        value = each.value or b""
+        if each.old_value is not None or not may_be_secret(value) or link_target(value) is not None:
+            continue
+        former = by_name.get(each.key.rpartition(b"/")[2]) or (is_secret_key(each.key) and gone[0])
+        if former and not has_sealed_text(value):
+            name = printable(each.key)
+            cause = f"{name} would be plain text, and the sealed {printable(former)} would be deleted"
+            yield Refusal(Code.UNSEALED, each.key, f"{cause}: seal it with `etcd-pyctl secret seal {name}`")
 
 
 def _of_sealed_values(values: Mapping[bytes, bytes], stored: Stored) -> Iterator[Refusal]:

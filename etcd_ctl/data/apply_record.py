@@ -131,8 +131,18 @@ class Record:
 
     def lineage_before(self, lineage: Sequence[str], times: tuple[int, ...]) -> Sequence[str]:
         """Return the recorded commits, and a shallow clone's own if only its time shows it to be earlier."""
-        is_unrelated = bool(self.commits) and self.commits[0] not in lineage
-        return (*self.commits, lineage[0]) if is_unrelated and times < self.times else self.commits
+        return (
+            (*self.commits, lineage[0])
+            if self._is_unrelated(lineage) and times < self.times
+            else self.commits
+        )
+
+    def is_order_unknown(self, lineage: Sequence[str], times: tuple[int, ...]) -> bool:
+        """Whether neither a shallow clone's lineage nor its times tell if it follows the recorded commit."""
+        return self._is_unrelated(lineage) and times == self.times
+
+    def _is_unrelated(self, lineage: Sequence[str]) -> bool:
+        return bool(self.commits) and self.commits[0] not in lineage
 
     def lineage_after(self, lineage: Sequence[str], most: int) -> tuple[str, ...]:
         """Return a commit's lineage with the recorded ancestors, which a shallow clone lacks."""

@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from etcd_common.display import printable
 from etcd_common.display.streams import echo
 from etcd_common.overrides import TRAILER, Override
+from etcd_ctl.commandline import REJECTED, Failure
 
 MOST_COMMITS = 500
 """So many commits are recorded. The job of an even older one is not recognised."""
@@ -20,6 +21,9 @@ _SUBJECT_LENGTH = 72
 _GIT_S = 60
 # A squashed merge indents the messages of its commits, so git's own reading of trailers would miss them.
 _TRAILER_LINE = re.compile(rf"(?im)^[ \t]*{TRAILER}:(.*)$")
+_MEANT_AS_TRAILER = re.compile(rf"(?im)^[ \t]*((?:{TRAILER}:|etcd[-_ ]?over\w*[ \t:=]+--).*)$")
+_OF_COMMITS = [each for each in Override if each is not Override.OLDER_COMMIT]
+"""A commit cannot know that it is old."""
 
 
 class _GitError(Exception):
@@ -44,19 +48,42 @@ class Commit:
     def overrides(self, applied: Sequence[str]) -> frozenset[Override]:
         """Return the overrides in the messages of the commits that are new since the applied lineage.
 
-        If the clone cannot tell which those are, they are this commit and what it merges.
+        If the clone cannot tell which those are, they are this commit and what it merges. Raises Failure
+        for a mistyped line in these alone: a message cannot be mended once it is merged.
         """
         known = set(applied).intersection(self.lineage) if self.id not in applied else ()
-        old = [f"^{each}" for each in known or ["HEAD^"]]
         try:
-            messages = _git(self.folder, "log", "--ignore-missing", "--format=%B", "HEAD", *old, "--")
+            own = self._messages_since(["HEAD^"])
+            messages = self._messages_since(known) if known else own
         except _GitError as error:
             _warn(self.folder, error)
             return frozenset()
-        words = {word for line in _TRAILER_LINE.findall(messages) for word in re.findall(r"[\w-]+", line)}
-        # A commit cannot know that it is old. A repeated job must not take back a later emergency change.
-        spent = {Override.OLDER_COMMIT, *[Override.OVERWRITE] * (self.id in applied)}
-        return frozenset(each for each in Override if each in words and each not in spent)
+        for line in _MEANT_AS_TRAILER.findall(own) if self.id not in applied else ():
+            _refuse_mistyped(line)
+        words = {word for line in _TRAILER_LINE.findall(messages) for word in _words(line)}
+        # A repeated job must not take back a later emergency change.
+        spent = [Override.OVERWRITE] * (self.id in applied)
+        return frozenset(each for each in _OF_COMMITS if each in words and each not in spent)
+
+    def _messages_since(self, commits: Iterable[str]) -> str:
+        old = (f"^{each}" for each in commits)
+        return _git(self.folder, "log", "--ignore-missing", "--format=%B", "HEAD", *old, "--")
+
+
+def _words(text: str) -> list[str]:
+    return re.findall(r"[\w-]+", text)
+
+
+def _refuse_mistyped(line: str) -> None:
+    """Raise Failure unless the line gives options, and only valid ones. Other words may explain them."""
+    found = _TRAILER_LINE.match(line)
+    options = [word for word in _words(found[1] if found else "") if re.match(r"-+\w|allow-", word)]
+    if not options or not set(options) <= set(_OF_COMMITS):
+        raise Failure(
+            f"a commit message has the line `{printable(line.strip())}`: expected `{TRAILER}:` and some of "
+            f"{', '.join(_OF_COMMITS)}; nothing was written. Reword the message, or add a further commit",
+            REJECTED,
+        )
 
 
 def commit_of(path: Path) -> Commit | None:

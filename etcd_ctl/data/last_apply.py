@@ -98,13 +98,21 @@ class LastApply:
         dry_run: bool,
     ) -> None:
         """Ask the guard. A dry run may compare any commit with the store. Raises Failure."""
-        known = self.record.commits
+        known, is_order_unknown = self.record.commits, False
         if self._commit and self._commit.is_shallow:
             known = self.record.lineage_before(self._commit.lineage, self._commit.times)
+            is_order_unknown = self.record.is_order_unknown(self._commit.lineage, self._commit.times)
         commits = {self._selection.prefix: known} if self._is_kept and not dry_run else {}
         commit = self._commit.id if self._commit else ""
         self.delivery.guard(
-            self._client, changes, read_prefixes, commits, commit=commit, unread=unread, shifted=self._shifted
+            self._client,
+            changes,
+            read_prefixes,
+            commits,
+            commit=commit,
+            is_order_unknown=is_order_unknown,
+            unread=unread,
+            shifted=self._shifted,
         )
 
     def show(self, changes: Sequence[KeyChange]) -> None:

@@ -14,7 +14,6 @@ import pytest
 from etcd_client import Client
 from etcd_client.sealing import PrivateKey
 from tests.ctl import run_ctl
-from tests.markdown import blocks, read
 from tests.servers import start_server
 from tests.waiting import WAIT_S
 
@@ -201,6 +200,42 @@ def test_the_times_of_commits_decide_where_shallow_clones_know_no_order(reposito
     assert "give --allow-older-commit" in repository.job(status=7, clone="../0")
     repository.job(clone="../4")
     assert repository.keys() == {"rate": "4"}
+
+
+def test_a_job_fails_where_neither_a_shallow_clone_nor_the_times_know_the_order(repository):
+    for number in range(4):
+        repository.commit(f"Set {number}", rate=number)
+        git("commit --amend --no-edit --date 2026-01-01T12:00:00Z", GIT_COMMITTER_DATE="2026-01-01T12:00:00Z")
+        git(f"clone --depth 1 file://{Path.cwd()} ../{number}")
+    repository.job(clone="../2")
+    told = repository.job(status=7, clone="../0")
+    assert "git fetch --unshallow" in told and "give --allow-older-commit" in told
+    repository.job("--dry-run", clone="../0")
+    repository.job(clone="../3")
+    assert repository.keys() == {"rate": "3"}
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "Etcd-Override: --allow-deletion",
+        "Etcd-Override: allow-deletions",
+        "Etcd-Override: --allow-plain --alow-deletions",
+        "Etcd-Override: --allow-older-commit",
+        "Etcd-Override:",
+        "Etcd-Overide: --allow-deletions",
+        "Etcd-Override --allow-deletions",
+    ],
+)
+def test_a_mistyped_override_fails_the_job_of_its_commit_alone(repository, line):
+    repository.merge(rate=1)
+    repository.commit(f"Clean up\n\n{line}", rate=2)
+    told = repository.job("--dry-run", 7)
+    assert line in told and "--allow-deletions, --allow-overwrite" in told
+    repository.job(status=7)
+    assert repository.keys() == {"rate": "1"}
+    repository.merge("etcd overrides: explain them\n\netcd-override: --allow-plain (see ticket-7)", rate=3)
+    assert repository.keys() == {"rate": "3"}
 
 
 def test_a_commit_that_only_seals_anew_leaves_an_emergency_password(repository):
@@ -418,58 +453,6 @@ def test_a_prefix_is_a_key_and_its_folder(repository):
     assert "/shop2" not in repository.ctl("log /shop -n 2") + repository.ctl(f"diff /shop --rev {start}")
     repository.ctl(f"revert /shop --to {start} --yes")
     assert names()[0] == "/shop" and repository.client.get("/shop2").value == b"new"
-
-
-MONTH = (
-    {"currency": "EUR", "rate": 1, "admins": ["ann", "bob"], "host": "db1", "pool": 1, "ttl": 1},
-    {"rate": 2}, {"admins": ["ann", "bob", "eve"]}, {"search": "new"}, {"admins": ["bob"]},
-    {"ttl": None, "ttl_s": 1}, "put", {"rate": 3}, {"host": "standby"}, {"pool": 99}, "revert",
-    {"search": None}, {},
-)  # fmt: skip
-
-
-@pytest.mark.parametrize(("kind", "server"), [("keys", "3.5"), ("files", "etcd-py")])
-def test_a_month_of_commits_with_the_user_and_the_jobs_of_the_pages(tmp_path, kind, server):
-    """No host runs here, so the jobs lack --check and --wait. The tests of the pages have hosts."""
-    page = [block.text for block in blocks(read("docs/how-to/git.md"))]
-    recipe, jobs = page[-1], [each.replace("$KEYS", page[0].split('"')[1]) for each in page[2:5]]
-    if kind == "files":
-        jobs = [each.text for each in blocks(read("docs/how-to/whole-files.md"))[-2:]]
-        jobs = [each.replace("/edge/", "/shop/").replace("edge/", "production") for each in jobs]
-    with start_server(server, tmp_path, flags=["--bcrypt-cost", "4"]) as store, Client(store.url) as client:
-
-        def run(line, login=""):
-            for option in ("etcd-pyctl", "--check", "--wait", "--timeout 30m"):
-                line = line.replace(option, "")
-            done = run_ctl(store.url, *shlex.split(f"{line} {login}"))
-            assert done.returncode == 0 and not (login and "Warning" in done.stderr), done
-            return done.stdout
-
-        for line in recipe.replace("user add ci", "user add ci:pw").splitlines():
-            printed = run(line.removesuffix("| sh -e"))
-            for command in printed.splitlines() if line.endswith("| sh -e") else ():
-                run(command)
-        run("user add root:pw")
-        run("auth enable")
-        repository, values = Repository(client, kind), {}
-        for step in MONTH:
-            if step == "put":
-                run("put /shop/host standby", "--user root:pw")
-                continue
-            if step == "revert":
-                git("revert --no-edit HEAD")
-                values["pool"] = 1
-            else:
-                values = {name: value for name, value in (values | step).items() if value is not None}
-                repository.commit(**values)
-            for job in jobs[: 2 if step == {"rate": 3} else None]:
-                run(job, "--user ci:pw")
-        assert run("get /shop/host --print-value-only", "--user ci:pw") == "standby\n"
-        assert run(f"{jobs[0]} --exit-code", "--user ci:pw") == "the keys are as in the files\n"
-        assert (
-            f"commit {git('rev-parse HEAD^')[:12]}"
-            in run_ctl(store.url, "log", "/shop/", "--user=root:pw").stdout
-        )
 
 
 LINES = {

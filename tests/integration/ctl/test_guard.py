@@ -65,6 +65,18 @@ CASES = {
     "a subfolder": Case(numbered(5) | numbered(4, "old/"), dict.fromkeys(numbered(4, "old/"))),
     "plain for sealed": Case({KEY: sealed()}, {KEY: "hunter2"}, "would become plain text", "--allow-plain"),
     "empty for sealed": Case({KEY: sealed()}, {KEY: ""}, "would become empty", "--allow-plain"),
+    "renamed to plain": Case(
+        {"/shop/b": sealed(key="/shop/b")}, {"/shop/b": None, "/shop/db_password": "hunter2"},
+        "/shop/db_password would be plain text", "--allow-plain",
+    ),
+    "moved to plain": Case(
+        {"/shop/b": sealed(key="/shop/b")}, {"/shop/b": None, "/shop/db/b": "hunter2"},
+        "/shop/db/b would be plain text", "--allow-plain",
+    ),
+    "removed beside a new setting": Case(
+        {"/shop/password": sealed(key="/shop/password")},
+        {"/shop/password": None, "/shop/password_file": "/run/password", "/shop/pool": "5"},
+    ),
     "sealed for sealed": Case(PUBLISHED | host(PAIR) | {KEY: sealed()}, {KEY: sealed()}),
     "sealed for plain": Case(PUBLISHED | {KEY: "plain"}, {KEY: sealed()}),
     "private key": Case(PUBLISHED, {KEY: PEM}, "private key that is not sealed", "--allow-plain"),
