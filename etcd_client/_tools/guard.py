@@ -192,7 +192,7 @@ def _of_plain_value(change: KeyChange, stored: Stored) -> Iterator[Refusal]:
 def _of_renamed_secrets(changes: Sequence[KeyChange]) -> Iterator[Refusal]:
     """Find a new plain key that takes the place of a deleted sealed one. Only the names can tell that."""
     gone = [each.key for each in changes if each.value is None and has_sealed_text(each.old_value or b"")]
-    by_name = {name: key for key in gone if not (name := key.rpartition(b"/")[2]).isdigit()}
+    by_name = {last: key for key in gone if not (last := key.rpartition(b"/")[2]).isdigit()}
     for each in changes if gone else ():
         value = each.value or b""
         if each.old_value is not None or not may_be_secret(value) or link_target(value) is not None:
