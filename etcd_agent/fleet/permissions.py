@@ -32,14 +32,15 @@ class Need:
 
 def needs(config: AgentConfig) -> Iterator[Need]:
     """Yield all permissions of the agent, each with its reason."""
-    for top in minimal_ranges(top for resource in config.resources for top in resource.ranges):
+    tops = minimal_ranges(top for resource in config.resources for top in resource.ranges)
+    for top in tops:
         names = [
             resource.name
             for resource in config.resources
             if any(in_subtree(key, top) for key in resource.ranges)
         ]
         yield Need(Permission("read", _subtree(top)), f"keys of {', '.join(names)}")
-    if any(resource.ranges for resource in config.resources):
+    if tops and not any(in_subtree(DELETIONS, top) for top in tops):
         yield Need(Permission("read", _below(f"{DELETIONS}/")), "deletions that their writers have permitted")
     if config.schema_prefix:
         yield Need(Permission("read", _subtree(config.schema_prefix)), "schemas of the values")
