@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from etcd_client import changeset
 from etcd_client.admin import gateway
-from etcd_client.changeset import MAX_CHANGES, KeyChange, KeysChanged, TooLarge
+from etcd_client.changeset import MAX_CHANGES, KeyChange, KeysChanged, TooLarge, count_of
 from etcd_client.client import Client
 from etcd_client.compare import Compare
 from etcd_client.copies.mirror import portions
@@ -46,6 +46,19 @@ def require_one_transaction(client: Client, changes: Sequence[KeyChange], remedy
                 raise _refused_alone(largest, error) from error
             _accepted(client, [largest], lambda: None)
             raise too_large(changes, remedy) from error
+
+
+def fits_one_request(client: Client, key: bytes, size_bytes: int) -> bool:
+    """Whether the store takes a request of this size. The probes grow, so a refusal needs little memory."""
+    probe_bytes = 0
+    while probe_bytes < size_bytes:
+        probe_bytes = min(2 * probe_bytes or _FIRST_PROBE_BYTES, size_bytes)
+        try:
+            with suppress(PermissionDenied):  # The store has checked the size first.
+                changeset.check(client, [KeyChange(key, bytes(probe_bytes))])
+        except TooLarge:
+            return False
+    return True
 
 
 def too_large(changes: Sequence[KeyChange], remedy: str) -> Failure:
@@ -85,7 +98,7 @@ def make(
     client: Client, parts: Sequence[Sequence[KeyChange]], note: str = "", conditions: Sequence[Compare] = ()
 ) -> int:
     """Make the `transactions`, and return the last revision. Raises Failure, which says what was made."""
-    made, revision, total = 0, 0, sum(map(len, parts))
+    made, revision, total = 0, 0, sum(map(count_of, parts))
     for each in parts:
         so_far = f"{made} of {total} changes were made"
         try:
@@ -93,9 +106,9 @@ def make(
         except KeysChanged as error:
             raise Failure(f"{error}; {so_far}; run the command again") from None
         except EtcdError as error:
-            unknown = f", and perhaps {len(each)} more" if isinstance(error, OutcomeUnknown) else ""
+            unknown = f", and perhaps {count_of(each)} more" if isinstance(error, OutcomeUnknown) else ""
             raise Failure(f"{told(error)}; {so_far}{unknown}") from error
-        made += len(each)
+        made += count_of(each)
     return revision
 
 

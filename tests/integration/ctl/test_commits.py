@@ -14,7 +14,6 @@ import pytest
 from etcd_client import Client
 from etcd_client.sealing import PrivateKey
 from tests.ctl import run_ctl
-from tests.markdown import blocks, read
 from tests.servers import start_server
 from tests.waiting import WAIT_S
 
@@ -203,6 +202,42 @@ def test_the_times_of_commits_decide_where_shallow_clones_know_no_order(reposito
     assert repository.keys() == {"rate": "4"}
 
 
+def test_a_job_fails_where_neither_a_shallow_clone_nor_the_times_know_the_order(repository):
+    for number in range(4):
+        repository.commit(f"Set {number}", rate=number)
+        git("commit --amend --no-edit --date 2026-01-01T12:00:00Z", GIT_COMMITTER_DATE="2026-01-01T12:00:00Z")
+        git(f"clone --depth 1 file://{Path.cwd()} ../{number}")
+    repository.job(clone="../2")
+    told = repository.job(status=7, clone="../0")
+    assert "git fetch --unshallow" in told and "give --allow-older-commit" in told
+    repository.job("--dry-run", clone="../0")
+    repository.job(clone="../3")
+    assert repository.keys() == {"rate": "3"}
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "Etcd-Override: --allow-deletion",
+        "Etcd-Override: allow-deletions",
+        "Etcd-Override: --allow-plain --alow-deletions",
+        "Etcd-Override: --allow-older-commit",
+        "Etcd-Override:",
+        "Etcd-Overide: --allow-deletions",
+        "Etcd-Override --allow-deletions",
+    ],
+)
+def test_a_mistyped_override_fails_the_job_of_its_commit_alone(repository, line):
+    repository.merge(rate=1)
+    repository.commit(f"Clean up\n\n{line}", rate=2)
+    told = repository.job("--dry-run", 7)
+    assert line in told and "--allow-deletions, --allow-overwrite" in told
+    repository.job(status=7)
+    assert repository.keys() == {"rate": "1"}
+    repository.merge("etcd overrides: explain them\n\netcd-override: --allow-plain (see ticket-7)", rate=3)
+    assert repository.keys() == {"rate": "3"}
+
+
 def test_a_commit_that_only_seals_anew_leaves_an_emergency_password(repository):
     old, new = PrivateKey().public, PrivateKey().public
     repository.merge(password=old.seal("/shop/password", "stolen").decode())
@@ -213,11 +248,88 @@ def test_a_commit_that_only_seals_anew_leaves_an_emergency_password(repository):
     assert repository.keys() == {"password": later}
 
 
-def test_an_appended_item_follows_no_gap(repository):
-    repository.merge(hosts=["a", "b"])
-    repository.client.delete("/shop/hosts/1")
-    repository.merge(hosts=["a", "b", "c"])
-    assert list(repository.keys()) == ["hosts/0", "hosts/1", "hosts/2"]
+def listed(items):
+    """Return the list for a short form. In "a1 b1" the items are maps of a host and a weight."""
+    return [{"host": each[0], "weight": int(each[1])} if each[1:] else each for each in items.split()]
+
+
+def change_by_hand(repository, before, changes):
+    repository.merge(x=listed(before))
+    for name, value in changes.items():
+        repository.ctl(f"put /shop/x/{name} {value}" if value else f"del /shop/x/{name}")
+
+
+@pytest.mark.parametrize(
+    ("before", "changes", "after"),
+    [
+        ("a b c", {"1": "e"}, "n a b c"),
+        ("a b c", {"1": "e"}, "b c"),
+        ("a b c", {"2": "e"}, "b c"),
+        ("a b c", {"1": "e"}, "b c n"),
+        ("a b c", {"1": "e"}, "b a c"),
+        ("a b c", {"1": "a"}, "n a b c"),
+        ("a b c", {"2": ""}, "b c"),
+        ("a b c", {"1": ""}, "n a b c"),
+        ("a b", {"1": ""}, "a b n"),
+        ("a b", {"2": "e"}, "a b n"),
+        ("a b", {"2": "e"}, "a"),
+        ("a1 b1", {"0/weight": "0"}, "n1 a1 b1"),
+        ("a1 b1", {"0/backup": "on"}, "b1 a1"),
+        ("a1 b1", {"1/weight": "0"}, "n2 a2 b2"),
+    ],
+)
+def test_a_commit_that_shifts_an_emergency_change_is_refused(repository, before, changes, after):
+    change_by_hand(repository, before, changes)
+    stored = repository.keys()
+    repository.commit(x=listed(after))
+    told = repository.job("--prune --dry-run", 7)
+    assert f"/shop/x/{next(iter(changes))} was changed" in told and "give --allow-overwrite" in told
+    repository.job("", 7)
+    assert repository.keys() == stored
+    repository.merge("Shift\n\nEtcd-Override: --allow-overwrite", x=listed(after))
+    repository.job("--prune --dry-run --exit-code")
+
+
+@pytest.mark.parametrize(
+    ("before", "changes", "after", "result"),
+    [
+        ("a b c", {"0": "e"}, "a n b c", "e n b c"),
+        ("a b c", {"0": "e"}, "a c", "e c"),
+        ("a b c", {"1": "e"}, "n b m", "n e m"),
+        ("a b c", {"1": "e"}, "a n c", "a n c"),
+        ("a b c", {"1": "e"}, "a c", "a c"),
+        ("a b c", {"1": "e"}, "n a e c", "n a e c"),
+        ("a b c", {"2": ""}, "n a b", "n a b"),
+        ("a b c", {"0": "b", "1": "c", "2": ""}, "b c n", "b c n"),
+        ("a b", {"2": "e"}, "a b n e", "a b n e"),
+        ("a b", {"2": "e"}, "n b", "n b e"),
+        ("a b", {"1": "b"}, "n a b", "n a b"),
+        ("a1 b1", {"0/weight": "0"}, "a1 b1 n1", "a0 b1 n1"),
+        ("a1 b1", {"0/weight": "0"}, "n1 a0 b1", "n1 a0 b1"),
+        ("a1 b1", {"0/weight": "0"}, "b1", "b1"),
+    ],
+)
+def test_a_commit_passes_if_it_spares_takes_over_or_changes_the_item(
+    repository, before, changes, after, result
+):
+    change_by_hand(repository, before, changes)
+    repository.merge(x=listed(after))
+    assert list(repository.keys().values()) == list(result.replace(" ", ""))
+
+
+@pytest.mark.parametrize(
+    ("file", "before", "key", "after"),
+    [
+        ("a.yaml", "x: [{y: [a, b]}]", "x/0/y/1", "x: [{y: [n, a, b]}]"),
+        ("a.properties", "x[0]=a\nx[1]=b", "x[1]", "x[0]=n\nx[1]=a\nx[2]=b"),
+    ],
+)
+def test_lists_within_lists_and_in_properties_shift_too(repository, file, before, key, after):
+    write(file, before)
+    repository.job()
+    repository.client.put(f"/shop/{key}", "emergency")
+    write(file, after)
+    assert f"/shop/{key} was changed" in repository.job(status=7)
 
 
 def test_a_job_fails_if_another_has_run_since_its_plan(repository, monkeypatch):
@@ -280,7 +392,8 @@ def test_a_list_keeps_leased_items_and_gets_no_gap(repository):
     repository.job("")
     assert repository.keys() == {"x/0": "A", "x/1": "b", "x/2": "appended", "x/own": "up"}
     repository.commit(x=["A"])
-    repository.job("")
+    repository.job("", 7)
+    repository.job("--allow-overwrite")
     assert repository.keys() == {"x/0": "A", "x/own": "up"}
 
 
@@ -342,53 +455,52 @@ def test_a_prefix_is_a_key_and_its_folder(repository):
     assert names()[0] == "/shop" and repository.client.get("/shop2").value == b"new"
 
 
-MONTH = (
-    {"currency": "EUR", "rate": 1, "admins": ["ann", "bob"], "host": "db1", "pool": 1, "ttl": 1},
-    {"rate": 2}, {"admins": ["ann", "bob", "eve"]}, {"search": "new"}, {"admins": ["bob"]},
-    {"ttl": None, "ttl_s": 1}, "put", {"rate": 3}, {"host": "standby"}, {"pool": 99}, "revert",
-    {"search": None}, {},
-)  # fmt: skip
+LINES = {
+    "yaml": ("", "k{}: {}\n", ""),
+    "json": ("{", '"k{}": "{}",', "}"),
+    "toml": ("", 'k{} = "{}"\n', ""),
+    "properties": ("", "k{}={}\n", ""),
+    "env": ("", "k{}={}\n", ""),
+}
 
 
-@pytest.mark.parametrize(("kind", "server"), [("keys", "3.5"), ("files", "etcd-py")])
-def test_a_month_of_commits_with_the_user_and_the_jobs_of_the_pages(tmp_path, kind, server):
-    """No host runs here, so the jobs lack --check and --wait. The tests of the pages have hosts."""
-    page = [block.text for block in blocks(read("docs/how-to/git.md"))]
-    recipe, jobs = page[-1], [each.replace("$KEYS", page[0].split('"')[1]) for each in page[2:5]]
-    if kind == "files":
-        jobs = [each.text for each in blocks(read("docs/how-to/whole-files.md"))[-2:]]
-        jobs = [each.replace("/edge/", "/shop/").replace("edge/", "production") for each in jobs]
-    with start_server(server, tmp_path, flags=["--bcrypt-cost", "4"]) as store, Client(store.url) as client:
+def write_many(suffix, numbers, value):
+    start, line, end = LINES[suffix]
+    write(f"{numbers[0]}.{suffix}", start + "".join(line.format(each, value) for each in numbers) + end)
 
-        def run(line, login=""):
-            for option in ("etcd-pyctl", "--check", "--wait", "--timeout 30m"):
-                line = line.replace(option, "")
-            done = run_ctl(store.url, *shlex.split(f"{line} {login}"))
-            assert done.returncode == 0 and not (login and "Warning" in done.stderr), done
-            return done.stdout
 
-        for line in recipe.replace("user add ci", "user add ci:pw").splitlines():
-            printed = run(line.removesuffix("| sh -e"))
-            for command in printed.splitlines() if line.endswith("| sh -e") else ():
-                run(command)
-        run("user add root:pw")
-        run("auth enable")
-        repository, values = Repository(client, kind), {}
-        for step in MONTH:
-            if step == "put":
-                run("put /shop/host standby", "--user root:pw")
-                continue
-            if step == "revert":
-                git("revert --no-edit HEAD")
-                values["pool"] = 1
-            else:
-                values = {name: value for name, value in (values | step).items() if value is not None}
-                repository.commit(**values)
-            for job in jobs[: 2 if step == {"rate": 3} else None]:
-                run(job, "--user ci:pw")
-        assert run("get /shop/host --print-value-only", "--user ci:pw") == "standby\n"
-        assert run(f"{jobs[0]} --exit-code", "--user ci:pw") == "the keys are as in the files\n"
-        assert (
-            f"commit {git('rev-parse HEAD^')[:12]}"
-            in run_ctl(store.url, "log", "/shop/", "--user=root:pw").stdout
-        )
+@pytest.mark.parametrize("suffix", LINES)
+@pytest.mark.parametrize(
+    ("files", "keys", "value_bytes", "told"),
+    [
+        (1, 9000, 1, "do not fit into one transaction"),
+        (1, 100, 50_000, "do not fit into one transaction"),
+        (3, 40_000, 1, "at most 100000 keys and 64 MiB in all files"),
+    ],
+    ids=["changes", "bytes", "keys"],
+)
+def test_too_much_is_refused_before_it_is_parsed(
+    repository, monkeypatch, suffix, files, keys, value_bytes, told
+):
+    for first in range(0, files * keys, keys):
+        write_many(suffix, range(first, first + keys), "v" * value_bytes)
+    for reader in ("read", "_read_nested"):
+        monkeypatch.setattr(f"etcd_ctl.data.transfer.{reader}", None)
+    assert told in repository.job(status=1) and not repository.keys()
+
+
+@pytest.mark.parametrize("suffix", LINES)
+def test_large_files_with_few_changes_are_applied(repository, suffix):
+    write_many(suffix, range(2500), "v" * 1000)
+    repository.job("--in-parts")
+    write_many(suffix, range(4000), "v" * 1000)
+    assert "1500 changes made" in repository.job()
+
+
+def test_what_does_not_become_a_key_is_no_change(repository):
+    many = "".join(f"  k{number}: value\n" for number in range(7000))
+    write("a.yaml", f"a: 1\nof_programs:\n{many}")
+    repository.job("--exclude of_programs")
+    write("a.yaml", f"a: 2\n---\nspring.config.activate.on-profile: test\nb:\n{many}")
+    repository.job("--spring-profile default")
+    assert repository.keys() == {"a": "2"}
