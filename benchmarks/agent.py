@@ -328,6 +328,7 @@ def _changing(
     prefix = f"/bench/{agent.folder.name}"
     keys, draw = [f"{prefix}/items/{number:04}" for number in range(MANY)], random.Random(1)
     resource_text = text.replace("/bench/each", prefix).format(folder=agent.folder)
+    resource_text = resource_text.replace("[[template]]", '[[template]]\nmode = "0600"')  # for secrets
     (agent.folder / "conf.d" / "each.toml").write_text(resource_text)
     puts = [ops.put(key, stored(key, draw.randbytes(12).hex())) for key in keys]
     for at in range(0, MANY, 100):

@@ -188,11 +188,12 @@ def test_a_role_that_can_read_one_prefix(cluster: Store, tmp_path: Path) -> None
         execute(ONE_PREFIX.format(password=tmp_path / "h00.password"), cluster)
         fleet.start("h00")
         wait_until(lambda: fleet.content("h00") == "one on h00\n", f"applied\n{fleet.log('h00')}")
-        assert "denied" not in fleet.log("h00")
+        wait_until(lambda: "goes on without reports" in fleet.log("h00"), "the agent says that once")
+        assert fleet.log("h00").count("denied") == 1
 
         (config.parent / "conf.d" / "other.toml").write_text(OTHER.format(config.parent))
         fleet.signal("h00", signal.SIGHUP)
-        wait_until(lambda: "denied" in fleet.log("h00"), "the other resource is refused")
+        wait_until(lambda: "/app2" in fleet.log("h00"), "the other resource is refused")
         cluster.servers[0].kill()  # the member that the agent uses, and perhaps the leader
 
         def written() -> bool:
