@@ -94,6 +94,8 @@ class Write:
     """For a deleted key, the path that may still have it, but is no longer read."""
     shifted: Mapping[bytes, bytes] = field(default_factory=dict)
     """For a key that somebody else has changed, its list, if the commit moves the items of that list."""
+    staying: Sequence[bytes] = ()
+    """The keys in which other people's changes stay, unless the write may overwrite them."""
 
     @property
     def permits_deletions(self) -> bool:
@@ -121,7 +123,7 @@ def refusals(write: Write, stored: Stored) -> list[Refusal]:
     sealed = {each.key: each.value for each in puts if each.value and has_sealed_text(each.value)}
     found = (
         *_of_commit(write, stored),
-        *_of_shifted_lists(write.shifted),
+        *_of_shifted_lists(write.shifted, write.staying),
         *_of_deletions(deleted, write.unread, stored),
         *(refusal for each in puts if each.key not in sealed for refusal in _of_plain_value(each, stored)),
         *_of_renamed_secrets(write.changes),
@@ -151,13 +153,15 @@ def _of_commit(write: Write, stored: Stored) -> Iterator[Refusal]:
         yield Refusal(Code.OLDER_COMMIT, prefix, cause)
 
 
-def _of_shifted_lists(shifted: Mapping[bytes, bytes]) -> Iterator[Refusal]:
+def _of_shifted_lists(shifted: Mapping[bytes, bytes], staying: Sequence[bytes]) -> Iterator[Refusal]:
+    others = ", ".join(printable(key) for key in staying if key not in shifted)
+    caveat = f" (the override would also take back their change of {others})" if others else ""
     for key, name in shifted.items():
         cause = (
             f"{printable(key)} was changed by someone else since the last apply, and that could be lost, "
             f"because the files add, remove or move items of {printable(name)}: commit that change too"
         )
-        yield Refusal(Code.SHIFTED_LIST, key, cause)
+        yield Refusal(Code.SHIFTED_LIST, key, cause + caveat)
 
 
 def _of_deletions(deleted: set[bytes], unread: Mapping[bytes, str], stored: Stored) -> Iterator[Refusal]:

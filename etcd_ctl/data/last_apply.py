@@ -113,6 +113,7 @@ class LastApply:
             is_order_unknown=is_order_unknown,
             unread=unread,
             shifted=self._shifted,
+            staying=[each.key for each in self.staying],
         )
 
     def show(self, changes: Sequence[KeyChange]) -> None:

@@ -332,6 +332,14 @@ def test_lists_within_lists_and_in_properties_shift_too(repository, file, before
     assert f"/shop/{key} was changed" in repository.job(status=7)
 
 
+def test_the_refusal_of_a_shift_names_what_its_override_would_take_back(repository):
+    repository.merge(x=["a", "b"], rate=1)
+    repository.client.put("/shop/x/1", "emergency")
+    repository.client.put("/shop/rate", "2")
+    repository.commit(x=["b"], rate=1)
+    assert "also take back their change of /shop/rate" in repository.job(status=7)
+
+
 def test_a_job_fails_if_another_has_run_since_its_plan(repository, monkeypatch):
     repository.merge(rate=1)
     repository.commit(rate=2)
