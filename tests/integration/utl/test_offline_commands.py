@@ -29,10 +29,10 @@ DIRECTORIES = [
     *((name, f"encrypted/{end}") for name in WITH_ALL_FEATURES for end in ENDS),
 ]
 KEYS = "SELECT hex(key_blob) AS key, hex(value_blob) AS value, revision FROM keys ORDER BY 1"
-# As 0.1.0 and 0.2.0 start the writer of a snapshot.
+# As the last release starts the writer of a snapshot.
 SNAPSHOT_WRITER = (
     "import os, sys; sys.path[:] = sys.argv[4:]; del sys.argv[4:]; "
-    "from etcd_server.interchange.pacing import begin; begin(); "
+    "from etcd_server.interchange.pacing import begin; begin(os.pipe2(os.O_NONBLOCK)[0]); "
     "from etcd_server.interchange.export import main; os._exit(main())"
 )
 
