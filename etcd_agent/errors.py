@@ -200,6 +200,8 @@ class ReloadError(AgentError):
 
     exit_status = 5
     summary = "the service has failed at or after its reload"
+    withheld_output = ""
+    """The output of the command, if the message lacks it because it may have a secret."""
 
 
 class NoEffectError(ReloadError):

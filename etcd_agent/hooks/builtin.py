@@ -211,9 +211,11 @@ def _run_reload(
         )
     if not result.timed_out and (line := excuse(result.output)):
         return line
-    result = replace(result, output="") if resource.sensitive else result
-    public = f"reload.cmd: {replace(result, output='').ending(timeout_s)}"
-    raise ReloadError(Message(f"reload: {result.reason(command, timeout_s)}", public))
+    silent = replace(result, output="")
+    reason = (silent if resource.sensitive else result).reason(command, timeout_s)
+    error = ReloadError(Message(f"reload: {reason}", f"reload.cmd: {silent.ending(timeout_s)}"))
+    error.withheld_output = result.output if resource.sensitive else ""
+    raise error
 
 
 def _excuse(

@@ -7,7 +7,7 @@ import re
 from typing import TypeVar
 
 from etcd_agent.disk.mounts import moved
-from etcd_agent.errors import AgentError
+from etcd_agent.errors import AgentError, ReloadError, extended
 from etcd_agent.process import commands, procfs
 
 E = TypeVar("E", bound=AgentError)
@@ -35,6 +35,11 @@ def directives(message: str) -> str:
         paths = _PATH.findall(message[: found.start()])[-1:] or _PATH.findall(message[found.end() :])[:1]
         folder = (paths[0] if os.path.isdir(paths[0]) else os.path.dirname(paths[0])) if paths else "FOLDER"
         return f"ReadWritePaths=-{folder}"  # without the dash, a missing folder fails the agent's start
+    return _permission(message)
+
+
+def _permission(message: str) -> str:
+    """As ``directives``, for the causes whose remedy quotes nothing of the message."""
     if _NO_NETLINK.search(message):
         return "RestrictAddressFamilies=AF_NETLINK"
     if _NOT_PERMITTED.search(message):
@@ -45,7 +50,8 @@ def directives(message: str) -> str:
 
 def with_remedy(error: E) -> E:
     """The error of a command or a write of the agent, with the drop-in if the agent runs in its unit."""
-    wanted, unit = directives(str(error)), procfs.own_unit() or ""
+    withheld = _permission(error.withheld_output) if isinstance(error, ReloadError) else ""
+    wanted, unit = withheld or directives(str(error)), procfs.own_unit() or ""
     if not wanted or not unit.startswith("etcd-py-agent"):
         return error
     if folder := _allowed_folder(unit, wanted.partition("ReadWritePaths=-")[2]):
@@ -53,10 +59,11 @@ def with_remedy(error: E) -> E:
             f"{error}; if {folder} was replaced or created after the agent's start, "
             f"run `systemctl restart {unit}`"
         )
-    return type(error)(
-        f"{error}; the sandbox of {unit} may be the cause: run `systemctl edit {unit}`, "
+    remedy = (
+        f"the sandbox of {unit} may be the cause: run `systemctl edit {unit}`, "
         f"add {wanted} below [Service], and restart the unit"
     )
+    return type(error)(extended(str(error), remedy) if withheld else f"{error}; {remedy}")
 
 
 def _allowed_folder(unit: str, path: str) -> str:

@@ -100,6 +100,14 @@ def test_a_failure_with_the_old_files_too_is_named(tmp_path):
     assert host.error(port="81") == "reload.cmd: exit status 1; with the old files: the same"
 
 
+def test_a_reload_names_the_missing_capability_although_its_output_is_withheld(tmp_path, monkeypatch):
+    monkeypatch.setattr("etcd_agent.process.procfs.own_unit", lambda: "etcd-py-agent.service")
+    (tmp_path / "output").write_text("kill: (812) - Operation not permitted")
+    host = Host(tmp_path, '[reload]\ncmd = "cat FOLDER/output; ! grep -q 81 FOLDER/plain.conf"')
+    error = host.error(port="81")
+    assert "add CapabilityBoundingSet=CAP_KILL below" in error and "812" not in error
+
+
 FILES = {"/etc/a.conf": b"\n" * 9, "/etc/a.conf.key": b"hunter2 /etc/b.conf:7\n", "/etc/b.conf": b"\n" * 9}
 
 
