@@ -5,12 +5,14 @@ One of its servers must accept connections. With ``probe.compare``, the rules of
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import chain
 
 from etcd_agent import Probe, ProbeResult, Resource, Target
 
 from . import asking
-from .answers import Answer, Grade, Question
+from .answers import Answer, Grade, Question, Request
 from .comparison import PROTOCOL, Answers, Comparison, answer_of, connections
 from .registered import Registrations
 
@@ -49,17 +51,47 @@ def probe(
     timeout_s: float,
     in_use: Mapping[str, Target] | None = None,
     review: Review = dict,
+    planned: Mapping[str, Target] | None = None,
 ) -> list[Probe]:
-    """Connect to each server of the targets, and compare the changed servers with those ``in_use``."""
+    """Connect to each server of the targets, and compare the changed servers with those ``in_use``.
+
+    With all ``planned`` targets, one that takes over the requests of another is compared with that too.
+    """
     old = in_use or {}
-    comparisons = {
-        each.name: Comparison.of_change(old[each.name], each) for each in targets if each.name in old
-    }
+    released = _released_requests(old, planned) if planned else {}
+    comparisons = {each.name: list(_comparisons(each, old, released)) for each in targets}
     plain = (
         each for target in targets for server in target.addresses for each in connections(target, server)
     )
-    answers = answers_for(list(comparisons.values()), timeout_s, plain, review)
-    return [_verdict(target, comparisons.get(target.name), answers) for target in targets]
+    answers = answers_for(list(chain(*comparisons.values())), timeout_s, plain, review)
+    return [_verdict(target, comparisons[target.name], answers) for target in targets]
+
+
+def _released_requests(old: Mapping[str, Target], planned: Mapping[str, Target]) -> dict[str, Target]:
+    """Return the targets in use that a change takes requests away from, by the site of those requests."""
+    return {
+        site: before
+        for name, before in old.items()
+        for site in before.sites
+        if name not in planned or _path(planned[name], site) != _path(before, site)
+    }
+
+
+def _comparisons(
+    target: Target, old: Mapping[str, Target], released: Mapping[str, Target]
+) -> Iterator[Comparison]:
+    if target.name in old:
+        yield Comparison.of_change(old[target.name], target)
+    for site in released.keys() & target.sites:
+        if _path(target, site) == _path(released[site], site):
+            yield Comparison.of_switch(
+                released[site], replace(target, requests={site: target.requests[site]})
+            )
+
+
+def _path(target: Target, site: str) -> str | None:
+    """Return the path that a site asks the target for; None if it passes no request to it."""
+    return Request.load(target.requests[site]).path if site in target.requests else None
 
 
 def answers_for(
@@ -72,17 +104,17 @@ def answers_for(
     return answers | review(asking.ask(second - answers.keys(), timeout_s, min(timeout_s, _OLD_CONNECT_S)))
 
 
-def _verdict(target: Target, comparison: Comparison | None, answers: Answers) -> Probe:
+def _verdict(target: Target, comparisons: Sequence[Comparison], answers: Answers) -> Probe:
     """Return the result of the target, and name the servers that do not work."""
     if not target.addresses:
         return Probe(target.name, ProbeResult.FAILS, cause="it has no server")
-    if comparison and (faults := comparison.faults(answers)):
+    if faults := {server: cause for each in comparisons for server, cause in each.faults(answers).items()}:
         return Probe(target.name, ProbeResult.FAILS, *named(faults))
     found = {server: answer_of(connections(target, server), answers) for server in target.addresses}
     dead = {server: each.text for server, each in found.items() if each.grade is Grade.NO_CONNECTION}
     untried = {server: each.text for server, each in found.items() if each.grade is Grade.UNTRIED}
     if len(dead) + len(untried) < len(found):
-        errors = comparison.errors(answers) if comparison else {}
+        errors = {server: text for each in comparisons for server, text in each.errors(answers).items()}
         return Probe(target.name, ProbeResult.WORKS, *named(dead | errors))
     if untried:
         return Probe(target.name, ProbeResult.CANNOT_BE_TRIED, *named(untried))

@@ -254,7 +254,10 @@ def agent_targets(resource: Resource, files: Mapping[str, bytes], snapshot: Snap
 
 @hookimpl
 def agent_probe(
-    resource: Resource, targets: Sequence[Target], in_use: Mapping[str, Target] | None = None
+    resource: Resource,
+    targets: Sequence[Target],
+    in_use: Mapping[str, Target] | None = None,
+    planned: Mapping[str, Target] | None = None,
 ) -> list[Probe] | None:
     """Try the servers of the upstreams."""
     own = [target for target in targets if target.plugin == NAME]
@@ -262,7 +265,7 @@ def agent_probe(
     if not own or resource.probe is None or settings is None:
         return None
     trial = rejections.Trial(lambda: _invocation(resource, settings).binary, resource.probe.timeout_s)
-    found = upstreams.probe(own, resource.probe.timeout_s, in_use, trial.review)
+    found = upstreams.probe(own, resource.probe.timeout_s, in_use, trial.review, planned)
     return list(map(trial.with_warning, found, own))
 
 

@@ -377,3 +377,25 @@ def test_a_new_site_waits_for_its_upstream(site: Site) -> None:
     site.change({f"/{folder}/next/servers/a": dead()})
     waits(site, blog("next"), "next: .*refused")
     assert site.change(blog("shop")).kind == "applied"
+
+
+def test_a_site_does_not_switch_to_an_upstream_that_answers_worse(site: Site) -> None:
+    def switch(status: int) -> dict[str, Any]:
+        if site.plugin == "haproxy":
+            return {"/backends/next/servers/a": origin(site, status), "/frontends/web/backend": "next"}
+        route = {"upstream": "next"}
+        return {"/upstreams/next/servers/a": origin(site, status), "/servers/web/locations/all": route}
+
+    for status in (404, 500):
+        waits(site, switch(status), f"answers {status} to GET /, where .* 200")
+    serves(site, "a")
+    site.change(switch(200))
+    serves(site, "200")
+
+
+@pytest.mark.parametrize("site", ["nginx"], indirect=True)
+def test_a_new_route_may_answer_differently(site: Site) -> None:
+    site.change({"/servers/web/locations/old": {"path": "/old", "return": 204}})
+    route = {"path": "/api/", "upstream": "api", "upstream_path": "/"}
+    keys = {"/upstreams/api/servers/a": origin(site, 404), "/servers/web/locations/api": route}
+    assert site.change(keys).kind == "applied"
