@@ -13,12 +13,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from etcd_agent import View, syntax, tables
+from etcd_agent import View, refuse_change, syntax, tables
 
 from .extra_lines import Extra
 from .key_reader import Reader, shown
 from .registered import Instances
 
+_NEARLY_EQUAL = 0.8
 _JSON = re.compile(r"""\{|\[\s*["\]{]|[0-9]+\Z|true\Z|false\Z""")
 
 Values = dict[str, Any]
@@ -158,6 +159,22 @@ class Keys(Reader):
     def extra_words(self, place: str) -> tuple[str, ...]:
         """The extra lines of a place that is a single directive."""
         return self._extra.at(place)
+
+    def refuse_misspelt(self, folders: Mapping[str, Sequence[str]]) -> None:
+        """Refuse a folder that has nearly the name of one of these, and an entry with one of its fields.
+
+        Any other folder may belong to another template or program.
+        """
+        for name in self._view.ls("/") if self._view.resource.covers("/") else ():
+            if name not in folders and (near := tables.nearest(name, folders, _NEARLY_EQUAL)):
+                fields = (
+                    field
+                    for entry in self._view.ls(f"/{name}")
+                    for field in self._view.ls(f"/{name}/{entry}")
+                )
+                if not set(folders[near]).isdisjoint(fields):
+                    key, meant = self._view.absolute(f"/{name}"), self._view.absolute(f"/{near}")
+                    refuse_change(f"key {key}: unknown folder; did you mean {meant}?", is_public=True)
 
     def folder(self, top: str, table: Table, folders: Sequence[str] = ()) -> Values:
         """The values of a table with one key for each field. The caller reads the ``folders``."""

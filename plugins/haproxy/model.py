@@ -45,6 +45,9 @@ def variable(resource_name: str) -> str:
 def build(view: View) -> Model:
     """The model of the keys. RenderError names the first wrong key and what was expected."""
     keys = Keys(view, fields.PLUGIN, fields.LEVELS)
+    keys.refuse_misspelt(
+        {"backends": ("servers", *fields.BACKEND), "frontends": ("routes", "rules", *fields.FRONTEND)}
+    )
     release = Release(keys)
     backends = set(keys.children("/backends"))
     frontends: list[Directive] = []

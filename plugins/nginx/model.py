@@ -10,11 +10,11 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from etcd_agent import View, syntax
+from etcd_agent import View, refuse_change, syntax
 
 from ..common.directives import Directive, Keys, Values, digest, line, parameters, written
 from ..common.web_values import below, https_port
-from . import blocks, fields
+from . import blocks, fields, hidden_sites
 
 _EMPTY = syntax.Quoted("")
 _PROXY_HEADERS = {
@@ -48,7 +48,16 @@ class Model:
 def build(view: View) -> Model:
     """The model of the keys. RenderError names the first wrong key and what was expected."""
     settings = view.resource.settings(fields.PLUGIN) or {}
-    directives = _Http(Keys(view, fields.PLUGIN, fields.LEVELS)).directives(settings.get("caches", ""))
+    keys = Keys(view, fields.PLUGIN, fields.LEVELS)
+    keys.refuse_misspelt(
+        {"upstreams": ("servers", *fields.UPSTREAM), "servers": ("locations", *fields.SERVER)}
+    )
+    http = _Http(keys)
+    directives = http.directives(settings.get("caches", ""))
+    with_locations = {view.absolute(top) for top in http.sites if keys.children(f"{top}/locations")}
+    sites = {view.absolute(top): values for top, values in http.sites.items()}
+    for cause in hidden_sites.causes(sites, with_locations):
+        refuse_change(cause)
     return Model(tuple(blocks.rows(directives)), digest(directives), str(settings.get("marker", "")))
 
 
@@ -63,6 +72,8 @@ class _Http:
             for name in keys.children("/upstreams")
         }
         self._helpers: list[Directive] = []  # maps that WebSockets and sticky cookies need
+        self.sites: dict[str, Values] = {}
+        """The fields of each site by its key, once ``directives`` has read them."""
 
     def directives(self, cache_folder: str) -> tuple[Directive, ...]:
         upstreams = list(map(self._upstream, self._upstreams))
@@ -122,7 +133,7 @@ class _Http:
 
     def _server(self, name: str) -> Iterator[Directive]:
         top = f"/servers/{name}"
-        values = self._keys.folder(top, fields.SERVER, ["locations"])
+        values = self.sites[top] = self._keys.folder(top, fields.SERVER, ["locations"])
         if "listen" not in values and "listen_tls" not in values:
             self._keys.fail(f"{top}/listen", 'is missing; expected a port or address such as "80"')
         values = blocks.with_tls_defaults(self._keys, top, values)

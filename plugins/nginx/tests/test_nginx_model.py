@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import string
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_agent import RenderError, View
-from etcd_agent.model.omissions import Refusal
+from etcd_agent.model.omissions import Refusal, collected
 from etcd_agent.model.results import Entry, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from tests.plugin_support import functions_of, rendered, renderer_of, resource_of, snapshot_of
@@ -318,6 +319,51 @@ def test_no_value_can_add_a_directive_to_an_own_upstream(value: str) -> None:
     except RenderError:
         return
     assert list(directives(text + "end;")) == ["server", "end"]
+
+
+def refusals(values: Mapping[str, str]) -> list[str]:
+    keys = BASE | {f"/nginx{key}": value for key, value in values.items()}
+    with collected() as lines:
+        nginx_module("model").build(View(replace(resource(), keys=("/",)), snapshot(keys)))
+    return [line for line in lines if isinstance(line, Refusal)]
+
+
+def site(name: str, **fields: str) -> dict[str, str]:
+    return {f"/servers/{name}/{field}": value for field, value in ({"listen": "80"} | fields).items()}
+
+
+PAGE = {"locations/all": '{"return": 403}'}
+
+
+@pytest.mark.parametrize(
+    ("values", "cause"),
+    [
+        (site("api"), "/nginx/servers/web/default"),
+        (site("admin", server_name="admin.test", **PAGE), "/nginx/servers/web/default"),
+        (site("www", server_name="www.test", default="true"), "/nginx/servers/web/default"),
+        (site("api", server_name="A.test") | site("web", server_name="a.test"), "a.test"),
+        ({"/upstream/app/servers/c": "10.0.0.1:80"}, "did you mean /nginx/upstreams?"),
+        ({"/server/web/server_name": "a.test"}, "did you mean /nginx/servers?"),
+    ],
+)
+def test_a_hidden_site_and_a_misspelt_folder_are_refused(values: Mapping[str, str], cause: str) -> None:
+    (refusal,) = refusals(values)
+    assert cause in refusal
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        site("www"),
+        site("www", server_name="www.test", **PAGE),
+        site("admin", listen="81", **PAGE),
+        site("admin", server_name="admin.test", **PAGE) | site("web", default="true"),
+        site("admin", server_name="admin.test", **PAGE) | site("web", server_name="web.test"),
+        {"/server/port": "80", "/server/ssl/enabled": "true", "/other/web/listen": "80"},
+    ],
+)
+def test_further_sites_and_keys_of_others_pass(values: Mapping[str, str]) -> None:
+    assert not refusals(values)
 
 
 def test_an_own_upstream_takes_only_servers_from_keys() -> None:
