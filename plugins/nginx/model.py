@@ -50,7 +50,11 @@ def build(view: View) -> Model:
     settings = view.resource.settings(fields.PLUGIN) or {}
     keys = Keys(view, fields.PLUGIN, fields.LEVELS)
     keys.refuse_misspelt(
-        {"upstreams": ("servers", *fields.UPSTREAM), "servers": ("locations", *fields.SERVER)}
+        {
+            "upstreams": ("servers", *fields.UPSTREAM),
+            "servers": ("locations", *fields.SERVER),
+            "streams": ("servers", *fields.STREAM),
+        }
     )
     http = _Http(keys)
     directives = http.directives(settings.get("caches", ""))
