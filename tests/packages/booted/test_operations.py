@@ -22,7 +22,7 @@ from tests.packages.booted.network import Network
 from tests.waiting import SCENARIO_S, WAIT_S
 
 PAGES = ("install", "by-hand", "security", "queries", "backups", "from-etcd")
-UPGRADING = "Upgrading a cluster"
+UPGRADING = "Upgrading the members"
 """The rest of its page needs an earlier release."""
 DOCUMENT = "\n".join(markdown.page(page).read_text() for page in PAGES)
 DOCUMENT += f"\n# {UPGRADING}\n" + markdown.section(markdown.read("docs/upgrading.md"), UPGRADING)
