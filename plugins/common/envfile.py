@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Container, Mapping
 
-from etcd_agent import RenderError, refuse_change, tables
+from etcd_agent import RenderError, refuse_change, tables, warn
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _BARE = re.compile(r"[A-Za-z0-9_@%+=:,./-]*")
@@ -38,8 +38,11 @@ def quoted(value: str) -> str:
 
 def is_changed_by_dotenv(value: str) -> bool:
     """Whether python-dotenv reads something else from what ``quoted`` writes."""
-    has_variable = "}" in value.partition("${")[2]
-    return has_variable or (quoted(value).startswith('"') and ("$" in value or "`" in value))
+    return _has_variable(value) or (quoted(value).startswith('"') and ("$" in value or "`" in value))
+
+
+def _has_variable(value: str) -> bool:
+    return "}" in value.partition("${")[2]
 
 
 def lines(
@@ -47,11 +50,14 @@ def lines(
     exact: Container[str] = (),
     reader: str = "any",
     names: re.Pattern[str] = NAME,
+    *,
+    allows_escapes: bool = False,
 ) -> str:
     """The file. RenderError for an invalid name.
 
     A variable of ``exact`` that dotenv would change is refused if ``reader`` includes dotenv. If no reader is
-    stated, a failover still gets its file, which is right for a shell and systemd.
+    stated, a failover still gets its file, which is right for a shell and systemd. With ``allows_escapes``,
+    a value that only needs a backslash before ``$`` or a backquote is then written with a warning.
     """
     for name, value in variables.items():
         if not names.fullmatch(name):
@@ -63,7 +69,8 @@ def lines(
             )
             if reader != UNSTATED:
                 raise RenderError(problem)
-            refuse_change(problem)
+            report = warn if allows_escapes and not _has_variable(value) else refuse_change
+            report(problem)
     return "".join(f"{name}={_written(name, value, reader)}\n" for name, value in variables.items())
 
 

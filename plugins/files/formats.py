@@ -105,4 +105,4 @@ def to_env(
         if not envfile.NAME.fullmatch(name):
             raise RenderError(f"{shown} would be {name!r}, which is not the name of a variable")
         found[name], origins[name] = value, shown
-    return envfile.lines(found, set(filter(is_exact, found)), reader)
+    return envfile.lines(found, set(filter(is_exact, found)), reader, allows_escapes=True)

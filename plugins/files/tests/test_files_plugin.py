@@ -108,13 +108,12 @@ def test_environment_files_are_read_back(tree: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize("value", ["a${b}c", "it's$5", "a\\`b"])
-def test_a_secret_that_dotenv_would_change_stops_a_change_but_no_failover(value: str) -> None:
+def test_a_secret_that_dotenv_would_change_is_a_warning_unless_a_reader_is_stated(value: str) -> None:
     with omissions.collected() as warnings:
         for_shell = call("tree_env", {"/db/password": value}, env_reader="shell")
         assert not warnings
         assert call("tree_env", {"/db/password": value}) == for_shell
     (warning,) = warnings
-    assert isinstance(warning, omissions.Refusal)
     assert warning.startswith("DB_PASSWORD: dotenv") and value not in warning
 
 
