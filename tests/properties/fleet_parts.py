@@ -5,6 +5,7 @@ commands print. It follows their advice.
 """
 
 import shlex
+from dataclasses import replace
 
 from etcd_agent.errors import CheckError, ProbeError
 from etcd_agent.model.settings import Rollout
@@ -32,8 +33,18 @@ ACCIDENTS = {
 
 
 class Parts(Programs):
-    def __init__(self, seed, has_parts=True, has_any_policy=False, resources=("app",)):
-        self.has_parts, self.names_checks = has_parts, seed % 2
+    def __init__(
+        self,
+        seed,
+        has_parts=True,
+        has_any_policy=False,
+        resources=("app",),
+        hosts=0,
+        names_checks=None,
+        **settings,
+    ):
+        """The seed chooses what is not given. `settings` are those of the policy."""
+        self.has_parts, self.names_checks = has_parts, seed % 2 if names_checks is None else names_checks
         self.dead, self.started, self.cut_off = set(), set(), set()
         self.loads, self.latest, self.together = {}, {}, []
         policy = Rollout(
@@ -44,7 +55,7 @@ class Parts(Programs):
             max_failures=min(1, seed % 5),
             lease_ttl_s=TTL_S,
         )
-        super().__init__(seed, None if has_any_policy else policy, resources)
+        super().__init__(seed, None if has_any_policy else replace(policy, **settings), resources, hosts)
         self.stops["app"].started = self.started
         self.write(b="good", c="good")
         self.roll_out()

@@ -22,13 +22,13 @@ def number(value):
 
 
 class Programs(World):
-    def __init__(self, seed, policy=None, resources=("app",)):
+    def __init__(self, seed, policy=None, resources=("app",), hosts=0):
         self.leaders = {}  # the newest leader that each host has run
         self.dead_leaders = set()
         self.reached = {}  # for a value of /app/a: each time that a host has got it
         self.running = {}
         self.writer, self.period_s, self.writes_at = None, 0, math.inf
-        super().__init__(seed, policy, resources=resources, requires=())
+        super().__init__(seed, policy, hosts, resources, requires=())
         self.lease = self.client.lease(10**6).lease_id
         self.roll_out()
 

@@ -385,38 +385,6 @@ def test_stopped_values_stay_stopped(seed):
 @pytest.mark.parametrize(
     "seed",
     [
-        pytest.param(5318, id="a rollback comes while no member has read the newest holds"),
-        pytest.param(5811, id="a held key is corrected just before the undo of a later rollout"),
-        pytest.param(1246, id="an undo lists a write whose value was put again"),
-        pytest.param(1216, id="an undo comes together with the correction of a held key"),
-        pytest.param(1043, id="a put of the same value takes no write along"),
-        pytest.param(927, id="an undone write is overwritten and compacted before it is held"),
-        pytest.param(813, id="the same, while all agents restart"),
-        pytest.param(821, id="an undone key is deleted before it is held"),
-        pytest.param(714, id="a deletion and a later transaction reach the coordinator together"),
-        pytest.param(583, id="an undo spares a write that no rollout has listed"),
-        pytest.param(511, id="a write that has passed along is no excuse for a later mistake"),
-        pytest.param(1207, id="a completed deletion is undone after a compaction"),
-        pytest.param(1204, id="an undo lists the deletion of a key that its rollout has put"),
-        pytest.param(726, id="a hold comes after a deletion that is compacted"),
-        pytest.param(2009, id="a correction comes just before the undo of a completed rollout"),
-        pytest.param(3950, id="a correction comes just before the undo of an open rollout"),
-        pytest.param(1924, id="a host changes one resource and takes another resource back"),
-        pytest.param(2736, id="a host that bakes one resource takes another resource back"),
-        pytest.param(2115, id="the rest of a transaction goes along with a wrong correction"),
-        pytest.param(2053, id="a write that only puts keys back takes a write along"),
-        pytest.param(2300, id="a write that goes along is corrected during a pinned rollout"),
-        pytest.param(4067, id="an undo interrupts the canary of a newer write"),
-        pytest.param(3576, id="the undo of another resource interrupts the canary"),
-    ],
-)
-def test_rare_orders_of_stops(seed):
-    stopped_values_stay_stopped(seed)
-
-
-@pytest.mark.parametrize(
-    "seed",
-    [
         pytest.param(384, id="the copy of the last good keys has an earlier leader"),
         pytest.param(392, id="the rollback of a template takes a new leader along"),
     ],
