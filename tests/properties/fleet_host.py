@@ -315,6 +315,10 @@ class Host:
             result = end.value
         with suppress(EtcdError):
             self.member.end_pass(name, has_keys=True)
+        self._schedule(name, result)
+
+    def _schedule(self, name, result):
+        """Plan the next pass after this result, as the scheduler does."""
         is_in_force = getattr(result, "kind", "") in (APPLIED, UNCHANGED)
         self.in_force = self.in_force | {name} if is_in_force else self.in_force - {name}
         if isinstance(result, StoreError) or getattr(result, "kind", "") == WRITTEN:

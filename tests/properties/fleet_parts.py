@@ -107,14 +107,15 @@ class Parts(Programs):
     def write(self, **kinds):
         """One transaction. Returns its values."""
         values = {name: kind and self.unique(kind) for name, kind in kinds.items()}
-        self.client.txn(
-            success=[
-                ops.put(f"/app/{name}", value) if value else ops.delete(f"/app/{name}")
-                for name, value in values.items()
-            ]
-        )
+        self.client.txn(success=self.operations(values))
         self.changed()
         return values
+
+    def operations(self, values):
+        return [
+            ops.put(f"/app/{name}", value) if value else ops.delete(f"/app/{name}")
+            for name, value in values.items()
+        ]
 
     def has_everywhere(self, values):
         return all(set(self.values(name)) == {value} for name, value in values.items())

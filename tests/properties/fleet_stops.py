@@ -61,15 +61,17 @@ EVENTS = {
 }  # fmt: skip
 
 
-def stopped_values_stay_stopped(seed):
-    world = Parts(seed, has_parts=seed % 3 == 0, resources=("app", "second") if seed % 7 == 6 else ("app",))
-    world.happen(EVENTS, 12)
+def stopped_values_stay_stopped(seed, world_type=Parts, events=EVENTS):
+    resources = ("app", "second") if seed % 7 == 6 else ("app",)
+    world = world_type(seed, has_parts=seed % 3 == 0, resources=resources)
+    world.happen(events, 12)
     stop_script(world)
     world.settle()
     if len(world.hosts) < 5:
         world.join(has_layer=False)
     world.write(**{world.random.choice(PARTS): "good"})
     world.settle()
+    assert all(world.files("app").values()), f"a host has no files: {world.status()}"
     if len(world.resources) == 1:  # Failures of the other resource may have halted the group.
         world.stops["app"].check_at_rest([host.label for host in world.hosts], world.operator.is_applied())
     world.write(**dict.fromkeys(PARTS, "good"))

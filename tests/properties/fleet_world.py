@@ -46,6 +46,7 @@ def some_policy(choose):
 
 class World:
     rendering_steps = 0
+    host_type = Host
 
     def __init__(self, seed, policy=None, hosts=0, resources=None, requires=None, place="agent.toml"):
         """`requires`: of the resource "app". `place`: one of PLACES."""
@@ -397,7 +398,7 @@ class World:
         template = "template 0" if self.template.startswith("bad") else self.template
         for oracle in self.oracles.values():
             oracle.joined(name, template, self.keys.get(f"/hosts/{name}/app/a"))
-        self.hosts.append(Host(self, name, template, URGENT))
+        self.hosts.append(self.host_type(self, name, template, URGENT))
 
     def clone(self):
         """A copy of a host runs for a while. It is reported."""
