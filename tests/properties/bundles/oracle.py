@@ -88,10 +88,10 @@ class Oracle:
         for hosts in self.rollbacks.values():
             hosts.discard(host)
 
-    def undone(self, number, listed, last_good):
-        """`listed`: the values of the rollout if it is open. `last_good`: the state after the command."""
+    def undone(self, number, listed, keys, last_good):
+        """`listed` are the values of an open rollout, and `keys` those that the history lists otherwise."""
         before, after = (self.last_good, listed) if listed else self.rollouts[number]
-        keys = {key for key in {*before, *after} if before.get(key) != after.get(key)}
+        keys = {key for key in keys or {*before, *after} if before.get(key) != after.get(key)}
         expected = {
             key: (before if key in keys else self.last_good).get(key) for key in {*self.last_good, *keys}
         }
@@ -191,7 +191,10 @@ class Oracle:
         """A pass has ended. `is_changing`: the status lists the host with a rollout, failure or refusal."""
         files = self.reported_files[host] = self.files[host]
         self.reported_at[host], self.reported_failing[host] = next(self.moments), failing
-        self.unseen |= {pair for pair in self.unreported.pop(host, ()) if self.rollbacks.get(pair)}
+        for key, text in self.unreported.pop(host, ()):
+            if text == self.stored.get(key):  # A retry does not cover a rollback that is reported after it.
+                self.unseen.add((key, text))
+                self.rollbacks[key, text].add(host)
         self.worked_with[host] |= {key for key in files if part_of(key) not in failing}
         self.unwell[host] = {(key, files[key]) for key in leaking & self.worked_with[host]}
         for key, text in files.items():

@@ -360,12 +360,13 @@ class World:
         """Run `undo --rollout`. Returns whether the rollout could be taken back."""
         candidate = self.rollout.candidate
         listed = self._texts(candidate.values) if candidate and candidate.number == number else None
+        keys = {key for write in self.rollout.log if write.rollout == number for key in write.staged}
         self._note_missed_writes()
         try:
             self._store_rollout(decide.undo(self.rollout, self.store, number))
         except decide.CannotUndo:
             return False
-        self.oracle.undone(number, listed, self.last_good())
+        self.oracle.undone(number, listed, keys, self.last_good())
         return True
 
     def mend(self, text):
