@@ -11,17 +11,14 @@ from tests.properties.bundles.records import Report, Stop
 from tests.properties.bundles.stories import simulate
 
 SEEDS = int(os.environ.get("BUNDLE_SEEDS", "16"))
-UNEXPLAINED = {
-    1644: "a value is in the last good state without a test",
-    1890: "a template does not reach a host",
+RARE_ORDERS = {
+    1644: "a lease of the candidate ends while newer writes wait",
+    1890: "the canary of a template gets a newer one",
 }
-"""These seeds fail, and it is not known whether the rules or the oracle are at fault."""
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
-def test_the_guarantees_hold(seed, request):
-    if seed in UNEXPLAINED:
-        request.applymarker(pytest.mark.xfail(reason=UNEXPLAINED[seed], raises=AssertionError, strict=True))
+@pytest.mark.parametrize("seed", sorted({*range(SEEDS), *RARE_ORDERS}))
+def test_the_guarantees_hold(seed):
     simulate(seed)
 
 

@@ -40,7 +40,7 @@ def decide(rollout: Rollout, store: Store, reports: Reports, max_concurrent: int
     for host, report in reports.items():
         rollout = take_failures(rollout, store, host, report.failures)
     rollout = _update_exposures(rollout, reports)
-    rollout = _choose_candidate(rollout, reports)
+    rollout = _choose_candidate(rollout, store, reports)
     rollout = _advance(rollout, reports, max_concurrent)
     return _trim_log(rollout, reports)
 
@@ -217,7 +217,7 @@ def _with_dependents(rollout: Rollout, writes: Sequence[Write]) -> list[Write]:
 # --- bundles ----------------------------------------------------------------------------------------------
 
 
-def _choose_candidate(rollout: Rollout, reports: Reports) -> Rollout:
+def _choose_candidate(rollout: Rollout, store: Store, reports: Reports) -> Rollout:
     """Begin a rollout of the wanted writes. It replaces an unfinished rollout, and begins with a canary.
 
     The hosts go back first if it lacks a write of that rollout, so that each candidate contains the last one.
@@ -230,6 +230,8 @@ def _choose_candidate(rollout: Rollout, reports: Reports) -> Rollout:
     newer = _staged_values(write for write in writes if write not in carried).keys()
     hosts = [reports[host] for host in rollout.assigned]
     is_stuck = rollout.is_halted or any(each.refused or not each.is_healthy for each in hosts)
+    # No host loads a value whose lease has ended, so none could test it.
+    is_stuck |= any(is_expired(store, key, value) for key, value in _staged_values(carried).items())
     if rollout.candidate is None or is_stuck:
         correctable = None
     elif rollout.correctable is None:
@@ -327,6 +329,7 @@ def _canaries(
     """Return the hosts that may go first: unhealthy ones, those with untested values, those with an outage.
 
     A host that has an untested value stays its only canary, even if it is dead, except for a repair.
+    So a host that no longer reads such a value goes too: it must leave the value before another can test it.
     """
     ranks = {}
     for host, turn in turns.items():
@@ -335,7 +338,8 @@ def _canaries(
         is_taken = any(new & pairs for pairs in rollout.exposed.values())
         may_repair = parts_of(turn.keys) <= reports[host].failing
         is_unhealthy = not reports[host].is_healthy
-        if (due or is_unhealthy) and (may_repair or not is_taken):
+        has_untested = not untested.isdisjoint(rollout.exposed.get(host, ()))
+        if (due or has_untested or is_unhealthy) and (may_repair or not is_taken):
             ranks[host] = is_unhealthy, len(due - new), may_repair
     return sorted(ranks, key=ranks.__getitem__, reverse=True)
 
