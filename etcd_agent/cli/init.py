@@ -75,6 +75,12 @@ def _target(text: str) -> str:
     return os.path.abspath(text)
 
 
+def _unit(text: str) -> str:
+    if "/" in text:
+        raise ValueError(f"expected a unit, not {text!r}; for a command, set cmd in [reload] of the resource")
+    return text
+
+
 def _plugins() -> dict[str, Sample]:
     known = samples()
     return {_NO_PLUGIN: known.pop(OWN_TEMPLATE), **known}
@@ -107,6 +113,7 @@ def _plugins() -> dict[str, Sample]:
 @click.option(
     "--reload",
     "units",
+    type=checked(_unit),
     metavar="UNIT",
     multiple=True,
     help="a unit to reload after a change; may be repeated",

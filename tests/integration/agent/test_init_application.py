@@ -169,6 +169,7 @@ def test_a_file_for_the_database_that_would_lose_settings_is_refused(host: Host)
         ("--register %H:8080", "expected one --reload"),
         ("--register %H:8080 --reload a --reload b", "expected one --reload"),
         ("--register 8080 --reload shop", "--register"),
+        ("--reload /usr/local/bin/reload", "set cmd in [reload]"),
     ],
 )
 def test_wrong_options_write_nothing(host: Host, options: str, message: str) -> None:
