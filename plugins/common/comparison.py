@@ -77,6 +77,8 @@ class Comparison:
     changed: Sequence[str]
     remaining: Sequence[str]
     references: Sequence[str]
+    best_fault: Grade = Grade.BAD_REDIRECT
+    """The best answer that can still hold a change back."""
 
     @classmethod
     def of_change(cls, old: Target, new: Target) -> Comparison:
@@ -92,9 +94,13 @@ class Comparison:
         return cls(old, new, changed, _sample(new) if removed and not is_replaced else (), _sample(old))
 
     @classmethod
-    def of_switch(cls, old: Target, new: Target) -> Comparison:
-        """Compare two upstreams, of which the new one is to get the clients of the old one."""
-        return cls(old, new, (), _sample(new), _sample(old))
+    def of_switch(cls, old: Target, new: Target, *, is_new_route: bool = False) -> Comparison:
+        """Compare two upstreams, of which the new one is to get the clients of the old one.
+
+        A new route is meant to answer differently, so only its errors count.
+        """
+        switch = cls(old, new, (), _sample(new), _sample(old))
+        return replace(switch, best_fault=Grade.ERROR) if is_new_route else switch
 
     def first_questions(self) -> Iterator[Question]:
         """Yield the questions for the new servers."""
@@ -150,7 +156,7 @@ class Comparison:
         for name in self._requests:
             answer = answer_of(self._questions(self.new, server, name), answers)
             is_apology = answer.status == _MAINTENANCE and _options(self.new, server).is_backup
-            if answer.grade is not Grade.GOOD and not is_apology:
+            if answer.grade >= self.best_fault and not is_apology:
                 yield name, answer
 
     def _references(self, server: str) -> Sequence[str]:

@@ -5,6 +5,7 @@ One of its servers must accept connections. With ``probe.compare``, the rules of
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
@@ -58,8 +59,11 @@ def probe(
     With all ``planned`` targets, one that takes over the requests of another is compared with that too.
     """
     old = in_use or {}
-    released = _released_requests(old, planned) if planned else {}
-    comparisons = {each.name: list(_comparisons(each, old, released)) for each in targets}
+    by_site = defaultdict(list)
+    for before in old.values() if planned else ():
+        for site in before.sites:
+            by_site[site].append(before)
+    comparisons = {each.name: list(_comparisons(each, old, planned or {}, by_site)) for each in targets}
     plain = (
         each for target in targets for server in target.addresses for each in connections(target, server)
     )
@@ -67,31 +71,28 @@ def probe(
     return [_verdict(target, comparisons[target.name], answers) for target in targets]
 
 
-def _released_requests(old: Mapping[str, Target], planned: Mapping[str, Target]) -> dict[str, Target]:
-    """Return the targets in use that a change takes requests away from, by the site of those requests."""
-    return {
-        site: before
-        for name, before in old.items()
-        for site in before.sites
-        if name not in planned or _path(planned[name], site) != _path(before, site)
-    }
-
-
 def _comparisons(
-    target: Target, old: Mapping[str, Target], released: Mapping[str, Target]
+    target: Target,
+    old: Mapping[str, Target],
+    planned: Mapping[str, Target],
+    old_by_site: Mapping[str, Sequence[Target]],
 ) -> Iterator[Comparison]:
+    """Yield the comparison with the target as it is in use, and one for each site that it gains."""
     if target.name in old:
         yield Comparison.of_change(old[target.name], target)
-    for site in released.keys() & target.sites:
-        if _path(target, site) == _path(released[site], site):
-            yield Comparison.of_switch(
-                released[site], replace(target, requests={site: target.requests[site]})
+    for site in old_by_site.keys() & target.sites:
+        path, others = _path(target, site), [each for each in old_by_site[site] if each.name != target.name]
+        if others and path != _path(old.get(target.name), site):
+            replaced = (
+                each for each in others if _path(each, site) == path != _path(planned.get(each.name), site)
             )
+            before, asked = next(replaced, None), replace(target, requests={site: target.requests[site]})
+            yield Comparison.of_switch(before or others[0], asked, is_new_route=before is None)
 
 
-def _path(target: Target, site: str) -> str | None:
+def _path(target: Target | None, site: str) -> str | None:
     """Return the path that a site asks the target for; None if it passes no request to it."""
-    return Request.load(target.requests[site]).path if site in target.requests else None
+    return Request.load(target.requests[site]).path if target and site in target.requests else None
 
 
 def answers_for(

@@ -394,8 +394,9 @@ def test_a_site_does_not_switch_to_an_upstream_that_answers_worse(site: Site) ->
 
 
 @pytest.mark.parametrize("site", ["nginx"], indirect=True)
-def test_a_new_route_may_answer_differently(site: Site) -> None:
+def test_a_new_route_may_answer_differently_but_with_no_error(site: Site) -> None:
     site.change({"/servers/web/locations/old": {"path": "/old", "return": 204}})
     route = {"path": "/api/", "upstream": "api", "upstream_path": "/"}
     keys = {"/upstreams/api/servers/a": origin(site, 404), "/servers/web/locations/api": route}
+    waits(site, keys | {"/upstreams/api/servers/a": origin(site, 500)}, "upstream api: .* answers 500")
     assert site.change(keys).kind == "applied"
