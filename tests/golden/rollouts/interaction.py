@@ -126,7 +126,7 @@ class Interaction:
             group.stops["app"].check_at_rest([host.label for host in group.hosts], is_applied)
         lines = [self._line(key, "app") for key in PARTS]
         lines += [f"second: {self._line('a', resource)}" for resource in group.resources[1:]]
-        for value, hosts in group.loads.items():
+        for value, hosts in sorted(group.loads.items(), key=lambda item: str(item[0])):
             if str(value).startswith("bad"):
                 lines.append(f"{value} has been on {len(set(hosts))} of {len(group.hosts)} hosts")
         return "\n".join([*lines, "applied" if is_applied else "not applied"])
