@@ -27,6 +27,8 @@ from etcd_ctl.data.last_apply import record_key
 from etcd_ctl.data.selection import Selection
 
 _QUICKLY_PARSED_BYTES = 32 << 10
+_QUICKLY_READ_BYTES = 10 << 20
+"""Few keys of this total size are quickly parsed, and the refusal after that names the large value."""
 _USUAL_REQUEST_BYTES = 2 << 20
 """A little more than the store takes by default."""
 _SAME_FORMS = {"yml": "yaml", "jsonc": "json"}
@@ -47,7 +49,7 @@ def scan(top: Path, files: Sequence[Path]) -> Amount:
 
 def refuse_too_large_commit(client: Client, selection: Selection, amount: Amount) -> None:
     """Raise Failure if the files have so much more than the store that one transaction cannot add it."""
-    if amount.keys <= MAX_CHANGES and amount.size_bytes <= _USUAL_REQUEST_BYTES:
+    if amount.keys <= MAX_CHANGES and amount.size_bytes <= _QUICKLY_READ_BYTES:
         return
     with suppress(PermissionDenied):  # The user needs no more than the keys of the files.
         stored = client.get_prefix(selection.prefix, count_only=True).count

@@ -482,7 +482,7 @@ def write_many(suffix, numbers, value):
     ("files", "keys", "value_bytes", "told"),
     [
         (1, 9000, 1, "do not fit into one transaction"),
-        (1, 100, 50_000, "do not fit into one transaction"),
+        (1, 250, 50_000, "do not fit into one transaction"),
         (3, 40_000, 1, "at most 100000 keys and 64 MiB in all files"),
     ],
     ids=["changes", "bytes", "keys"],
