@@ -58,7 +58,7 @@ class Host:
     def __init__(self, folder: Path, client: Client) -> None:
         self.folder, self.client = folder, client
         self.login, self.public = folder / "login.conf", folder / "public.conf"
-        self.configure(RESOURCE)
+        self.configure(WITH_OWNER)
         self.said = ""
 
     def configure(self, resource: str) -> None:
@@ -129,6 +129,7 @@ def test_a_public_file_becomes_private_when_its_value_is_sealed(host: Host) -> N
             is is_sensitive
         )
     applier.stop()
+    host.configure(RESOURCE)
     host.client.put("/app/port", value)
     assert "set group in its template" in host.run("once", status=3) and mode(host.public) == 0o644
     host.configure(WITH_OWNER)
