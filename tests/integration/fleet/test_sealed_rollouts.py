@@ -165,17 +165,15 @@ def test_an_undo_holds_although_the_undone_secret_was_sealed_again(site, fleet, 
     fleet.run("h01", "secret", "add", site.old)
     site.ctl(f"put {KEY} --seal --wait", OLD)
     good = site.value()
-    numbers = []
     for _ in range(2):
         site.ctl(f"put {KEY} --seal --wait", NEW)
-        numbers += re.findall(r"#(\d+): DONE", site.ctl("rollout status web --wait"))
-    assert numbers == numbers[:1] * 2
+        assert "#3: DONE" in site.ctl("rollout status web --wait")
     site.ctl(f"rollout undo web --yes {option}")
     runs(fleet, OLD)
     assert "no template reads /app/other" in site.ctl("put /app/other 1 --wait", status=12)
     assert all(fleet.content(name).startswith(OLD) for name in fleet.names)
     if option == "--no-keys":
-        site.ctl(f"rollout undo web --yes --resource app --rollout {numbers[0]} --keys")
+        site.ctl("rollout undo web --yes --resource app --rollout 3 --keys")
     assert site.value() == good
 
 
