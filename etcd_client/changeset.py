@@ -22,7 +22,7 @@ from etcd_client import compare, ops
 from etcd_client.client import Client
 from etcd_client.compare import Compare
 from etcd_client.errors import Conflict, EtcdError, InvalidArgument
-from etcd_client.internal_keys import DELETIONS
+from etcd_client.internal_keys import STATEMENTS
 from etcd_client.types import KeyValue, TxnResult
 from etcd_common.display import printable
 
@@ -33,7 +33,7 @@ MAX_TXN_OPS = 128
 _RANGES, _NESTED_OPS = 80, 40
 _ATTEMPTS = 10
 _NAMED_KEYS = 3
-_PERMITS = f"{DELETIONS}/".encode()
+_STATEMENTS = tuple(f"{top}/".encode() for top in STATEMENTS)
 _NEVER = -1
 """No key has this revision."""
 _LIMITS = {
@@ -187,8 +187,8 @@ def _write_by_ranges(
 
 
 def count_of(changes: Iterable[KeyChange]) -> int:
-    """Count the changes as a person does: without the permits that are written beside deletions."""
-    return sum(each.value is None or not each.key.startswith(_PERMITS) for each in changes)
+    """Count the changes as a person does: without the permits and requests that are written beside them."""
+    return sum(each.value is None or not each.key.startswith(_STATEMENTS) for each in changes)
 
 
 def _in_order(changes: Sequence[KeyChange]) -> list[KeyChange]:

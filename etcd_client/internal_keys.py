@@ -17,6 +17,8 @@ DELETIONS = prefixes.DELETIONS
 LAST_GOOD = "/_last_good"
 """Copies of the keys that rollouts can return to."""
 PROPOSALS = prefixes.PROPOSALS
+RETRIES = prefixes.RETRIES
+STATEMENTS = prefixes.STATEMENTS
 SCHEMAS = "/_schemas"
 SECRETS = "/_secrets"
 DISCOVERY = "/_etcd/registry"

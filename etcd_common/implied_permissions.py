@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from etcd_common.invited import GROUP_ROLE_PREFIX, own_role
-from etcd_common.prefixes import DELETIONS, PROPOSALS
+from etcd_common.prefixes import PROPOSALS, STATEMENTS
 
 Range = tuple[bytes, bytes]
 """The `key` and `range_end` of a permission."""
@@ -17,7 +17,7 @@ Held = Mapping[Range, str]
 """The permissions of a role: "read", "write" or "readwrite" for each range."""
 
 _VERBS = ("read", "write")
-_PROPOSALS, _DELETIONS = PROPOSALS.encode(), DELETIONS.encode()
+_PROPOSALS, _STATEMENTS = PROPOSALS.encode(), tuple(top.encode() for top in STATEMENTS)
 _REQUESTS_TO_ALL, _REQUESTS_TO_GROUPS = b"/_agents/plan/request", b"/_agents/plan/group"
 
 
@@ -49,8 +49,8 @@ def implied_by(prefix: Range, role: str, held: Held) -> list[Range]:
         implied.append((folder, b""))
     if is_group and _has_implied_proposals(folder, held):
         implied.append(_below(_PROPOSALS + folder))
-    if not is_group and held.get(_below(_DELETIONS + folder)) == kind == "readwrite":
-        implied.append(_below(_DELETIONS + folder))
+    if not is_group and kind == "readwrite":
+        implied += (_below(top + folder) for top in _STATEMENTS if held.get(_below(top + folder)) == kind)
     return implied
 
 
@@ -96,8 +96,9 @@ def _prefix_beside(implied: Range) -> Range | None:
         return _below(key)
     if implied == _below(_REQUESTS_TO_GROUPS):
         return _below(_REQUESTS_TO_ALL)
-    if key.startswith(_DELETIONS + b"/") and implied == _below(key[:-1]):
-        return _below(key[len(_DELETIONS) : -1])
+    for top in _STATEMENTS:
+        if key.startswith(top + b"/") and implied == _below(key[:-1]):
+            return _below(key[len(top) : -1])
     return _below(key[len(_PROPOSALS) : -1]) if _is_of_proposals(implied) else None
 
 

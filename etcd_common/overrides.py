@@ -21,6 +21,7 @@ class Override(StrEnum):
     PLAIN = "--allow-plain"
     CIPHERTEXT = "--allow-ciphertext"
     FORCE = "--force"
+    RETRY = "--retry"
 
     @property
     def parameter(self) -> str:
@@ -34,6 +35,7 @@ _HELP = {
     Override.PLAIN: "Store a private key, or replace a sealed value, without sealing it.",
     Override.CIPHERTEXT: "Take ciphertext of SOPS, ansible-vault or git-crypt, or a pointer of Git LFS.",
     Override.FORCE: "Write a sealed value even if a host cannot open it, or its key pair was replaced.",
+    Override.RETRY: "Send the stopped writes of the same part out again, together with this write.",
 }
 OF_VALUES = (Override.PLAIN, Override.CIPHERTEXT, Override.FORCE)
 """The overrides of every command that writes values."""

@@ -7,3 +7,7 @@ PROPOSALS = "/_proposals"
 """Changes that wait for approval."""
 DELETIONS = "/_agents/deletions"
 """The permits by which writers tell the hosts that a deletion of many keys is meant."""
+RETRIES = "/_agents/retries"
+"""The requests by which writers send stopped writes out again."""
+STATEMENTS = (DELETIONS, RETRIES)
+"""What a writer tells the hosts with a write. Who may write a prefix may write these, followed by it."""

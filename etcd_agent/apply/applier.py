@@ -1,6 +1,6 @@
 """The entry to this folder for ``run``, ``once``, ``plan`` and ``apply``.
 
-It chooses the version of each pass (with the gate of a rollout group, or in ``alone/``), runs it
+It chooses the version of each pass (with the gate of a rollout group, or in ``bundles/``), runs it
 (``one_pass.py``), and announces the result. DESIGN.md explains the rest.
 """
 
@@ -15,11 +15,11 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 
-from etcd_agent.apply.alone.held_file import HeldFile
-from etcd_agent.apply.alone.lone_pass import LonePass
-from etcd_agent.apply.alone.part_holds import FindWrites, PartHolds
 from etcd_agent.apply.announcer import Announcer
 from etcd_agent.apply.audit import Audit
+from etcd_agent.apply.bundles.held_file import HeldFile
+from etcd_agent.apply.bundles.host_log import Disk, FindWrites, HostLog
+from etcd_agent.apply.bundles.host_pass import Engine, run_pass
 from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.dry_run import DryRuns
 from etcd_agent.apply.files.early_edits import is_taken_back
@@ -29,6 +29,7 @@ from etcd_agent.apply.one_pass import Pass, unchanged
 from etcd_agent.apply.pass_versions import PassVersions, is_written_by_programs
 from etcd_agent.apply.planner import Planner
 from etcd_agent.apply.protections import Protections
+from etcd_agent.apply.rules import transitions
 from etcd_agent.apply.service.hardening import with_remedy
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.apply.service.probes import Decision
@@ -46,6 +47,7 @@ from etcd_agent.errors import (
     HealthError,
     ReloadError,
     RenderError,
+    StoreError,
     unexpected,
 )
 from etcd_agent.hooks.loader import PluginSet
@@ -68,12 +70,18 @@ from etcd_agent.model.results import (
     Snapshot,
     State,
 )
+from etcd_agent.model.service import Owed
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource
 from etcd_agent.model.version import HostVersion
 from etcd_agent.selinux.denials import Denial, denials
+from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.permits import Permits
 from etcd_client._tools.secrets import Secrets
-from etcd_fleet.protocol.holds import has_stopped_write, keys_of, wanted_with_write
+from etcd_client.errors import EtcdError
+from etcd_fleet.protocol import bundles
+from etcd_fleet.protocol.entries import keys_with_other_values
+from etcd_fleet.protocol.holds import has_stopped_write, keys_of
+from etcd_fleet.protocol.subtrees import within
 
 logger = logging.getLogger(__name__)
 
@@ -97,18 +105,20 @@ class ResourceApplier:
         limits: RenderLimits | None = None,
         declared: DeclaredSecrets | None = None,
         find_writes: FindWrites = lambda wanted: {},
+        read_retries: Callable[[int], Mapping[str, int]] = lambda revision: {},
     ) -> None:
         """Raises ConfigError for a resource whose plugin settings are refused, and for a broken plugin that
         could have refused a change.
 
         With ``limits``, values are checked and templates rendered in separate processes. ``find_writes``
-        looks up the authors of held keys.
+        looks up the authors of held keys, and ``read_retries`` the requests for a retry up to a revision.
         """
         self._plugins = plugins
         self._context = context
         self._gate = gate if context.has_services else None
         self._declared = declared
         self._find_writes = find_writes
+        self._read_retries = read_retries
         self._state_dir = config.state_dir
         self._held_files: dict[str, HeldFile] = {}
         self._other_parts: dict[str, PassOutcome | None] = {}
@@ -233,10 +243,9 @@ class ResourceApplier:
         resource = self._versions.with_parts(resource)
         if resource.rollout.group:
             return in_group(resource, snapshot.entries, written) if in_group else snapshot.entries
-        version = HostVersion.of(resource, snapshot)
-        holds = self._part_holds(version, resource)
-        good = (holds.base or version).entries
-        return wanted_with_write(snapshot.entries, good, holds.parts, written, version.patterns)
+        newest = self._versions.newest(resource, snapshot)
+        bundle = self._host_log(newest).bundle_after(written) if newest else None
+        return bundle.entries if bundle else snapshot.entries
 
     def check(self, resource: Resource, plan: Plan, snapshot: Snapshot, directory: str) -> None:
         """Run the checks of an apply for a preview, staged in ``directory``. Raises CheckError."""
@@ -383,7 +392,8 @@ class ResourceApplier:
         self._context.renames.take_over(resource.name)
         resource = self._versions.with_parts(resource)
         held = self._versions.newest(self._versions.with_sources(resource), snapshot)
-        applied = self._version_on_disk(resource)
+        version = held or self._context.versions(resource).of(self.manifest(resource).current)
+        host = self._host_log(version) if version else None
         if number is None:
             self._refuse_stopped_generation(resource)
         urgent = self._versions.urgent_keys(resource, held, snapshot)
@@ -396,10 +406,11 @@ class ResourceApplier:
             finally:
                 one_pass.end()
                 self._context.end(resource)
-            if (hold := self.record(resource).hold) and (version := held or applied):
-                holds = self._part_holds(version, resource)
-                holds.withdraw(hold.error, before.current, applied, self.manifest(resource).current)
-                holds.save(self._find_writes)
+            if (hold := self.record(resource).hold) and host:
+                host.withdraw(hold.error)
+                if host.log.free and not host.log.holds and not resource.rollout.group:
+                    self._forget_failure(resource)  # The hold would stop writes that the files never had.
+                host.save(self._find_writes)
             outcome = self._without_declared(resource, snapshot, cleaned(outcome))
             self._announcer.announce(resource, outcome, before, None, time.monotonic() - started_s)
         return outcome
@@ -415,7 +426,7 @@ class ResourceApplier:
         """Make one pass over the resource, with an installer of its own."""
         if urgent is not None:
             resource = urgent.resource
-            urgent.held = keys_of(part for part in self._held_file(resource).held.parts if part.is_urgent)
+            urgent.held = keys_of(part for part in self._held_file(resource).log.holds if part.is_urgent)
         return Pass(
             resource, snapshot, self._planner, self._context.begin(resource, urgent), timing, override
         )
@@ -426,26 +437,65 @@ class ResourceApplier:
         if keys is None:
             return self._announced(wanted, Pass.apply)
 
-        def make_pass(version: HostVersion, defined: Resource, snapshot: Snapshot, timing: Timing) -> Pass:
-            urgent = self._versions.urgent_keys(defined, version, keys.snapshot)
-            return self._pass(defined, snapshot, timing, Override.NONE, urgent)
+        host, results = self._host_log(keys.version), list[PassResult]()
+        if wanted.override is Override.ALL:
+            host.release(host.log.holds)
+
+        def inputs(bundle: HostVersion) -> tuple[Resource, Snapshot]:
+            """The values of the files on disk have passed the schemas of their time."""
+            new = keys_with_other_values(host.keys.stable, bundle.entries)
+            defined = resource if bundle.template == keys.version.template else bundle.resource
+            return defined, keys.snapshot.with_entries(bundle.entries, checked=new)
+
+        def apply(bundle: HostVersion | None, timing: Timing = wanted.timing) -> PassResult:
+            keys.memory.held_parts = host.reported
+            if bundle is None:
+                one_pass = replace(wanted, snapshot=None)
+            elif bundle is keys.version and not results:
+                one_pass = wanted
+            else:
+                defined, snapshot = inputs(bundle)
+                urgent = self._versions.urgent_keys(defined, bundle, keys.snapshot)
+                one_pass = self._pass(defined, snapshot, timing, Override.NONE, urgent)
+            results.append(self._announced(one_pass, Pass.apply))
+            return results[-1]
+
+        def dry_run(bundle: HostVersion) -> AgentError | None:
+            result = self._dry_run(*inputs(bundle), newest=keys.snapshot)
+            return result if isinstance(result, AgentError) else None
 
         def announce(error: AgentError) -> None:
             self._announcer.announce(resource, error, self.manifest(resource), keys.snapshot, 0.0)
 
-        result, self._other_parts[resource.name] = LonePass(
-            wanted=wanted,
-            keys=keys,
-            holds=self._part_holds(keys.version, resource),
-            make_pass=make_pass,
-            apply=partial(self._announced, run=Pass.apply),
-            dry_run=partial(self._dry_run, newest=keys.snapshot),
-            is_held=partial(self._is_held, resource),
+        engine = Engine(
+            resource=resource,
+            manifest=partial(self.manifest, resource),
+            apply=apply,
+            apply_at_once=partial(apply, timing=Timing.NOW),
+            dry_run=dry_run,
+            has_failed_with=lambda bundle: self._is_held(*inputs(bundle)),
+            is_reload_withheld=lambda: self.record(resource).owed is Owed.WITHHELD_RELOAD,
             announce=announce,
+            forget_failure=partial(self._forget_failure, resource),
             find_writes=self._find_writes,
-            definition=partial(self._versions.own_definition, resource),
-        ).run()
+        )
+        result, self._other_parts[resource.name] = run_pass(engine, host, self._retries(host, keys.snapshot))
         return result
+
+    def _retries(self, host: HostLog, snapshot: Snapshot) -> Mapping[str, int]:
+        """Read the requests for a retry, if a write is stopped. Raises StoreError."""
+        if is_of_v2(snapshot) or not any(part.is_stopped for part in host.log.holds):
+            return {}
+        try:
+            return within(self._read_retries(snapshot.revision), host.ranges)
+        except (EtcdError, ValueError) as error:  # ValueError: the password file is read for this call
+            raise StoreError(f"store: {error}") from error
+
+    def _forget_failure(self, resource: Resource) -> None:
+        """Let the files that were last rolled back be applied again."""
+        self._context.memory(resource).failed = None
+        self._context.state(resource).save_record(transitions.hold_moved(self.record(resource), None))
+        self.request_retry(resource)
 
     def _held_file(self, resource: Resource) -> HeldFile:
         if resource.name not in self._held_files:
@@ -453,11 +503,12 @@ class ResourceApplier:
             self._held_files[resource.name] = HeldFile(self._context.files, folder)
         return self._held_files[resource.name]
 
-    def _part_holds(self, version: HostVersion, resource: Resource) -> PartHolds:
-        """Return the holds that this host has against a version. A saved definition has no parts."""
-        if version.resource.parts != resource.parts:
-            version = replace(version, resource=replace(version.resource, parts=resource.parts))
-        return PartHolds(self._held_file(resource), version, partial(self._version_on_disk, resource))
+    def _host_log(self, version: HostVersion) -> HostLog:
+        """Return this host's own log against a version."""
+        resource = version.resource
+        manifest = partial(self.manifest, resource)
+        disk = Disk(self._held_file(resource), self._context.versions(resource), manifest)
+        return HostLog(disk, version, is_in_group=self._gate is not None and bool(resource.rollout.group))
 
     def _is_held(self, resource: Resource, snapshot: Snapshot) -> bool:
         """Whether the service's record keeps the files of these keys from being applied."""
@@ -465,13 +516,9 @@ class ResourceApplier:
             return self.hold_of(resource, self.plan(resource, snapshot)) is not None
         return False
 
-    def _version_on_disk(self, resource: Resource) -> HostVersion | None:
-        """Return the version of the applied files, if it is known."""
-        return self._context.versions(resource).of(self.manifest(resource).current)
-
     def _refuse_stopped_generation(self, resource: Resource) -> None:
         """Raise ConfigError if the previous files have a write that a rollback or an undo has stopped."""
-        held = (*self._held_file(resource).held.parts, *self._context.memory(resource).held_parts)
+        held = (*self._held_file(resource).log.holds, *self._context.memory(resource).held_parts)
         generations, present = self._context.state(resource).generations, self.manifest(resource).current.keys
         for number in generations.numbers()[-1:]:
             saved = generations.read(number).content.keys
@@ -544,27 +591,32 @@ class ResourceApplier:
             step = replace(step, resource=replace(step.resource, parts=wanted.resource.parts))
         if step.version is None or step.snapshot is None:
             return self._run_step(gate, wanted, step)
-        holds = self._part_holds(step.version, step.resource)
-        if step.is_present and (step.is_retry or wanted.override is Override.ALL):
-            holds.release(only_urgent=not wanted.override.is_forced)
-            holds.save(self._find_writes)
-        result = self._run_step(gate, wanted, self._without_own_holds(step, holds))
-        if isinstance(result, PassOutcome) and result.kind is ROLLED_BACK:
-            holds.stop_urgent_writes(result, self._find_writes)
+        host = self._host_log(
+            replace(step.version, resource=replace(step.version.resource, parts=step.resource.parts))
+        )
+        if step.is_present and wanted.override.is_forced:
+            host.release(host.log.holds)
+        elif step.is_present and step.is_retry:
+            host.release([part for part in host.log.holds if part.is_urgent])
+        if step.is_present:
+            host.log = bundles.retry(host.log, self._retries(host, step.snapshot))
+        result = self._run_step(gate, wanted, self._without_own_holds(step, host))
+        if isinstance(result, PassOutcome) and result.kind is ROLLED_BACK and not result.retry:
+            host.stop_urgent_writes(result)
+            host.save(self._find_writes)
         elif isinstance(result, PassOutcome) and step.is_present and result.kind in (APPLIED, UNCHANGED):
-            holds.save(self._find_writes)
+            host.save(self._find_writes)
         return result
 
-    def _without_own_holds(self, step: ApplyStep, holds: PartHolds) -> ApplyStep:
+    def _without_own_holds(self, step: ApplyStep, host: HostLog) -> ApplyStep:
         """Return the step without the held writes. The record holds the keys of a rollback by hand itself."""
         assert step.snapshot is not None
-        if not holds.parts or (
+        version = host.bundle() if host.log.holds else None
+        if version is None or (
             self.record(step.resource).is_held_by_hand and self._is_held(step.resource, step.snapshot)
         ):
             return step
-        holds.free_corrected_keys()
-        version = holds.wanted()
-        checked = version.entries.keys() - keys_of(holds.parts)
+        checked = version.entries.keys() - host.log.left_out
         return replace(
             step, version=version, snapshot=step.snapshot.with_entries(version.entries, checked=checked)
         )
@@ -630,7 +682,7 @@ class ResourceApplier:
         if hold and not (snapshot and hold.data_revision == snapshot.data_revision):
             hold = None  # it is about other keys
         is_repaired = resource.drift == "repair" and manifest.target is None
-        version = self._context.versions(resource).of(current)
+        version, own = self._context.versions(resource).of(current), self._held_file(resource).log
         return HostFiles(
             current.hash,
             current.keys,
@@ -642,7 +694,7 @@ class ResourceApplier:
             hold_error=hold.error if hold else "",
             version=version if version and version.expects_urgent_keys else None,
             old_files_fail=self._context.memory(resource).old_files_fail,
-            held=self._held_file(resource).held.parts,
+            held=tuple(map(own.whole, own.holds)),
         )
 
 

@@ -14,7 +14,7 @@ from etcd_agent.apply.planner import Planner
 from etcd_agent.apply.service.urgent_keys import UrgentKeys
 from etcd_agent.errors import RenderError
 from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.model.definitions import automatic_patterns, own_template_name
+from etcd_agent.model.definitions import automatic_patterns
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.version import HostVersion
@@ -68,20 +68,14 @@ class PassVersions:
                 logger.warning(
                     "%s: a plugin has failed in agent_urgent_keys: %s", resource.name, type(error).__name__
                 )
-        version = HostVersion.of(resource, snapshot)
-        if version.expects_urgent_keys and not (self._has_gate and resource.rollout.group):
-            return HostVersion.of(self.with_sources(resource), snapshot)
-        return version
+        is_in_group = self._has_gate and bool(resource.rollout.group)  # Its gate adds the templates.
+        return HostVersion.of(resource if is_in_group else self.with_sources(resource), snapshot)
 
     def with_sources(self, resource: Resource) -> Resource:
         """Return the resource with the texts of its templates, so that a deployment cannot change them."""
         with contextlib.suppress(RenderError):  # rendering reports it
             return replace(resource, sources=tuple(sorted(self._planner.renderer.sources(resource).items())))
         return resource
-
-    def own_definition(self, resource: Resource) -> str:
-        """Return the name of the settings and the administrator's templates. No upgrade changes it."""
-        return own_template_name(self.with_sources(resource))
 
     def urgent_keys(
         self, resource: Resource, version: HostVersion | None, newest: Snapshot | None

@@ -387,7 +387,9 @@ class Agent:
         if not self._scheduler.running:
             self._file.end_wait()
         if message.key_mark is not None:
-            self._services.saw_keys(resource.name, message.key_mark, is_urgent=is_urgent)
+            self._services.saw_keys(
+                resource.name, message.key_mark, is_urgent=is_urgent, revision=message.revision
+            )
         if message.went_back and resource in self._config.resources:
             self._scheduler.changed(resource, now)  # only a pass with the keys can tell whether they are held
         self._metrics.passed(resource.name, result, message.duration_s)

@@ -35,6 +35,7 @@ from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.follower import Store, connect, declared_secrets
 from etcd_agent.store.permits import Permits
 from etcd_fleet.state.authors import find_writes
+from etcd_fleet.state.retries import read_retries
 
 logger = logging.getLogger(__name__)
 
@@ -92,6 +93,7 @@ def make_applier(
         limits=config.render,
         declared=declared,
         find_writes=lambda wanted: find_writes(store.client, wanted) if store else {},
+        read_retries=lambda revision: read_retries(store.client, revision) if store else {},
     )
     if store:
         applier.honour(Permits(store.client))
@@ -121,6 +123,8 @@ class Finished:
     """Their outcome, if ``result`` is the failure of held parts."""
     protection: Protection | None = None
     key_use: KeyUse | None = None
+    revision: int = 0
+    """That of the store when it had these keys."""
 
 
 def run(
@@ -181,7 +185,17 @@ def run(
     is_complete = snapshot is not None
     report(
         Finished(
-            resource, result, pending, is_complete, took_s, goes_back, key_mark, others, protection, key_use
+            resource,
+            result,
+            pending,
+            is_complete,
+            took_s,
+            goes_back,
+            key_mark,
+            others,
+            protection,
+            key_use,
+            snapshot.revision if snapshot else 0,
         )
     )
     if order is not None:

@@ -15,7 +15,7 @@ from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.settings import AgentConfig, minimal_ranges
 from etcd_agent.store.keyspace import in_subtree
 from etcd_client.admin.permissions import Permission, Span
-from etcd_client.internal_keys import DELETIONS
+from etcd_client.internal_keys import DELETIONS, RETRIES
 from etcd_client.ops import prefix_of
 from etcd_client.types import to_bytes
 from etcd_fleet.protocol.logins import LOGINS
@@ -40,8 +40,10 @@ def needs(config: AgentConfig) -> Iterator[Need]:
             if any(in_subtree(key, top) for key in resource.ranges)
         ]
         yield Need(Permission("read", _subtree(top)), f"keys of {', '.join(names)}")
-    if tops and not any(in_subtree(DELETIONS, top) for top in tops):
-        yield Need(Permission("read", _below(f"{DELETIONS}/")), "deletions that their writers have permitted")
+    statements = {DELETIONS: "deletions that their writers have permitted", RETRIES: "requests for a retry"}
+    for folder, purpose in statements.items():
+        if tops and not any(in_subtree(folder, top) for top in tops):
+            yield Need(Permission("read", _below(f"{folder}/")), purpose)
     if config.schema_prefix:
         yield Need(Permission("read", _subtree(config.schema_prefix)), "schemas of the values")
     for service in config.services:

@@ -247,11 +247,11 @@ class StoreReporter:
                 pacer.swapping()
                 self._news.notify()
 
-    def saw_keys(self, name: str, mark: object, *, is_urgent: bool = False) -> None:
+    def saw_keys(self, name: str, mark: object, *, is_urgent: bool = False, revision: int = 0) -> None:
         """Note which keys a pass has had, after its status. ``mark`` differs whenever the keys do."""
         with self._news:
             if pacer := self._pacers.get(name):
-                pacer.saw_keys(mark, self._clock(), is_urgent=is_urgent)
+                pacer.saw_keys(mark, self._clock(), is_urgent=is_urgent, revision=revision)
                 self._news.notify()
 
     def offered(self, services: Sequence[Document]) -> None:

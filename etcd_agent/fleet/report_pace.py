@@ -28,6 +28,7 @@ _QUIET_GAPS, _LEAST_QUIET_S = 3, 5.0
 """Churn has ended after so many of its usual gaps without a change."""
 _PROMPT_WRITES, _ROW_GAP_S = 5, 60.0
 """So many writes in a row that change no file may be a person's, who waits. A gap this long ends the row."""
+_FAILED_STATES = (State.FAILED, State.ROLLED_BACK, State.WAITING_PROBE)
 _PASSING_STATES = (State.PENDING, State.APPLYING)
 _RESTING_STATES = (State.APPLIED, State.NOT_RUNNING, State.WAITING_SLOT)
 """The states that a resource leaves for a pass, even if that changes nothing."""
@@ -39,8 +40,12 @@ def is_news(written: Document | None, document: Document, *, ignored: tuple[str,
     """Whether a report differs from the written report by more than its revision and its time."""
     if written is None:
         return True
-    names = {*document, *written} - {"revision", "since", *ignored}
+    names = {*document, *written} - {"revision", "since", "tried", *ignored}
     return any(document.get(name) != written.get(name) for name in names)
+
+
+def _without_tried(report: Document) -> Document:
+    return {name: value for name, value in report.items() if name != "tried"}
 
 
 class ReportPacer:
@@ -61,6 +66,8 @@ class ReportPacer:
         self._idle_writes, self._idle_write_at = 0, -math.inf
         """How many writes in a row have changed no file, and when the last one came."""
         self._is_revision_awaited = False
+        self._tried = 0
+        """The revision of the keys of the latest pass. A command may wait to learn if those fail."""
         self._owes_files = False
         """Keys that are not urgent have changed files since the last report."""
         self._urgent_changes_at: deque[float] = deque(maxlen=_CHURN_CHANGES)
@@ -80,7 +87,7 @@ class ReportPacer:
         """Note that the running pass replaces files."""
         self._has_swapped = True
 
-    def saw_keys(self, mark: object, now: float, *, is_urgent: bool) -> None:
+    def saw_keys(self, mark: object, now: float, *, is_urgent: bool, revision: int = 0) -> None:
         """Note the end of a pass, after its report. ``mark`` differs whenever the keys do."""
         files_hash = self._latest.get("hash", "")
         has_new_files, has_new_keys = files_hash != self._files_hash, mark != self._key_mark
@@ -92,6 +99,8 @@ class ReportPacer:
             self._is_revision_awaited = False
             if not (is_urgent or has_new_files or self._is_in_group):
                 self._count_idle_write(now)
+            if not self._is_in_group and (self._is_revision_awaited or (has_new_files and not is_urgent)):
+                self._tried = revision
         if has_new_files and is_urgent:
             self._count_urgent_change(now)
         elif has_new_files:
@@ -118,6 +127,13 @@ class ReportPacer:
 
     def due(self, written: Document | None, now: float, *, is_refresh: bool) -> Document | None:
         """Return the report that must replace ``written`` now, if any."""
+        document = self._due(written, now, is_refresh=is_refresh)
+        if self._latest.get("state") not in _FAILED_STATES or not self._tried:
+            return document
+        is_told = written is not None and written.get("tried") == self._tried
+        return None if document is None and is_told else {**(document or self._latest), "tried": self._tried}
+
+    def _due(self, written: Document | None, now: float, *, is_refresh: bool) -> Document | None:
         if written is None:
             return self._latest or None
         is_churning = now < self._churn_ends_at and not self._owes_files
@@ -126,7 +142,11 @@ class ReportPacer:
         )
         # The revision falls when an older copy of the store is accepted.
         has_revision = self._owed_revision <= written["revision"] <= document["revision"]
-        if (is_refresh or self._is_revision_awaited) and not has_revision and document != written:
+        if (
+            (is_refresh or self._is_revision_awaited)
+            and not has_revision
+            and document != _without_tried(written)
+        ):
             return document
         lagging: tuple[str, ...] = ()
         if is_churning and not is_refresh:  # The first warning is news; which instances it names is not.

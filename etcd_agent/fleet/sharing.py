@@ -108,10 +108,10 @@ class Services:
         if self._reporter is not None:
             self._reporter.swapping(name)
 
-    def saw_keys(self, name: str, mark: object, *, is_urgent: bool) -> None:
+    def saw_keys(self, name: str, mark: object, *, is_urgent: bool, revision: int) -> None:
         """Tell the reporter which keys a pass has had, and whether only urgent keys were new."""
         if self._reporter is not None:
-            self._reporter.saw_keys(name, mark, is_urgent=is_urgent)
+            self._reporter.saw_keys(name, mark, is_urgent=is_urgent, revision=revision)
 
     def report_offered(self) -> None:
         """Report the state of the host's services, if it has changed."""

@@ -126,12 +126,16 @@ class HostVersion:
             if not earlier.entries[key].leased and not is_urgent(key, self.resource.urgent_keys)
         }
 
+    def new_leased_keys(self, earlier: HostVersion) -> set[str]:
+        """Return the keys with a lease that an earlier version lacks, and that no plugin names."""
+        new = (key for key in self.entries.keys() - earlier.entries.keys() if self.entries[key].leased)
+        return {key for key in new if not is_urgent(key, self.resource.urgent_keys)}
+
     def keys_of_programs(self, earlier: HostVersion) -> set[str]:
         """Return the keys of either version whose changes never go back."""
         entries = {**earlier.entries, **self.entries}
-        return split_urgent(entries, automatic_patterns(self.resource)).urgent.keys() - self.overrides(
-            earlier
-        )
+        automatic = split_urgent(entries, automatic_patterns(self.resource)).urgent
+        return automatic.keys() - self.overrides(earlier) - self.new_leased_keys(earlier)
 
     def with_urgency_of(self, resource: Resource) -> HostVersion:
         """Return the version with the resource's automatic patterns, which are no part of a definition."""

@@ -121,4 +121,4 @@ def _returning(group: Group, written: Sequence[str]) -> Iterator[str]:
         own = [part for name, part in held if name == resource]
         for parts, patterns in ((rollout.blamed, rollout.patterns), (own, state.held.patterns)):
             touched = keys_by_part(followed, patterns)
-            yield from keys_of(part for part in parts if part.may_go_along and part.name in touched)
+            yield from keys_of(part for part in parts if not part.is_stopped and part.name in touched)

@@ -24,6 +24,7 @@ from etcd_ctl.data.secrets import secrets_of
 from etcd_ctl.data.selection import Selection
 from etcd_ctl.data.value_diff import echo_diff
 from etcd_ctl.data.whole_files import file_diff, read_files
+from etcd_ctl.fleet import retrying
 from etcd_ctl.fleet.options import Delivery
 from etcd_fleet.protocol.entries import key_text
 from etcd_fleet.protocol.exclusion import Exclusion
@@ -43,6 +44,7 @@ class FilesApply:
     exclusion: Exclusion
     prune: bool
     dry_run: bool
+    propose: bool
     show_secrets: bool
     note: str
     carry_out: Callable[..., None]
@@ -66,6 +68,8 @@ class FilesApply:
             permanent = {prefix: [key for key, kv in present.items() if not kv.lease]}
             last_apply.guard(changes, lambda: permanent, {}, dry_run=self.dry_run)
             require_one_transaction(client, changes, _REMEDY)
+            if not self.propose:
+                delivery = retrying.for_commit(delivery, client, changes, last_apply.staying)
             _warn_of_private_keys(changes)
             secrets = secrets_of(client, self.show_secrets or not changes)
             diffs = {

@@ -6,6 +6,7 @@ uses the same options and functions for its lines.
 
 from __future__ import annotations
 
+import sys
 from base64 import b64decode
 from contextlib import suppress
 from dataclasses import replace
@@ -109,7 +110,19 @@ def get(settings: Settings, /, **options: Any) -> None:
             span = Span(b64decode(request.get("key", "")), b64decode(request.get("range_end", "")))
             request["revision"] = str(chosen(client, options["revision"], moment, [span]))
         found = call(client, "RangeStream" if options["stream"] else "Range", request)
+        is_read_by_person = sys.stdout.isatty() and not (request.get("revision") or options["keys_only"])
+        notices = _stopped_among(settings, client, found) if is_read_by_person else []
     show(settings, "Range", found, value_only=value_only, count_only=count_only)
+    for notice in notices:
+        echo(notice, err=True)
+
+
+def _stopped_among(settings: Settings, client: Client, found: Json) -> list[str]:
+    """Return a line for each stopped write with one of these values, since no host runs what is printed."""
+    keys = {kv["key"].decode("utf-8", "surrogateescape") for kv in found["kvs"]}
+    problems = Delivery(settings).held_beside(client, keys) if keys else []
+    stopped = (each for each in problems if each.part.is_stopped and not keys.isdisjoint(each.part.keys))
+    return [f"Warning: a value is stopped: {each}" for each in stopped]
 
 
 def range_request(
@@ -158,7 +171,7 @@ def range_request(
     "--seal", is_flag=True, help="Store it so that only the holders of the private key can open it."
 )
 @PUBLIC_KEY
-@override_options(*OF_VALUES)
+@override_options(*OF_VALUES, Override.RETRY)
 @NOTE
 @PROPOSE
 @with_settings
@@ -174,6 +187,7 @@ def put(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None:
       etcd-pyctl put /app/tls.crt < server.crt
       etcd-pyctl put -- /app/offset -5
       etcd-pyctl put /shop/db/password --seal --check --wait
+      etcd-pyctl put /app/port 5433 --retry          (with the rolled-back /app/host)
     """
     note = options.pop("note")
     if options["seal"]:
@@ -181,12 +195,13 @@ def put(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None:
         options["value"] = _sealed(delivery, **options)
     elif options["public_key"] is not None:
         raise Failure("--public-key needs --seal", ARGUMENTS)
+    is_retry = Override.RETRY in delivery.overrides
     if options["propose"]:
-        _refuse_in_proposal(options, "lease", "prev_kv", "ignore_value")
+        _refuse_in_proposal(options | {"retry": is_retry}, "lease", "prev_kv", "ignore_value", "retry")
         value = b64decode(put_request(**options).get("value", ""))
         propose_put(delivery, to_bytes(options["key"]), value, note)
-    elif delivery.check or delivery.wait:
-        if options["ignore_value"]:
+    elif delivery.check or delivery.wait or is_retry:
+        if options["ignore_value"] and (delivery.check or delivery.wait):
             raise Failure("--check and --wait need a value: they exclude --ignore-value", ARGUMENTS)
         _put_for_hosts(delivery, put_request(**options), note)
     else:
@@ -224,9 +239,20 @@ def _put_for_hosts(delivery: Delivery, request: Json, note: str) -> None:
     changes = [KeyChange(b64decode(request.get("key", "")), b64decode(request.get("value", "")))]
     with delivery.settings.client(lasting=True) as client:
         _guard_put(delivery, client, request)
+        if Override.RETRY in delivery.overrides:
+            from etcd_ctl.fleet import retrying
+
+            stored = client.get(changes[0].key)
+            is_same = request.get("ignore_value") or (stored is not None and stored.value == changes[0].value)
+            delivery = retrying.for_put(delivery, client, changes[0].key, is_new_value=not is_same)
+        requests = [each.operation().body for each in delivery.permits(client, changes)]
         delivery.before(client, changes)
         delivery = delivery.of_put(client, changes[0].key)
-        response = call(client, "Put", request, note=note)
+        if requests:
+            answer = call(client, "Txn", {"success": [{"request_put": request}, *requests]}, note=note)
+            response = {**answer["responses"][0]["response_put"], "header": answer["header"]}
+        else:
+            response = call(client, "Put", request, note=note)
         warn_of_lost_note(client, note)
         show(delivery.settings, "Put", response)
         delivery.after(client, changes, response["header"]["revision"])

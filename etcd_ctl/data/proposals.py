@@ -310,7 +310,7 @@ def roles(
     """
     from etcd_client.admin.access import Access, written
     from etcd_client.admin.permissions import Permission, Span
-    from etcd_client.internal_keys import DELETIONS
+    from etcd_client.internal_keys import STATEMENTS
     from etcd_client.ops import prefix_of
     from etcd_ctl.data.last_apply import record_key
     from etcd_fleet.operator.roles import to_follow, to_steer
@@ -320,9 +320,9 @@ def roles(
         raise Failure("expected printable names, and no dash at the start of --name", ARGUMENTS)
     found = {f"{name}-{role}": each for role, each in library.roles(to_bytes(prefix)).items()}
     found[f"{name}-approver"] += to_steer(agents_prefix, groups)
-    for records in (record_key(to_bytes(prefix)), to_bytes(DELETIONS + prefix)):
+    for records in (record_key(to_bytes(prefix)), *(to_bytes(top + prefix) for top in STATEMENTS)):
         found[f"{name}-approver"].append(Permission("readwrite", Span(*prefix_of(records))))
-    found[f"{name}-reader"].append(Permission("read", Span(*prefix_of(f"{DELETIONS}/"))))
+    found[f"{name}-reader"] += (Permission("read", Span(*prefix_of(f"{top}/"))) for top in STATEMENTS)
     if pipeline:
         found[f"{name}-proposer"] += to_follow(agents_prefix)
     if settings.write_out == "json":

@@ -48,6 +48,7 @@ from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked,
 from etcd_ctl.data.selection import Selection, with_selection
 from etcd_ctl.data.shifted_lists import judge_lists
 from etcd_ctl.data.whole_files import write_files
+from etcd_ctl.fleet import retrying
 from etcd_ctl.fleet.options import Delivery, with_delivery
 from etcd_ctl.formats import write
 from etcd_ctl.settings import Settings, with_settings
@@ -271,6 +272,7 @@ def apply(
             exclusion=exclusion,
             prune=prune,
             dry_run=dry_run,
+            propose=propose,
             show_secrets=show_secrets,
             note=note,
             carry_out=partial(carry_out, dry_run=dry_run, yes=yes, propose=propose),
@@ -372,6 +374,8 @@ def apply(
                 client, selection, lambda key: key in wanted or key in present or is_excluded(key)
             )
         delivery = last_apply.delivery.covering([*wanted, selection.prefix] if prune else [*wanted, *lists])
+        if not propose:
+            delivery = retrying.for_commit(delivery, client, changes, last_apply.staying)
         if nested and changes:
             written = {each.key for each in changes}
             exposed = [key for key in split_secrets(wanted, secrets_of(client, False)) if key in written]

@@ -31,5 +31,7 @@ class DeliveryOptions:
     """The hashes of the hosts' files before the write. `Delivery.before` fills it in."""
     exclusion: Exclusion | None = None
     overrides: frozenset[Override] = frozenset()
+    retried: tuple[frozenset[str], ...] = ()
+    """The keys of each stopped write that goes out again with this one."""
     is_restore: bool = False
     """The command takes one change back."""

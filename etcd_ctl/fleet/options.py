@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from etcd_client._tools.proposal_format import Proposal
     from etcd_client.changeset import KeyChange
     from etcd_fleet.operator.guarding import Prefixes
+    from etcd_fleet.operator.problems import Problem
 
 AGENTS_PREFIX = click.option(
     "--agents-prefix",
@@ -56,7 +57,7 @@ class Delivery(DeliveryOptions):
     def before(self, client: Client, changes: Iterable[KeyChange], proposal: Proposal | None = None) -> None:
         """Warn of undone values, and refuse the changes if the hosts do, or if they could not be followed."""
         values = _values(changes)
-        self.warn_of_undone(client, values)
+        self.warn_of_undone(client, {*values, *self._retried_keys})
         self._warn_of_failed(client, values)
         if self.wait:
             from etcd_ctl.fleet.wait import look_before
@@ -68,7 +69,7 @@ class Delivery(DeliveryOptions):
             check_on_hosts(
                 client,
                 self.agents_prefix,
-                values,
+                self._with_retried(client, values),
                 proposal,
                 self.exclusion,
                 allows_stopped=self.allows_stopped,
@@ -83,7 +84,7 @@ class Delivery(DeliveryOptions):
         if self.wait and (values or self.scope):
             from etcd_ctl.fleet.wait import Waiter
 
-            waiter = Waiter(self, client, values)
+            waiter = Waiter(replace(self, scope=(*self.scope, *self._retried_keys)), client, values)
             outcome = waiter.for_proposal(revision) if is_proposal else waiter.for_hosts(revision)
             self._warn_of_held(client, values, told=outcome.reason)
             waiter.end(outcome)
@@ -109,13 +110,36 @@ class Delivery(DeliveryOptions):
             raise Failure(str(error), REJECTED) from None
 
     def permits(self, client: Client, changes: Sequence[KeyChange]) -> list[KeyChange]:
-        """Return the keys to write with the changes, so that the hosts accept their deletions."""
-        from etcd_fleet.operator.guarding import NotPermitted, permits
+        """Return the keys to write with the changes, so that the hosts accept their deletions and retries."""
+        from etcd_fleet.operator.errors import FleetError
+        from etcd_fleet.operator.guarding import permits
 
         try:
-            return permits(client, f"{self.agents_prefix}/status", self._write(changes))
-        except NotPermitted as error:
+            found = permits(client, f"{self.agents_prefix}/status", self._write(changes))
+            if self.retried:
+                from etcd_fleet.operator.retries import requests_for
+
+                found += requests_for(client, self.retried, _values(changes))
+        except FleetError as error:
             raise Failure(str(error), REJECTED) from None
+        return found
+
+    def held_beside(self, client: Client, keys: Collection[str]) -> list[Problem]:
+        """Return the held writes in the parts of these keys, as far as the user may see them."""
+        from etcd_fleet.operator.undone import held_beside
+
+        prefixes = f"{self.agents_prefix}/rollout", f"{self.agents_prefix}/status"
+        return [problem for _, problem in held_beside(client, *prefixes, self._user, keys)]
+
+    @property
+    def _retried_keys(self) -> list[str]:
+        return sorted(key for keys in self.retried for key in keys if key.startswith("/"))
+
+    def _with_retried(self, client: Client, values: Mapping[str, bytes | None]) -> Mapping[str, bytes | None]:
+        """Add the stored values that go out again, so that no host leaves them out of its plan."""
+        from etcd_fleet.operator.stored_keys import read_values
+
+        return {**read_values(client, self._retried_keys), **values} if self.retried else values
 
     def _write(self, changes: Sequence[KeyChange], **about: Any) -> Write:
         from etcd_client._tools.guard import Write

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from etcd_client.admin.permissions import Permission, Span, grants
-from etcd_client.internal_keys import AGENTS, DELETIONS, PROPOSALS
+from etcd_client.internal_keys import AGENTS, PROPOSALS, STATEMENTS
 from etcd_client.ops import prefix_of
 from etcd_common.implied_permissions import orphaned
 from etcd_common.invited import GROUP_ROLE_PREFIX, HOST_PREFIX, own_role
@@ -43,7 +43,7 @@ def _wanted(role: str, held: Sequence[Permission]) -> Iterator[Permission]:
     if group := group_of(role, held):
         read = _folders([each for each in held if each.kind == "read"], "read")
         today = permissions.of_group(group, [folder for folder in read if not folder.startswith("/_")], ())
-        newer = tuple(top.encode() for top in (_PLANS, _ROLLOUTS, PROPOSALS, LOGINS, DELETIONS))
+        newer = tuple(top.encode() for top in (_PLANS, _ROLLOUTS, PROPOSALS, LOGINS, *STATEMENTS))
         yield from (each for each in today if each.span.key.startswith(newer))
     elif role.startswith(own_role(HOST_PREFIX)):
         for is_shared in (False, True):
@@ -55,7 +55,7 @@ def _wanted(role: str, held: Sequence[Permission]) -> Iterator[Permission]:
             for steered in _steered_groups(held):
                 yield Permission("readwrite", Span(Paths(_ROLLOUTS, steered).policy.encode()))
             if f"{permissions.REPORTS}/" in _folders(held, "read"):  # A person has that, and no program.
-                yield from permissions.to_permit_deletions(_folders(held, "write"))
+                yield from permissions.to_tell_hosts(_folders(held, "write"))
         if f"{_PLANS}/request/" in _folders(held, "write"):  # who may ask all hosts may ask a group
             yield Permission("write", Span(*prefix_of(f"{_PLANS}/group/")))
 

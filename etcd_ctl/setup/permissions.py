@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from etcd_client.admin.permissions import Permission, Span
-from etcd_client.internal_keys import AGENTS, DELETIONS, LAST_GOOD, PROPOSALS, SCHEMAS
+from etcd_client.internal_keys import AGENTS, LAST_GOOD, PROPOSALS, SCHEMAS, STATEMENTS
 from etcd_client.ops import prefix_of
 from etcd_common.invited import GROUP_ROLE_PREFIX
 from etcd_fleet.operator.roles import to_follow
@@ -39,7 +39,7 @@ def of_group(group: str, read: Sequence[str], write: Iterable[str]) -> list[Perm
         _below("readwrite", f"{LAST_GOOD}/{key_part(group)}/"),
         _below("read", f"{REPORTS}/"),
         _below("readwrite", LOGINS),
-        _below("read", DELETIONS),
+        *(_below("read", top) for top in STATEMENTS),
         Permission("read", Span(SCHEMAS.encode(), f"{SCHEMAS}0".encode())),  # One range needs only one watch.
         _below("read", plan_requests(_PLANS, group)),
         *(permission for prefix in read for permission in _read_subtree(prefix)),
@@ -74,15 +74,16 @@ def of_operator(
     return [
         *(_below("read", prefix) for prefix in (f"{REPORTS}/", f"{_ROLLOUTS}/", f"{SCHEMAS}/")),
         *of_program(read, write),
-        *to_permit_deletions(write),
+        *to_tell_hosts(write),
         *(permission for group in groups for permission in _control(paths_of(group))),
         *(to_follow(AGENTS) if plans else ()),
     ]
 
 
-def to_permit_deletions(write: Iterable[str]) -> list[Permission]:
-    """Return the permissions to tell the hosts that a deletion below these prefixes is meant."""
-    return [_below("readwrite", DELETIONS + prefix) for prefix in write if not prefix.startswith("/_")]
+def to_tell_hosts(write: Iterable[str]) -> list[Permission]:
+    """Return the permissions to tell the hosts that a deletion or a retry below these prefixes is meant."""
+    own = [prefix for prefix in write if not prefix.startswith("/_")]
+    return [_below("readwrite", top + prefix) for top in STATEMENTS for prefix in own]
 
 
 def _control(paths: Paths) -> list[Permission]:

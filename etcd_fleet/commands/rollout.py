@@ -494,8 +494,8 @@ def rollout_undo(
 
     Undoes the open rollouts, or else the latest completed one, in each resource that the change touched.
     Without --rollout or --to it asks first, unless the newest change is stopped, waits, or is a single write
-    of yours; a script then needs --yes. An undone key stays stopped until it gets another value, or until
-    `rollout resume --retry`; other writes go on.
+    of yours; a script then needs --yes. An undone write stays stopped until its keys get other values, or
+    until `rollout resume --retry`; other writes go on.
     --resource without --rollout or --to leaves the other resources as they are.
 
     \b

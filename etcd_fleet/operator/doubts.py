@@ -169,13 +169,15 @@ def doubt_about_report(
     state, error = report.get("state"), report.get("error")
     if state in _NOT_FAILED:
         return Doubt(f"{host}: {resource}: it has not applied the keys yet", _DEADLINE_S)
+    tried = report.get("tried")
+    # Otherwise the failure may still be that of an earlier write.
+    patience_s = 0.0 if isinstance(tried, int) and tried >= revision > 0 else MOMENT_S
     place, held = f"{host}: {resource} is {state}", (part.as_part() for part in held_of(report))
     for problem in reported_problems(resource, place, (part for part in held if any_overlap(part.keys, own))):
         return Doubt(
-            str(problem), 0.0 if is_repeated and problem.part.is_stopped else MOMENT_S, problem.advice
+            str(problem), 0.0 if is_repeated and problem.part.is_stopped else patience_s, problem.advice
         )
-    # The failure may still be that of an earlier write.
-    return Doubt(place + (f": {error}" if error else ""), MOMENT_S)
+    return Doubt(place + (f": {error}" if error else ""), patience_s)
 
 
 def _doubts_about_writes(

@@ -15,7 +15,7 @@ from etcd_fleet.operator.errors import needing
 from etcd_fleet.operator.queries import read_revision
 from etcd_fleet.operator.restore_keys import read_good_entries, write_back
 from etcd_fleet.operator.status import rollout_behind_halt
-from etcd_fleet.protocol.advice import revert, write_anew
+from etcd_fleet.protocol.advice import retry_alone, revert, write_anew
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.entries import is_leased, keys_with_other_values
 from etcd_fleet.protocol.holds import HeldValues, keys_of
@@ -33,14 +33,14 @@ _MOST_LEASED_WRITES = 50
 
 def held_by(group: Group, resource: str, number: int) -> list[HeldPart]:
     """Return the parts that are held since the rollout of this number."""
-    return [part for part in group.resources[resource].held.holds if part.rollout == number]
+    return [part for part in group.resources[resource].held.parts if part.rollout == number]
 
 
 def latest_stops(group: Group) -> dict[str, Progress]:
     """Return by resource the rollout of the newest stopped writes, unless a person's change has followed."""
     found, of_scripts = {}, rollouts_of_scripts(group)
     for resource, state in group.resources.items():
-        numbers = {part.rollout for part in state.held.holds if part.is_stopped}
+        numbers = {part.rollout for part in state.held.parts if part.is_stopped}
         changes = [each for each in state.rollouts() if each.is_open_or_completed and each not in of_scripts]
         rollouts = [each for each in state.rollouts() if each in changes or each.number in numbers]
         if rollouts and rollouts[-1].number in numbers and not rollouts[-1].is_open:
@@ -70,6 +70,8 @@ def advice_about(group: Group, resource: str, part: HeldPart) -> str:
     has_other_changes = 0 < len(part.suspects) < len(revisions)
     if (part.old_value_fails or part.is_old_target_dead) and not has_other_changes:
         return write_anew(part.keys)
+    if not has_other_changes and (retry := retry_alone(part)):
+        return retry
     others = [each for each in held_by(group, resource, part.rollout) if each.changes != part.changes]
     can_revert = all(revisions) and set(revisions).isdisjoint(group.resources[resource].progress.corrections)
     if has_other_changes or (others and can_revert):

@@ -11,7 +11,7 @@ from etcd_fleet.operator.status import all_held
 from etcd_fleet.protocol.advice import advice_for
 from etcd_fleet.protocol.codes import Reason, State
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import HeldPart
+from etcd_fleet.protocol.records import TEMPLATES, HeldPart
 from etcd_fleet.protocol.reports import HeldOnHosts
 from etcd_fleet.state.group import Group
 
@@ -43,11 +43,10 @@ class Problem:
         """Return what the author of another write to the part is told. ``group`` is "" if hosts hold it."""
         if not self.part.is_stopped:
             rule = "Later writes to its part wait with it, unless they are urgent"
-        elif self.part.may_go_along:
-            rule = "The next write to its part takes it along, unless that write is urgent"
         else:
             rule = "Other writes go on without it"
-        command = f"To retry it: {self.retry}" if self.part.is_stopped else f"Next: {self.advice}"
+        retry = f"To retry it: {self.retry}; or together with your write, by its option --retry"
+        command = retry if self.part.is_stopped else f"Next: {self.advice}"
         if group:
             return f"Warning: {group}: rollout {self}. {rule}. {advice_for(program, command)}"
         return f"Warning: {self}. {rule}. {command}"
@@ -101,6 +100,8 @@ def reported_problems(resource: str, place: str, parts: Iterable[HeldPart]) -> I
     for part in _each_write_once(parts):
         log = shlex.join(["etcd-pyctl", "log", *(part.keys[:1] or ["KEY"]), "--patch"])
         advice = f"{log}  # shows its earlier values; write a value that works"
+        if part.keys == [TEMPLATES]:
+            advice = "correct the templates or the resource file, and reload the agent"
         yield Problem(
             resource, place, part, advice, shlex.join(["etcd-py-agent", "apply", "--force", resource])
         )

@@ -81,7 +81,7 @@ def is_plainly_meant(
 
 def _is_only_write(group: Group, undone: Sequence[Progress], changes: Sequence[Change]) -> bool:
     """Whether the changes are one write without an author, and the group has no other that could be meant."""
-    has_held_write = any(state.held.holds for state in group.resources.values())
+    has_held_write = any(state.held.parts for state in group.resources.values())
     is_alone = not has_held_write and list(undone) == undoable_rollouts(group)
     return is_alone and [change.author for change in changes] == [""]
 

@@ -141,13 +141,22 @@ def held_warnings(
     told: str = "",
 ) -> Iterator[str]:
     """Yield a line for each held write that stays behind in the parts of these keys, and is not ``told``."""
-    found = chain(
-        _held_in_groups(client, prefix, user, keys, revision),
-        _held_on_hosts(client, report_prefix, user, keys, revision),
-    )
-    for group, problem in found:
+    for group, problem in held_beside(client, prefix, report_prefix, user, keys, revision):
         if not set(problem.part.keys) <= set(keys) and f"({problem.part.writes_text})" not in told:
             yield problem.warning(group, program)
+
+
+def held_beside(
+    client: Client,
+    prefix: str,
+    report_prefix: str,
+    user: str | None,
+    keys: Collection[str],
+    revision: int = 0,
+) -> Iterator[tuple[str, Problem]]:
+    """Yield the held writes in the parts of these keys, each with its group; "" if hosts hold it."""
+    yield from _held_in_groups(client, prefix, user, keys, revision)
+    yield from _held_on_hosts(client, report_prefix, user, keys, revision)
 
 
 def _held_in_groups(
@@ -202,7 +211,10 @@ def _shares_part(
 ) -> bool:
     """Whether any of the keys is in a part of a held write. The resource reads the ``followed`` keys."""
     from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part
+    from etcd_fleet.protocol.records import TEMPLATES
 
+    if followed and TEMPLATES in held.keys:
+        return True
     written = keys_by_part(keys, patterns).keys() - {OTHER_KEYS} | keys_by_part(followed, patterns).keys()
     return not written.isdisjoint(keys_by_part(held.keys, patterns))
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 
-from etcd_fleet.protocol.records import MOST_NAMES
+from etcd_fleet.protocol.records import MOST_NAMES, HeldPart
 
 _REVERT = "etcd-pyctl revert --change"
 
@@ -17,6 +18,14 @@ def write_anew(keys: Sequence[str], reason: str = "the old value fails too") -> 
 def revert(revisions: Sequence[int]) -> str:
     """Return the commands that take these changes back, the newest first. Later puts stay."""
     return " && ".join(f"{_REVERT} {each} --skip-changed --yes" for each in reversed(revisions))
+
+
+def retry_alone(part: HeldPart) -> str:
+    """Return the command that retries the first of the writes that have failed together, or ""."""
+    puts = (key for change in part.changes for key in change.keys if key not in part.deleted)
+    if not part.is_among_others or (key := next(puts, None)) is None:
+        return ""
+    return shlex.join(["etcd-pyctl", "put", "--retry", "--ignore-value", "--ignore-lease", "--", key])
 
 
 def is_revert(advice: str) -> bool:

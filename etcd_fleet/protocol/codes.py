@@ -25,16 +25,6 @@ class State(StrEnum):
     NOT_RUNNING = "NOT_RUNNING"
 
 
-class Along(StrEnum):
-    """When a held write goes along with later writes to its part."""
-
-    NEVER = ""
-    WITH_NEXT_WRITE = "with the next write"
-    NOW = "now"
-    AFTER_NEXT_FAILURE = "after the next failure"
-    """It has failed together with later writes, which are now tried alone."""
-
-
 class ApplyKind(StrEnum):
     """Why a host of a group applies a version. That decides what it has to wait for."""
 
@@ -141,6 +131,8 @@ class Reason(StrEnum):
     # Blocked
     HOST_DIED = "host died"
     HOST_REFUSES = "host refuses"
+    HOST_UNHEALTHY = "host unhealthy"
+    """After its bake time."""
     PROBE_FAILS = "probe fails"
     SERVICE_FAILS = "service fails"
     """With the old value too."""

@@ -1,9 +1,7 @@
-"""The life of a held write, in a group and on a host without a group. Pure.
+"""The writes that wait or are stopped, and when they go out again. Pure.
 
-Hosts run the store's keys as if the held writes had been reverted (``wanted``). A key stays held until it
-gets another value (``corrected_keys``). The next write to a part takes the part's waiting and rolled-back
-writes along (``after_writes``); if that fails, the new write is tried alone (``after_failure``), and once
-a write has passed alone, they stay behind (``after_success``).
+Hosts run the store's keys as if the held writes had been reverted (``wanted``). A stopped transaction stays
+out as a whole, with later writes to its keys, until none of its suspected values is left in the store.
 """
 
 from __future__ import annotations
@@ -13,10 +11,10 @@ import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from etcd_fleet.protocol.codes import Along, State
+from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, with_keys_from
 from etcd_fleet.protocol.parts import part_of
-from etcd_fleet.protocol.records import HeldPart, PartPattern
+from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
 Holds = tuple[HeldPart, ...]
 Patterns = tuple[PartPattern, ...]
@@ -28,7 +26,7 @@ _MOST_OVERWRITTEN = 1000
 
 def wanted(store: Entries, good: Entries, holds: Iterable[HeldPart]) -> Entries:
     """Return the keys that a host should run: the store's, with the held keys as ``good`` has them."""
-    keys = keys_of(part for part in holds if part.along != Along.NOW)
+    keys = keys_of(holds)
     return dict(sorted(with_keys_from(store, good, keys).items())) if keys else store
 
 
@@ -36,8 +34,8 @@ def wanted_with_write(
     store: Entries, good: Entries, holds: Holds, written: Collection[str], patterns: Patterns
 ) -> Entries:
     """Return the keys that a host would try after a write. ``store`` has the write already."""
-    write = dict.fromkeys(written, NEWEST)
-    return wanted(store, good, after_writes(holds, write, write, patterns))
+    holds = after_writes(holds, dict.fromkeys(written, NEWEST), patterns)
+    return wanted(store, good, after_corrections(holds, written, [Change(NEWEST, tuple(written))], patterns))
 
 
 def keys_of(holds: Iterable[HeldPart]) -> set[str]:
@@ -74,99 +72,58 @@ def newest_by_part(writes: Revisions, patterns: Patterns) -> dict[str, int]:
     return {part_of(key, patterns): writes[key] for key in sorted(writes, key=writes.__getitem__)}
 
 
-def after_writes(
-    holds: Holds, pending: Revisions, corrected: Revisions, patterns: Patterns, *, is_edited: bool = False
+def linked(writes: Sequence[Change], keys: Iterable[str]) -> list[Change]:
+    """Return the writes to these keys, and those that share a key with them, however indirectly."""
+    reached = set(keys)
+    while more := [each.keys for each in writes if set() < reached.intersection(each.keys) < set(each.keys)]:
+        reached.update(*more)
+    return [write for write in writes if not reached.isdisjoint(write.keys)]
+
+
+def independent(writes: Sequence[Change]) -> list[list[Change]]:
+    """Divide writes into the sets that can go out without each other."""
+    found, remaining = [], [write for write in writes if write.keys]
+    while remaining:
+        found.append(together := linked(remaining, remaining[0].keys))
+        remaining = [write for write in remaining if write not in together]
+    return found
+
+
+def after_writes(holds: Holds, written: Revisions, patterns: Patterns) -> Holds:
+    """End the wait of each part that has a newer write, because the two may pass together."""
+    newest = newest_by_part(written, patterns)
+    due = keys_of(part for part in holds if not part.is_stopped and newest.get(part.name, 0) > part.revision)
+    return tuple(part for part in holds if part.is_stopped or due.isdisjoint(part.keys))
+
+
+def after_corrections(
+    holds: Holds, corrected: Collection[str], later: Sequence[Change], patterns: Patterns
 ) -> Holds:
-    """Free the corrected keys, and let the holds of each part go along with a newer write to the part.
+    """Return the holds after these keys have got other values, by the ``later`` writes.
 
-    ``pending``: the staged keys that differ from the last good state. An urgent write takes nothing along, so
-    it has the revision 0 in ``corrected``. ``is_edited``: new templates count as a write to each part.
+    A stopped write ends with the last of its suspected values, which are those in the part of its hold.
+    Until then, the later writes to its keys stay out with it.
     """
-    held = keys_of(holds)
-    newest = newest_by_part(
-        {key: at for key, at in pending.items() if key not in held} | {**corrected}, patterns
-    )
-    written = [part for part in holds if is_edited or newest.get(part.name, 0) > part.revision]
-    return without_keys(_moved(holds, [part for part in written if part.may_go_along], Along.NOW), corrected)
+    stopped = [part for part in holds if part.is_stopped]
+    writes = [*dict.fromkeys(change for part in stopped for change in part.changes), *later]
+    remaining = list(without_keys((part for part in holds if not part.is_stopped), corrected))
+    for part in stopped:
+        suspected = [key for key in part.keys if part_of(key, patterns) == part.name] or part.keys
+        if changes := tuple(linked(writes, _except(suspected, corrected))):
+            deleted = tuple(key for change in changes for key in change.keys if key in part.deleted)
+            remaining.append(replace(part, changes=changes, deleted=deleted) if corrected else part)
+    return tuple(remaining)
 
 
-def _moved(holds: Holds, chosen: Sequence[HeldPart], along: Along, revision: int = 0) -> Holds:
-    """Change when the chosen holds go along, and with them the holds of their transactions in other parts."""
-    keys = keys_of(chosen)
+def with_blamed(holds: Holds, blamed: Holds) -> Holds:
+    """Add new holds. They take their keys from the earlier holds."""
+    return (*without_keys(holds, keys_of(blamed)), *blamed)
+
+
+def as_stopped(holds: Holds, keys: Collection[str]) -> Holds:
+    """Stop the waiting writes to these keys, as after a person's undo."""
     return tuple(
-        part
-        if keys.isdisjoint(part.keys)
-        else replace(part, along=along, revision=max(part.revision, revision))
-        for part in holds
-    )
-
-
-def going_along(holds: Holds) -> list[HeldPart]:
-    """Return the rolled-back holds whose writes hosts are trying once more."""
-    return [part for part in holds if part.along == Along.NOW and part.has_verdict]
-
-
-def named_writes(writes: Iterable[HeldPart], names: Collection[str], holds: Holds) -> list[HeldPart]:
-    """Return the writes to the parts of these names, with all that a write to such a part has taken along."""
-    along = keys_of(part for part in going_along(holds) if part.name in names)
-    return [part for part in writes if part.name in names or not along.isdisjoint(part.keys)]
-
-
-def failed_along(holds: Holds, blamed: Holds) -> list[HeldPart]:
-    """Return the rolled-back holds that have gone along, unless the evidence is against other writes."""
-    keys = keys_of(blamed)
-    return [part for part in going_along(holds) if not blamed or not keys.isdisjoint(part.keys)]
-
-
-def after_failure(holds: Holds, blamed: Holds, revision: int) -> Holds:
-    """Hold the blamed writes of a failed version; but if rolled-back writes have gone along, only those.
-
-    ``revision``: that of the failed version. ``blamed`` is empty if no write can be blamed.
-    """
-    along = [] if any(part.is_final for part in blamed) else failed_along(holds, blamed)
-    if not along:
-        return _with_blamed(after_failure_alone(holds, blamed), blamed)
-    new = without_keys(blamed, keys_of(along))
-    in_doubt = tuple(part for part in new if part.lacks_verdict)
-    is_tried_alone = not blamed or len(in_doubt) < len(new)
-    state = Along.AFTER_NEXT_FAILURE if is_tried_alone else Along.WITH_NEXT_WRITE
-    return _with_blamed(_moved(holds, along, state, revision), in_doubt)
-
-
-def after_failure_alone(holds: Holds, blamed: Holds) -> Holds:
-    """Let the holds of a part go along with its next write, because a write has failed without them too."""
-    for failed in blamed:
-        own = [part for part in holds if (part.name, part.along) == (failed.name, Along.AFTER_NEXT_FAILURE)]
-        holds = _moved(holds, own, Along.WITH_NEXT_WRITE, failed.revision)
-    return holds
-
-
-def _with_blamed(holds: Holds, blamed: Holds) -> Holds:
-    """Add new holds. Each takes over the keys that have waited in its part, so transactions stay whole."""
-    holds, added = without_keys(holds, keys_of(blamed)), []
-    for new in blamed:
-        waited = [part for part in holds if part.name == new.name and part.along == Along.NOW]
-        for part in (part for part in waited if not (part.has_verdict or new.is_final)):
-            new = replace(new, changes=(*part.changes, *new.changes), deleted=(*part.deleted, *new.deleted))
-        added.append(new)
-    return (*without_keys(holds, keys_of(added)), *added)
-
-
-def after_success(holds: Holds, applied: Revisions, patterns: Patterns) -> Holds:
-    """End the holds that have gone along. If a later write has passed without a hold, that hold is final."""
-    newest = newest_by_part(applied, patterns)
-    holds = tuple(part for part in holds if part.along != Along.NOW)
-    outdone = (
-        part for part in holds if newest.get(part.name, 0) > max(each.revision for each in part.changes)
-    )
-    return _moved(holds, [part for part in outdone if part.has_verdict], Along.NEVER)
-
-
-def as_final(holds: Holds, keys: Collection[str]) -> Holds:
-    """Stop these keys until they get other values, as after a person's undo."""
-    return tuple(
-        part if set(part.keys).isdisjoint(keys) else replace(part, state=State.ROLLED_BACK, along=Along.NEVER)
-        for part in holds
+        part if set(part.keys).isdisjoint(keys) else replace(part, state=State.ROLLED_BACK) for part in holds
     )
 
 
@@ -185,7 +142,7 @@ class HeldValues:
         if before != after:
             replaced = (key for key in differing_keys(before, after) if key in before)
             self._overwritten |= {
-                f"{before[key].mod_revision} {key}": _digest(before[key]) for key in replaced
+                f"{before[key].mod_revision} {key}": digest_of(before[key]) for key in replaced
             }
             self._overwritten = dict(list(self._overwritten.items())[-_MOST_OVERWRITTEN:])
 
@@ -193,7 +150,7 @@ class HeldValues:
         """Note the values that the store still has from the held writes."""
         for key, at in (write for part in holds for write in _dates_of(part).items()):
             if key in store and store[key].mod_revision == at and f"{at} {key}" not in self.digests:
-                self.digests[f"{at} {key}"] = _digest(store[key])
+                self.digests[f"{at} {key}"] = digest_of(store[key])
 
     def keep(self, keys: Collection[str]) -> None:
         """Forget the values of all other keys."""
@@ -208,7 +165,7 @@ class HeldValues:
             if (name := f"{at} {key}") not in self.digests:
                 seen = self._overwritten.get(name)
                 self.digests[name] = seen or _held_digest(key, at, store.get(key), read, key in part.deleted)
-            if self.digests[name] != _digest(store.get(key)):
+            if self.digests[name] != digest_of(store.get(key)):
                 corrected.append(key)
         return corrected
 
@@ -223,12 +180,13 @@ def _held_digest(
 ) -> str:
     """Find the digest of a key's value at a revision. Without any evidence, the key still has that value."""
     if (then := read(at)) is not None:
-        return _digest(then.get(key))
+        return digest_of(then.get(key))
     if is_deleted or present is None:
-        return _digest(None) if is_deleted else "unknown"
+        return digest_of(None) if is_deleted else "unknown"
     before_put = read(present.mod_revision - 1)
-    return _digest(present if before_put is None else before_put.get(key))
+    return digest_of(present if before_put is None else before_put.get(key))
 
 
-def _digest(entry: Entry | None) -> str:
+def digest_of(entry: Entry | None) -> str:
+    """Return what tells a value from others; "" for a key that does not exist."""
     return "" if entry is None else hashlib.sha256(entry.value).hexdigest()[:32]

@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from glob import escape
 
-from etcd_fleet.protocol.codes import Along
+from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.entries import Entries
 from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
@@ -27,19 +27,13 @@ class HeldParts:
     parts: tuple[HeldPart, ...] = ()
     patterns: tuple[PartPattern, ...] = ()
     going_along: tuple[HeldPart, ...] = ()
-    """The holds whose writes hosts try once more. They stand apart, because 0.6.0 would leave them out."""
+    """Only in a record of 0.7.0: holds that hosts were trying once more. See ``load_held``."""
 
-    @classmethod
-    def of(cls, holds: Sequence[HeldPart], patterns: Iterable[PartPattern]) -> HeldParts:
-        """Return the record of these holds."""
-        along = tuple(part for part in holds if part.along == Along.NOW)
-        left_out = tuple(part for part in holds if part.along != Along.NOW)
-        return cls(left_out, tuple(dict.fromkeys(patterns)) if holds else (), along)
 
-    @property
-    def holds(self) -> tuple[HeldPart, ...]:
-        """All holds, whether their writes are left out or go along."""
-        return (*self.parts, *self.going_along)
+def load_held(value: bytes) -> HeldParts:
+    """Read a group's record of holds."""
+    record = load(HeldParts, value)
+    return HeldParts((*record.parts, *record.going_along), record.patterns)
 
 
 def single_part(roots: Iterable[str]) -> tuple[PartPattern, ...]:

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from etcd_fleet.protocol.codec import SparseRecord, load, stored_as
-from etcd_fleet.protocol.codes import Along, GrantVerdict, HaltedBy, HostState, State, WaitNotice
+from etcd_fleet.protocol.codes import GrantVerdict, HaltedBy, HostState, State, WaitNotice
 from etcd_fleet.protocol.policy import Rollout
 
 PROTOCOL = 7
@@ -27,6 +27,9 @@ ON_FAILURE = "on_failure"
 """The sender of an undo that a rollback has caused."""
 UNDO_DEPTH = 5
 """How many versions of a subtree are recorded before its last good one."""
+
+TEMPLATES = "the templates"
+"""Among the keys of a write, it stands for a deployment of templates or of a resource file."""
 
 KeyAt = tuple[str, int]
 """A key, and a revision of the store."""
@@ -127,7 +130,8 @@ class HeldPart:
     """The server or database of its last good keys accepts no connection at present."""
     patterns: tuple[PartPattern, ...] = ()
     """Outside of a group: the patterns of the resource's parts, by which ``put`` knows the part's keys."""
-    along: str = Along.NEVER
+    is_among_others: bool = False
+    """Independent writes were rolled back together, so any of them may be innocent."""
     is_urgent: bool = False
     """The writes have changed only urgent keys."""
 
@@ -137,27 +141,17 @@ class HeldPart:
         return self.state == State.ROLLED_BACK
 
     @property
-    def is_final(self) -> bool:
-        """Whether only other values, or a person's retry, end the hold."""
-        return self.is_stopped and self.along == Along.NEVER
-
-    @property
     def lacks_verdict(self) -> bool:
         """Whether a service was unwell with and without the writes, which may be a repair that is starting.
 
         No dry run can tell. So such writes only let other changes pass, and are then tried again.
         """
-        return self.is_stopped and self.old_value_fails and bool(self.host or self.along)
+        return self.is_stopped and self.old_value_fails
 
     @property
     def has_verdict(self) -> bool:
         """Whether the writes are stopped, and known to be at fault."""
         return self.is_stopped and not self.lacks_verdict
-
-    @property
-    def may_go_along(self) -> bool:
-        """Whether the next write to the part takes these writes along."""
-        return not self.is_stopped or self.along == Along.WITH_NEXT_WRITE
 
     @property
     def keys(self) -> list[str]:
@@ -280,7 +274,7 @@ class HostStatus(SparseRecord):
     promotion: int = field(default=0, kw_only=True)
     """The revision of the latest request for a promotion for which it has run its health checks."""
     health_error: str = field(default="", kw_only=True)
-    """How those checks have failed."""
+    """How its latest health checks after the bake time have failed."""
     refused_write: int = field(default=0, kw_only=True)
     """The revision without which the refused version passes a dry run; 0 if that is not known."""
 
@@ -365,6 +359,7 @@ class Slot:
     since: float = 0.0
     session: int = 0
     """The session of the ``Member`` that holds the slot."""
+    member: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -561,6 +556,8 @@ class Guidance:
     """Keys that a program kept writing before the rollout stopped. A host that baked has not seen that."""
     promotion: int = 0
     """If not 0, the revision of a request for a promotion, which waits for this member's health checks."""
+    watches_health: bool = False
+    """The member has the change of an open rollout, and is to repeat its health checks meanwhile."""
 
 
 @dataclass(frozen=True, slots=True)

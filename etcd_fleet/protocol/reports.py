@@ -14,6 +14,7 @@ These fields are there only if they apply. `crashing`: the service has failed, o
 renewal is due first, with Unix times. `v2`: the keys and the revision are those of the v2 API. `group`: the
 rollout group of the resource. `key_count`: the number of its keys without a lease, so a new key is reported
 at once. `unread`: those of its ten newest keys that no template reads.
+`tried`: with a failure outside of a group, a revision whose keys the host has tried.
 `agent`: which agent has written the report, and its lease.
 `next_change`: by a rule of the agent's release, the next change "rewrites" the files, or is "refused".
 
@@ -49,18 +50,17 @@ class HeldReport:
     authors: tuple[str, ...] = ()
     cause: str = ""
     patterns: tuple[PartPattern, ...] = ()
-    along: str = ""
 
     @classmethod
     def of(cls, part: HeldPart) -> HeldReport:
         """Return the report of a held part."""
         keys, authors = tuple(part.keys), tuple(part.authors)
-        return cls(part.name, str(part.state), keys, authors, part.cause, part.patterns, str(part.along))
+        return cls(part.name, str(part.state), keys, authors, part.cause, part.patterns)
 
     def as_part(self) -> HeldPart:
         """Return the held part, without the revisions of its writes."""
         changes = tuple(Change(keys=self.keys, author=author) for author in self.authors or ("",))
-        return HeldPart(self.name, self.state, self.cause, changes, patterns=self.patterns, along=self.along)
+        return HeldPart(self.name, self.state, self.cause, changes, patterns=self.patterns)
 
     def __str__(self) -> str:
         return str(self.as_part())

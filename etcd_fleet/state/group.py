@@ -14,7 +14,7 @@ from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.codes import HostState
 from etcd_fleet.protocol.group_policy import GroupPolicy
 from etcd_fleet.protocol.key_lists import completed
-from etcd_fleet.protocol.parts import HeldParts
+from etcd_fleet.protocol.parts import HeldParts, load_held
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import (
@@ -254,7 +254,7 @@ class Group:
                 self._touch(resource).release = _parsed(RolloutRequest, value)
             case ["held", resource]:
                 state = self._touch(resource)
-                state.held = _parsed(HeldParts, value) or HeldParts()
+                state.held = load_held(value or b"")
                 state.held_revision = 0 if value is None else revision
 
     def _touch(self, resource: str) -> ResourceState:

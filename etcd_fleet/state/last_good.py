@@ -25,14 +25,16 @@ from etcd_fleet.protocol.entries import (
     rows_of,
 )
 from etcd_fleet.protocol.key_lists import completed
-from etcd_fleet.protocol.parts import HeldParts
+from etcd_fleet.protocol.parts import HeldParts, load_held
 from etcd_fleet.protocol.paths import Paths, copies_folder
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Version
+from etcd_fleet.protocol.records import Change, KeyAt, Version
 from etcd_fleet.protocol.subtrees import KeySubtree, by_root, root_of, split_urgent, subtree_of
 from etcd_fleet.state import earlier_records
+from etcd_fleet.state.authors import find_writes
 from etcd_fleet.state.batches import read_all, subtree_reads
 from etcd_fleet.state.group import Group, ResourceState
+from etcd_fleet.state.retries import read_retries
 
 _PART_BYTES = 512 << 10
 _MOST_BYTES = 256 << 20
@@ -79,7 +81,15 @@ class LastGoodStore:
     def read_held(self) -> tuple[HeldParts, int]:
         """Read the held parts, and the revision of their record."""
         stored = self._client.get(self._paths.held(self._resource))
-        return (load(HeldParts, stored.value), stored.mod_revision) if stored else (HeldParts(), 0)
+        return (load_held(stored.value), stored.mod_revision) if stored else (HeldParts(), 0)
+
+    def read_retries(self, revision: int) -> Mapping[str, int]:
+        """Read the requests for a retry up to this revision."""
+        return read_retries(self._client, revision)
+
+    def find_writes(self, wanted: Collection[KeyAt]) -> Mapping[KeyAt, Change]:
+        """Look up the last write of each key up to its revision."""
+        return find_writes(self._client, wanted)
 
     def history(self, roots: Collection[str], revision: int) -> Entries | None:
         """Read subtrees as they were at a revision; None if the store does not have that revision."""
@@ -143,7 +153,7 @@ class LastGoodStore:
         if (found := self.history([key], revision)) is not None:
             return found.get(key)
         if later is None:
-            held = (change for part in self.read_held()[0].holds for change in part.changes)
+            held = (change for part in self.read_held()[0].parts for change in part.changes)
             later = next((Entry(b"", change.revision) for change in held if key in change.keys), None)
         while later is not None and later.mod_revision > revision:
             later = (self.history([key], later.mod_revision - 1) or {}).get(key)

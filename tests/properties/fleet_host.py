@@ -8,7 +8,7 @@ import math
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from etcd_agent.errors import CheckError, ProbeError, StoreError
+from etcd_agent.errors import CheckError, HealthError, ProbeError, StoreError
 from etcd_agent.model import settings
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.gate import ApplyKind, HostFiles
@@ -177,8 +177,6 @@ class Host:
 
     def deploy(self, template):
         self.template = template
-        for oracle in self.world.stops.values():
-            oracle.deployed()
         self.due_at = dict.fromkeys(self.disks, 0.0)
 
     def cloned(self):
@@ -326,11 +324,13 @@ class Host:
         elif isinstance(result, ProbeError):
             self.due_at[name] = min(self.due_at[name], self.world.now + result.pause_s)
 
+    is_leaking = False  # Its service fails the health checks that come after the bake time.
+
     def _apply(self, step):
         name, disk, snapshot = step.resource.name, self.disks[step.resource.name], step.snapshot
         is_gated = step.kind not in (ApplyKind.FIRST_FILES, ApplyKind.URGENT)
         if step.only_checks_health:
-            return PassOutcome(PLANNED, 0)
+            return HealthError("unhealthy: it leaks") if self.is_leaking else PassOutcome(PLANNED, 0)
         if step.surveyed:
             dead = self.world.failing(disk.files).intersection(step.surveyed)
             return PassOutcome(PLANNED, 0).with_findings(failing_checks=tuple(sorted(dead)))

@@ -10,6 +10,7 @@ from dataclasses import replace
 from etcd_agent.errors import CheckError, ProbeError
 from etcd_agent.model.settings import Rollout
 from etcd_client import ops
+from etcd_client.internal_keys import RETRIES
 from etcd_fleet.operator import held
 from etcd_fleet.operator.doubts import find_doubts
 from etcd_fleet.operator.status import view_of
@@ -104,10 +105,12 @@ class Parts(Programs):
         for written in self.together:
             assert written <= values or written.isdisjoint(values), f"a transaction is torn on {host.name}"
 
-    def write(self, **kinds):
-        """One transaction. Returns its values."""
+    def write(self, *, retries=(), **kinds):
+        """One transaction, which also retries the stopped writes of some keys. Returns its values."""
         values = {name: kind and self.unique(kind) for name, kind in kinds.items()}
-        self.client.txn(success=self.operations(values))
+        self.client.txn(
+            success=[*self.operations(values), *(ops.put(f"{RETRIES}/app/{name}", "") for name in retries)]
+        )
         self.changed()
         return values
 
@@ -241,7 +244,9 @@ def a_transaction_stays_whole(seed):
     world.settle(8)
     world.expect(old | world.write(c="good"), "a good change waits behind a mistake")
     world.together.clear()
-    world.expect(values | world.write(a="good"), "a corrected transaction does not arrive")
+    is_b_suspected = values["a"].startswith("bad") and not world.names_checks
+    correction = world.write(a="good", retries="b" * is_b_suspected)
+    world.expect(values | correction, "a corrected transaction does not arrive")
 
 
 def a_script_goes_on_beside_a_mistake(seed):

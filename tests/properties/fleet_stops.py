@@ -10,9 +10,9 @@ from tests.properties.fleet_programs import Programs
 from tests.properties.fleet_world import World
 
 
-def release_written_parts(held, pending, corrected, patterns, **_):
+def release_written_parts(held, written, patterns):
     """A bug to plant, the rule of 0.6.0: any later write to a part counts as a correction."""
-    newest = newest_by_part({**pending, **corrected}, patterns)
+    newest = newest_by_part(written, patterns)
     return tuple(part for part in held if newest.get(part.name, 0) <= part.revision)
 
 
@@ -22,6 +22,10 @@ def write(world):
     world.write(
         **{name: kind or ("good" if name == "a" else None) for name, kind in zip(names, kinds, strict=True)}
     )
+
+
+def write_with_retry(world):
+    world.write(retries=PARTS, **{world.random.choice(PARTS): "good"})
 
 
 def put_all_again(world):
@@ -57,7 +61,7 @@ def wait(world):
 EVENTS = {
     write: 10, wait: 5, undo: 3, put_all_again: 2, World.compact: 2, World.restart: 1, restart_all: 0.5,
     World.halt: 1, start_script: 0.7, stop_script: 1, Programs.fail_over: 1, World.lose_file: 0.5,
-    World.lose_answer: 0.5,
+    World.lose_answer: 0.5, write_with_retry: 1.5,
 }  # fmt: skip
 
 

@@ -15,7 +15,9 @@ from functools import partial
 from itertools import groupby
 
 from etcd_agent.model.settings import Rollout, Wave
+from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_client import compare, ops
+from etcd_client.internal_keys import RETRIES
 from etcd_fleet.protocol.group_policy import SETTINGS, GroupPolicy
 from etcd_fleet.state.policies import write_policy
 from tests.properties.fleet_host import PATHS, STEP_S, TTL_S, Host, Operator
@@ -152,13 +154,21 @@ class World:
             values = {
                 each.kv.key.decode(): each.kv.value.decode() if each.kv.version else None for each in events
             }
+            retried = {key.removeprefix(RETRIES) for key in values if key.startswith(RETRIES)}
+            values = {key: value for key, value in values.items() if not key.startswith(RETRIES)}
             for resource, oracle in self.stops.items():
+                oracle.retried(retried)
                 urgent = URGENT if resource == "app" else URGENT[:1]  # Only "app" lists its servers.
                 is_urgent = all(key.startswith((*urgent, "/app/leader")) for key in values)
-                oracle.has_new_templates = self.has_new_resource_file or any(
-                    disk.files and disk.files["template"] != host.template
-                    for host in self.hosts
-                    for disk in host.disks.values()
+                is_switched_off = KnownVersions.has_parts is False  # as with a trigger
+                oracle.cannot_leave_out = (
+                    is_switched_off
+                    or self.has_new_resource_file
+                    or any(
+                        disk.files and disk.files["template"] != host.template
+                        for host in self.hosts
+                        for disk in host.disks.values()
+                    )
                 )
                 oracle.wrote(values, is_urgent=is_urgent)
                 self.numbers[revision] = oracle.count
@@ -248,8 +258,6 @@ class World:
             for host in due:
                 host.step()
             self.tell_writes()
-            for oracle in self.stops.values():
-                oracle.look([host.label for host in self.hosts], self.now, self.policy.bake_s + DELAY_S)
             if revision != self.store.revision or any(host.passes for host in due):
                 self.active_at = self.now
 
@@ -352,8 +360,6 @@ class World:
         urgent = (*URGENT, f"/app/{self.unique('later')}")
         self.tell_writes()
         self.has_new_resource_file = True
-        for oracle in self.stops.values():
-            oracle.deployed()
         for host in self.living:
             host.configure(urgent)
             self.run(self.random.choice((0, 1)))
@@ -376,6 +382,11 @@ class World:
         self.operator.halt()
         self.run(self.random.choice((1, 8)))
         self.resume()
+
+    def put_with_retry(self, key, kind, stopped):
+        """As `put --retry`, in the part of the stopped key."""
+        self.client.txn(success=[ops.put(key, self.unique(kind)), ops.put(RETRIES + stopped, "")])
+        self.changed()
 
     def resume(self):
         self.operator.resume()

@@ -31,13 +31,14 @@ def values_in(content):
 class LoneHost:
     """The host, its store and its service, whose check refuses "invalid" and which is unwell with "bad"."""
 
-    def __init__(self, *, has_parts=False):
+    def __init__(self, *, has_parts=False, trigger=None):
         self.files, self.now, self.revision, self.entries = MemoryFiles(), 0.0, 1, {}
-        self.running, self.loads, self.count = {}, [], 0
+        self.running, self.loads, self.count, self.retries = {}, [], 0, {}
+        self.findings = []
         parts = (PartPattern("/p/*", "*"),) if has_parts else ()
         self.resource = Resource(
             "app", "app.toml", "", ("/p",), (Template("contents", FILE, contents=TEMPLATE),),
-            health=Health(retries=0), parts=parts,
+            health=Health(retries=0), parts=parts, trigger=trigger,
         )  # fmt: skip
         self.oracle = StopsOracle(lambda key: key.split("/")[2] if has_parts else "")
         self.restart()
@@ -56,7 +57,10 @@ class LoneHost:
             self.oracle.rolled_back("host", values)
         self.running = values
         self.loads.append(values)
-        self.oracle.ran("host", values, self.now)
+        try:
+            self.oracle.ran("host", values, self.now)
+        except AssertionError as finding:  # The agent would take it for a failed reload.
+            self.findings.append(finding)
         return "reloaded"
 
     @hookimpl
@@ -74,38 +78,45 @@ class LoneHost:
         context = ApplyContext(
             "/state", plugins, files=self.files, clock=lambda: self.now, sleep=lambda seconds: None
         )
-        self.applier = ResourceApplier(config, plugins, context)
+        self.applier = ResourceApplier(config, plugins, context, read_retries=lambda revision: self.retries)
+
+    def deploy(self, template):
+        self.resource = replace(self.resource, templates=(Template("contents", FILE, contents=template),))
+        self.restart()
 
     @property
     def snapshot(self):
         return Snapshot(1, self.revision, dict(self.entries))
 
-    def run(self, *, force=False):
+    def run(self, *, force=False, is_judged=True):
         """Returns the exit status of `once`."""
         self.now += 60
         try:
             status = exit_status(self.applier.run(self.resource, self.snapshot, force=force))
         except AgentError as error:
             status = exit_status(error)
-        self.oracle.look(["host"], self.now, 0)
-        self.oracle.check_at_rest(["host"], status == 0)
+        assert not self.findings, self.findings[0]
+        if is_judged:
+            self.oracle.check_at_rest(["host"], status == 0)
         return status
 
     # --- people and programs ------------------------------------------------------------------------------
 
-    def put(self, values, *, leased=False):
+    def put(self, values, *, leased=False, retries=()):
         self.revision += 1
+        self.retries |= dict.fromkeys(retries, self.revision)
+        self.oracle.retried(retries)
         for key, value in values.items():
             self.entries.pop(key, None)
             if value is not None:
                 self.entries[key] = Entry(value.encode(), self.revision, leased)
-        self.oracle.wrote(values, is_urgent=leased)
+        self.oracle.wrote(values, is_urgent=leased and values.keys() == {LEADER})
 
-    def write(self, kinds, *, leased=False):
+    def write(self, kinds, *, leased=False, retries=()):
         """One transaction, and a pass. Returns the values."""
         self.count += 1
         values = {key: kind and f"{kind} {self.count} of {key}" for key, kind in kinds.items()}
-        self.put(values, leased=leased)
+        self.put(values, leased=leased, retries=retries)
         self.run()
         return values
 
@@ -146,7 +157,10 @@ def lone_values_stay_stopped(seed):
         is_setting = "leased" not in host.running[key]
         host.write({key: choose.choice(("bad", "good leased")) if is_setting else "good leased"}, leased=True)
 
-    events = {write: 10, fail_over: 2, host.put_all_again: 2, host.restart: 2, host.roll_back: 1}
+    def retry():
+        host.write({choose.choice(KEYS[::2]): "good"}, retries=KEYS)
+
+    events = {write: 10, retry: 1, fail_over: 2, host.put_all_again: 2, host.restart: 2, host.roll_back: 1}
     events[override] = 4 * (seed % 3 == 2)
     for event in choose.choices(list(events), list(events.values()), k=20):
         event()

@@ -28,6 +28,11 @@ from etcd_client import (
 RESULTS = {"EQUAL": operator.eq, "NOT_EQUAL": operator.ne, "LESS": operator.lt, "GREATER": operator.gt}
 
 
+def _is_record(key):
+    """Whether agents or operators keep the key, and not those who write values."""
+    return key.startswith(b"/_") and not key.startswith(b"/_agents/retries/")
+
+
 class MemoryStore:
     def __init__(self):
         self.now = 0.0
@@ -71,7 +76,7 @@ class MemoryStore:
         if self._events:
             self.revision += 1
             self.log.append(WatchBatch(self.revision, tuple(self._events), 1))
-            self.history += [each for each in self._events if not each.kv.key.startswith(b"/_")]
+            self.history += [each for each in self._events if not _is_record(each.kv.key)]
             self._events = []
 
     def _run(self, body):

@@ -21,12 +21,12 @@ class Write:
     values: dict
     is_urgent: bool
     parts: set
+    keys: set
     undone_at: dict = field(default_factory=dict)
     withdrawn: set = field(default_factory=set)  # hosts and keys of rollbacks by hand
     was_rolled_back: bool = False
     rollbacks: Counter = field(default_factory=Counter)  # by host, since the latest retry
     chances: int = 1
-    is_final: bool = False
 
 
 def is_kind(value, *kinds):
@@ -43,10 +43,9 @@ class StopsOracle:
         self.put_back = set()  # values that a key has got again
         self.running = {}  # the values of each host
         self.first_run = {}  # of each value: the host, and when
-        self.passing = {}  # for a rolled-back write: since when all hosts have run a later write without it
         self.started = set()  # refused values whose servers work by now
         self.count = 0
-        self.has_new_templates = False
+        self.cannot_leave_out = False
 
     # --- what it is told ----------------------------------------------------------------------------------
 
@@ -57,21 +56,16 @@ class StopsOracle:
         changed = {key: value for key, value in values.items() if value != self.value_of(key)}
         self.count += 1
         parts = set(map(self.part_of, changed))
-        write = Write(self.count, changed, is_urgent, parts)
+        write = Write(self.count, changed, is_urgent, parts, set(changed))
         for earlier in set(self.writes.values()):
-            is_next = not is_urgent and not parts.isdisjoint(earlier.parts)
-            # Until new templates have passed, a failure may be theirs, and stops no write.
-            earlier.chances += (is_next and not earlier.is_final) or self.has_new_templates
+            # The manual names the changes that a group sends out again with the next write.
+            earlier.chances += self.cannot_leave_out
         for key, value in changed.items():
             if key in self.writes:
                 del self.writes[key].values[key]
             self.writes[key] = write
             self.put_back.update({value} & self.known[key])
             self.known[key].add(value)
-
-    def deployed(self):
-        for write in set(self.writes.values()):
-            write.chances += not write.is_final
 
     def undone(self, revisions, now):
         """`revisions`: for each key that the command has listed, the number of its last listed write."""
@@ -90,12 +84,13 @@ class StopsOracle:
         for write in self.writes.values():
             write.undone_at.clear()
 
-    def retried(self):
-        self.resumed()
-        self.passing.clear()
+    def retried(self, keys=None):
+        """A person asks for another try of all stopped writes, or of those to these keys."""
         for write in set(self.writes.values()):
-            write.chances, write.is_final = write.chances + 1, False
-            write.withdrawn.clear()
+            if keys is None or not write.keys.isdisjoint(keys):
+                write.chances += 1
+                write.undone_at.clear()
+                write.withdrawn.clear()
 
     def ran(self, host, values, now):
         """A service has loaded these values."""
@@ -130,47 +125,34 @@ class StopsOracle:
             if key in self.writes and self.value_of(key) == value != restored.get(key)
         }
         failed = {write for write in failed if not write.parts.isdisjoint(checks)} or failed
-        # A new write that has taken a rolled-back write along is still due alone.
-        along = {write for write in failed if write.was_rolled_back}
-        for write in along or failed:
+        for write in failed:
             write.rollbacks[host] += 1
             write.was_rolled_back = True
-        self.passing.clear()
-
-    def look(self, hosts, now, settled_s):
-        """A write has passed alone if all these hosts have run it for `settled_s`."""
-        for write in {write for write in self.writes.values() if write.rollbacks and not write.is_final}:
-            if hosts and all(self._runs_later_write(host, write) for host in hosts):
-                if now - self.passing.setdefault(write, now) >= settled_s:
-                    write.is_final, write.chances = True, 0
-            else:
-                self.passing.pop(write, None)
-
-    def _runs_later_write(self, host, write):
-        running = self.running.get(host, {})
-        parts = {self.part_of(key) for key, value in write.values.items() if is_kind(value, "bad")}
-        is_out = all(running.get(key) != value for key, value in write.values.items())
-        return is_out and any(
-            self.part_of(key) in parts and later.number > write.number and not later.is_urgent
-            for key, later in self.writes.items()
-            if running.get(key, "") == later.values[key] is not None
-        )
 
     # --- what it demands of hosts that have had all the time they need ------------------------------------
 
-    def _may_stay_back(self, key):
-        """A refused write waits with the other writes to its parts, and these with their transactions."""
-        write, writes = self.writes[key], set(self.writes.values())
-        if key in write.undone_at or write.was_rolled_back:
-            return True
-        values = (
-            (each, value) for each in writes for value in each.values.values() if value not in self.started
-        )
-        waiting = {each for each, value in values if is_kind(value, "typo", "invalid")}
-        for later in sorted(writes, key=lambda each: each.number):
-            if not later.is_urgent and any(not later.parts.isdisjoint(each.parts) for each in waiting):
-                waiting.add(later)
-        return write in waiting
+    def _may_stay_back(self, key, host):
+        """A refused write waits with the other writes to its parts. A stopped write stays out by itself.
+
+        Each keeps out the writes that share a key with it, while the store has any of its values.
+        """
+        lacking = {self.writes[each] for each in self.lacking([host])}
+        stopped = {
+            each for each in lacking if each.was_rolled_back or each.undone_at.keys() & each.values.keys()
+        }
+        waiting = {
+            each
+            for each in self.writes.values()
+            if any(
+                is_kind(value, "typo", "invalid") and value not in self.started
+                for value in each.values.values()
+            )
+        }
+        for _ in lacking:
+            staged = [write for write in lacking if not write.is_urgent]
+            waiting |= {write for write in staged for each in waiting if write.parts & each.parts}
+            stopped |= {write for write in staged for each in stopped if write.keys & each.keys}
+        return self.writes[key] in stopped | waiting
 
     def lacking(self, hosts):
         """Return the keys whose values a host lacks, each with the host."""
@@ -183,7 +165,7 @@ class StopsOracle:
 
     def check_at_rest(self, hosts, is_status_ok):
         for key, host in self.lacking(hosts).items():
-            assert self._may_stay_back(key), (
+            assert self._may_stay_back(key, host), (
                 f"{self.value_of(key)} of {key} is not stopped, but {host} lacks it"
             )
             assert not is_status_ok, f"exit status 0, and {host} lacks {key}"

@@ -62,6 +62,14 @@ def an_undone_value_returns_with_a_write(world):
     world.settle(8)
 
 
+def a_rolled_back_value_returns_with_a_write(world):
+    world.large_share = 1
+    world.write(b="bad")
+    world.large_share = 0
+    world.settle(8)
+    check_a_further_write(world)
+
+
 def an_undone_value_returns_with_a_template(world):
     world.deploy("template", world.hosts)
     undo(world, b="good")
@@ -83,14 +91,15 @@ FINDINGS = {
     writes_wait_behind_a_bad_template: "is not stopped, but",
     an_undone_value_returns_with_a_write: "has loaded the undone value",
     an_undone_value_returns_with_a_template: "has loaded the undone value",
+    a_rolled_back_value_returns_with_a_write: "has returned to",
     a_new_host_has_no_files: "a host has no files",
 }
-AFTER_AN_UNDO = (writes_wait_behind_an_undo, an_undone_value_returns_with_a_write)
+RETURNS = (an_undone_value_returns_with_a_write, a_rolled_back_value_returns_with_a_write)
 KNOWN_FAILURES = {
     "templates": (writes_wait_behind_a_bad_template, an_undone_value_returns_with_a_template),
-    "sensitive-without-copies": (*AFTER_AN_UNDO, a_new_host_has_no_files),
-    "trigger": (writes_wait_behind_an_undo_of_several_writes, an_undone_value_returns_with_a_write),
-    "large": AFTER_AN_UNDO,
+    "sensitive-without-copies": (writes_wait_behind_an_undo, *RETURNS, a_new_host_has_no_files),
+    "trigger": (writes_wait_behind_an_undo_of_several_writes, *RETURNS),
+    "large": (writes_wait_behind_an_undo, *RETURNS),
 }
 
 
@@ -116,7 +125,7 @@ def test_a_known_failure_remains(feature, story):
         story(world)
 
 
-@pytest.mark.parametrize("story", [*AFTER_AN_UNDO, a_new_host_has_no_files])
+@pytest.mark.parametrize("story", [writes_wait_behind_an_undo, *RETURNS, a_new_host_has_no_files])
 def test_a_plain_resource_has_none_of_these_failures(story):
     story(FEATURES["plain"](0, has_parts=False, hosts=2))
 

@@ -35,7 +35,6 @@ from etcd_fleet.operator.restore_keys import plan_restore
 from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.protocol import holds
 from etcd_fleet.protocol.group_policy import GroupPolicy
-from etcd_fleet.protocol.records import HeldPart
 from etcd_fleet.protocol.subtrees import split_urgent
 from etcd_fleet.state.group import ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
@@ -336,13 +335,6 @@ def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():
         (definitions, "automatic_patterns", (), "failovers_come_at_any_time", "failover waits"),
         (OwnRecords, "note_old_files_fail", None, "the_primary_dies_during_a_bake", "outage"),
         (Intake, "defers", False, "a_steady_writer_starves_nobody", "starves"),
-        (
-            HeldPart,
-            "may_go_along",
-            True,
-            "a_steady_writer_spreads_no_mistake",
-            "a value that is|has returned|undone",
-        ),
         (StatusPace, "due_at", 0.0, "heartbeats_cause_no_writes", "answer heartbeats"),
     ],
 )

@@ -4,10 +4,11 @@ import os
 
 import pytest
 
+from etcd_agent.apply.bundles import host_log
+from etcd_agent.apply.bundles.host_log import HostLog
 from etcd_agent.errors import ConfigError
-from etcd_fleet.protocol import holds
-from tests.properties.fleet_stops import release_written_parts
-from tests.properties.lone_stops import KEYS, LEADER, LoneHost, lone_values_stay_stopped
+from etcd_fleet.protocol import bundles
+from tests.properties.lone_stops import KEYS, LEADER, TEMPLATE, LoneHost, lone_values_stay_stopped
 
 A1, A2, B1, B2 = KEYS
 RARE_SEEDS = (119, 152)  # a leased write corrects a stopped leased write after a rollback by hand
@@ -21,9 +22,9 @@ def test_stopped_values_stay_stopped(seed):
 @pytest.mark.parametrize(
     ("owner", "rule", "replacement", "finding"),
     [
-        (holds.HeldValues, "corrected_keys", lambda self, part, *_: [], "is not stopped, but host lacks it"),
-        (holds, "_digest", lambda entry: str(entry and entry.mod_revision), "lacks it|has returned"),
-        (holds, "after_writes", release_written_parts, "lacks it|has returned"),
+        (HostLog, "_rewritten_keys", lambda self: set(), "is not stopped, but host lacks it|do not arrive"),
+        (host_log, "digest_of", lambda entry: str(entry and entry.mod_revision), "has returned|undone value"),
+        (bundles, "retry", lambda log, requests: log.releasing(log.holds), "has returned|undone value"),
     ],
 )
 def test_each_rule_is_missed(owner, rule, replacement, finding, monkeypatch):
@@ -42,26 +43,74 @@ def test_a_correction_in_two_steps_arrives(has_parts):
     host = LoneHost(has_parts=has_parts)
     first = host.write({A1: "bad"})
     host.oracle.started.add(first[A1])
-    second = host.write({A2: "good"})
+    second = host.write({A2: "good"}, retries=[A1])
     assert (first | second).items() <= host.running.items() and host.run() == 0
 
 
-def test_a_write_goes_along_once_and_then_needs_a_retry():
+def test_a_stopped_write_goes_along_with_no_later_write():
     host = LoneHost()
     value = host.write({A1: "bad"})[A1]
     for _ in range(3):
         assert host.write({A2: "good"}).items() <= host.running.items()
-    assert loads_of(host, value) == 2 and host.run() == 5
+    assert loads_of(host, value) == 1 and host.run() == 5
     host.oracle.started.add(value)
     assert host.run(force=True) == 0 and host.running[A1] == value
 
 
-def test_a_write_that_puts_a_key_back_has_passed_alone():
+def test_a_transaction_stays_out_until_none_of_its_values_is_left():
     host = LoneHost()
-    old, value = host.running[A2], host.write({A1: "bad", A2: "good"})[A1]
-    host.put({A2: old})
-    host.run()
-    assert host.write({B1: "good"}).items() <= host.running.items() and loads_of(host, value) == 2
+    before = dict(host.running)
+    host.write({A1: "bad", A2: "good"})
+    later = host.write({A1: "good", B1: "good"})
+    host.restart()
+    assert host.run() == 5 and host.running == before
+    assert host.write({B2: "good"}).items() <= host.running.items()
+    assert (later | host.write({A2: "good"})).items() <= host.running.items() and host.run() == 0
+
+
+def test_writes_that_have_failed_together_are_retried_one_by_one():
+    host = LoneHost()
+    for key, value in ((A1, "good one"), (A2, "bad one"), (B1, "good two")):
+        host.put({key: value})
+    assert host.run() == 5
+    host.put({A1: "good one"}, retries=[A1])
+    assert host.run() == 5 and host.running[A1] == "good one" and host.running[B1] != "good two"
+    assert loads_of(host, "bad one") == 1
+
+
+@pytest.mark.parametrize("trigger", [None, "/p/go"])
+def test_a_large_change_or_a_trigger_needs_no_other_rule(trigger):
+    host = LoneHost(trigger=trigger)
+    host.put({A1: "bad one", **{f"/p/many/{number}": "1" for number in range(1200)}})
+    for _ in range(3):
+        host.put({"/p/go": "now"})
+        host.run(is_judged=False)
+        host.put({B1: (value := f"good {host.revision}")})
+        host.run(is_judged=False)
+        assert (host.running[B1] == value) is (trigger is None)
+    host.put({"/p/go": "now"})
+    assert host.run(is_judged=False) == 5 and host.running[B1] == value and loads_of(host, "bad one") == 1
+
+
+def test_a_template_that_was_rolled_back_stays_out_while_keys_go_on():
+    host = LoneHost()
+    host.deploy(TEMPLATE.replace("{", '{"extra": "bad template", ', 1))
+    assert host.run() == 5
+    host.restart()
+    assert host.write({A1: "good"}).items() <= host.running.items() and loads_of(host, "bad template") == 1
+    host.deploy(TEMPLATE.replace("{", '{"extra": "good template", ', 1))
+    assert host.run() == 0 and host.running["extra"] == "good template"
+
+
+def test_a_new_key_with_a_lease_is_left_out_if_it_breaks_a_healthy_service():
+    host = LoneHost()
+    host.put({LEADER: "bad new key"}, leased=True)
+    assert host.run() == 5 and host.running[LEADER] is None
+    host.put_all_again()
+    assert host.run() == 5 and loads_of(host, "bad new key") == 1
+    del host.entries[LEADER]
+    host.oracle.wrote({LEADER: None}, is_urgent=True)
+    assert host.run() == 0
 
 
 def test_a_leased_write_over_a_setting_is_stopped_but_a_failover_is_not():

@@ -31,7 +31,8 @@ def load_new_files(
     target = manifest.on_disk
     seen.forget_services()
     # A host that has waited for its turn has seen the old value work, and may return to it.
-    is_urgent = _is_by_programs(work, manifest) and not (work.urgent and work.urgent.has_taken_turn)
+    may_return = (work.urgent is not None and work.urgent.has_taken_turn) or _may_be_mistake(work, manifest)
+    is_urgent = _is_by_programs(work, manifest) and not may_return
     work.memory.urgent_hash = target.hash if is_urgent else ""
     overrides = work.urgent.overrides(manifest.current, target) if work.urgent else ()
     is_undo = seen.is_restore or _is_put_back(work, target)
@@ -79,9 +80,13 @@ def _is_put_back(work: Work, content: Content) -> bool:
 
 def _is_by_programs(work: Work, manifest: Manifest) -> bool:
     """Whether only keys of programs have caused the unfinished apply."""
-    return not work.state.record().is_held_by_hand and work.never_goes_back(
-        manifest.current, manifest.on_disk
-    )
+    return not work.state.record().is_held_by_hand and work.is_by_programs(manifest.current, manifest.on_disk)
+
+
+def _may_be_mistake(work: Work, manifest: Manifest) -> bool:
+    """Whether a new key with a lease has come while the service was healthy."""
+    was_healthy = not work.state.record().baseline.was_broken
+    return was_healthy and not work.never_goes_back(manifest.current, manifest.on_disk)
 
 
 def _end_apply(work: Work, manifest: Manifest, record: ServiceRecord, applied_at: float) -> ServiceRecord:

@@ -61,6 +61,11 @@ class Work:
         return self.urgent.changed_by_programs(before, after) if self.urgent else []
 
     def never_goes_back(self, before: Content, after: Content) -> bool:
+        """Whether the change is by programs, and has no new key that a person may have given a lease."""
+        is_new = self.urgent is not None and self.urgent.has_new_leased_keys(before, after)
+        return not is_new and self.is_by_programs(before, after)
+
+    def is_by_programs(self, before: Content, after: Content) -> bool:
         """Whether only keys of programs make the two contents differ, and none has replaced a setting."""
         if self.urgent is None or self.urgent.overrides(before, after):
             return False

@@ -50,6 +50,11 @@ class UrgentKeys:
         old, new = self.saved.of(before), self.saved.of(after)
         return tuple(sorted(new.overrides(old))) if old and new else ()
 
+    def has_new_leased_keys(self, before: Content, after: Content) -> bool:
+        """Whether a key with a lease has come that no plugin knows. It may be a person's mistake."""
+        old, new = self.saved.of(before), self.saved.of(after)
+        return bool(old and new and new.new_leased_keys(old))
+
     def changed_by_programs(self, before: Content, after: Content) -> list[str]:
         """Return the keys of programs that have changed, if nothing else makes the two contents differ."""
         old, new = self.saved.of(before), self.saved.of(after)
@@ -74,7 +79,9 @@ class UrgentKeys:
         if old is None or not (old.expects_urgent_keys or self.version.expects_urgent_keys):
             return None
         new = self._with_keys_of(old.with_urgency_of(self.resource), self.snapshot, takes_listed=takes_listed)
-        new = new if takes_listed else new.with_keys_of(old.entries, new.overrides(old))
+        if not takes_listed:
+            added = new.new_leased_keys(old) if self.version.equals_except_urgent(old) else set()
+            new = new.with_keys_of(old.entries, new.overrides(old) | added)
         return new if keys_with_other_values(old.entries, new.entries) else None
 
     def _with_keys_of(self, old: HostVersion, snapshot: Snapshot, *, takes_listed: bool) -> HostVersion:

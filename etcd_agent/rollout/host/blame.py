@@ -9,9 +9,9 @@ from etcd_agent.errors import AgentError, ProbeError
 from etcd_agent.model.gate import PassResult
 from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.outcomes import failure_text, is_refusal
-from etcd_fleet.protocol.codes import Along, State
+from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.entries import keys_with_other_values
-from etcd_fleet.protocol.holds import Holds, named_writes
+from etcd_fleet.protocol.holds import Holds
 from etcd_fleet.protocol.parts import (
     OTHER_KEYS,
     holds_of,
@@ -59,10 +59,10 @@ def stopped_by(result: PassResult, part: HeldPart, version: HostVersion) -> Held
         return replace(part, state=State.FAILED, cause=cause)
     if not cause and not isinstance(result, AgentError):
         cause = result.findings.service
-    return replace(part, cause=cause, along=Along.WITH_NEXT_WRITE)
+    return replace(part, cause=cause)
 
 
-def rolled_back(changed: Holds, result: PassResult, version: HostVersion, holds: Holds) -> Holds:
+def rolled_back(changed: Holds, result: PassResult, version: HostVersion) -> Holds:
     """Return those of the changed parts whose health checks have failed; without such evidence, all."""
-    named = named_writes(changed, names_in(result), holds)
+    named = [part for part in changed if part.name in names_in(result)]
     return tuple(stopped_by(result, part, version) for part in named or changed)

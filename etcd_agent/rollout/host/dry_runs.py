@@ -12,7 +12,7 @@ from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.blame import names_in, stopped_by
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.outcomes import is_refusal
-from etcd_fleet.protocol.codes import Along, ApplyKind, State
+from etcd_fleet.protocol.codes import ApplyKind, State
 from etcd_fleet.protocol.holds import Holds, keys_of
 from etcd_fleet.protocol.records import Change, HeldPart
 
@@ -84,7 +84,7 @@ class PartTester:
 
     def _to_test(self, names: Collection[str]) -> list[HeldPart]:
         holds = self._versions.holds
-        refused = (part for part in holds.parts if part.state in _REFUSED and part.along != Along.NOW)
+        refused = (part for part in holds.parts if part.state in _REFUSED)
         return [part for part in refused if part.name in names and part.name not in holds.released]
 
     def _step(self, version: HostVersion, *, probes: bool) -> ApplyStep:

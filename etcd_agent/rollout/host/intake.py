@@ -7,7 +7,7 @@ must still stop a wrong value, so only the writes to *steady* keys always wait.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Set
+from collections.abc import Collection
 from typing import NamedTuple
 
 from etcd_agent.model.version import HostVersion
@@ -72,19 +72,15 @@ class Intake:
         named: HostVersion,
         newest: HostVersion,
         carried: Collection[str],
-        rolled_back: Set[str] = frozenset(),
     ) -> bool:
         """Whether the writes between two versions wait. ``carried``: the keys that the rollout changes.
 
-        A running rollout gives way to one correction only, so that no writer can keep it from ending. But no
-        host tries the value of a ``rolled_back`` key again once that key has been corrected.
+        A running rollout gives way to one correction only, so that no writer can keep it from ending.
         """
         self._deferred, up_to = (), self.guidance.up_to
         if not up_to or newest.revision <= max(up_to, named.revision) or newest.template != named.template:
             return False
         self._deferred = differing_keys(named.staged, newest.staged)
-        if not rolled_back.isdisjoint(self._deferred):
-            return False
         occasional = set(self._deferred) - self.steady
         if self.guidance.phase != RolloutPhase.IN_PROGRESS:
             # Writes that replace all keys of a stopped rollout send none of its values out again.

@@ -104,12 +104,8 @@ class Membership:
 
     def _open_version_file(self, resource: Resource) -> VersionFile:
         """Read the host's record of the version that the resource runs. Raises FilesError."""
-        saved = VersionFile(
-            self._state_file(resource.name), resource, keeps_values=self._may_keep_values(resource)
-        )
-        if saved.slot_lease:
-            self._earlier_slots[resource.name] = saved.slot_lease
-        return saved
+        keeps_values = self._may_keep_values(resource)
+        return VersionFile(self._state_file(resource.name), resource, keeps_values=keeps_values)
 
     def _may_keep_values(self, resource: Resource) -> bool:
         """Whether the settings allow copies of the resource's keys, on the disk and in the store."""
@@ -200,8 +196,6 @@ class Membership:
         records.exposure = exposure or records.exposure
         tracked.publisher.mark_exposure_written()
         records.begin_attempt(grant, runner.kind, revision)
-        assert self.slot.lease is not None
-        tracked.versions.saved.slot_lease = self.slot.lease.id
         runner.save_target()
         return None
 
@@ -219,6 +213,7 @@ class Membership:
             revision=revision,
             since=round(self._wall(), 3),
             session=self._record.session,
+            member=self.id,
         )
         return self.slot.take(self.assignment.slot, record, resource.rollout.lease_ttl_s, conditions, writes)
 
@@ -299,7 +294,8 @@ class Membership:
         """
         is_asking = any(tracked.records.is_waiting for tracked in self.tracked.values())
         for name in list(self._earlier_slots):
-            if is_asking or self.tracked[name].records.status.state in (HostState.DONE, HostState.REFUSED):
+            state = self.tracked[name].records.status.state if name in self.tracked else HostState.DONE
+            if is_asking or state in (HostState.DONE, HostState.REFUSED):
                 self._revoke(self._earlier_slots.pop(name))
 
     def _revoke(self, lease_id: int) -> None:
@@ -345,6 +341,8 @@ class Membership:
         As a rule that is the agent before a restart, or one in a restored store, and its lease is revoked.
         But one that has joined since this agent's last write is running: it is a clone of this host.
         """
+        if not self.written_revision:
+            self._earlier_slots = self._own_slots()
         kv = self._client.get(self.paths.member(self.id))
         if kv is not None and kv.lease and load(Member, kv.value).session != self._record.session:
             if 0 < self.written_revision < kv.mod_revision:
@@ -354,6 +352,12 @@ class Membership:
         ttl_s = min(self._config.rollout.lease_ttl_s, self._config.report.ttl_s)
         self._lease = RenewedLease(self._client, ttl_s, self._clock)
         self._must_write_all = True
+
+    def _own_slots(self) -> dict[str, int]:
+        """Ask the store for this member's slots. An agent can be killed before it learns that it has one."""
+        slots = ((load(Slot, kv.value), kv.lease) for kv in self._client.get_prefix(self.paths.slots).kvs)
+        own = ((slot, lease) for slot, lease in slots if slot.host == self._record.host)
+        return {slot.resource: lease for slot, lease in own if slot.member in ("", self.id)}
 
     def _take_other_id(self) -> None:
         """Leave the id to a clone, and go on as a new member, so that the two never share a grant."""

@@ -317,6 +317,7 @@ class OwnRecords:
             repaired=(),
             blamed=(),
             refused_write=0,
+            health_error="",
             has_urgent_keys=False,
         )
         self.withdraw_request(new_ticket=self.attempt is None)
@@ -424,7 +425,7 @@ class OwnRecords:
 
     def note_holds(self, patterns: tuple[PartPattern, ...], corrected: Revisions) -> None:
         """Say which parts the resource has, and which held keys have other values."""
-        first = sorted(corrected.items())[:_MOST_CORRECTED]
+        first = list(corrected.items())[:_MOST_CORRECTED]
         self._note(patterns=patterns, corrected=tuple(Change(at, (key,)) for key, at in first))
 
     def note_released(self, names: Collection[str]) -> None:

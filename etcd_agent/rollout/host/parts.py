@@ -15,13 +15,14 @@ from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.outcomes import failure_text, is_refusal, is_rolled_back
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.steps import Steps
-from etcd_fleet.protocol.codes import Along, ApplyKind, HostState
+from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import Entries
 from etcd_fleet.protocol.holds import Holds, keys_of, wanted_with_write, without_keys
-from etcd_fleet.protocol.records import HeldPart, HostStatus
+from etcd_fleet.protocol.records import Guidance, HeldPart, HostStatus
 
 _AT_REST = (HostState.DONE, HostState.REFUSED)
 _SURVEY_EVERY_S = 15.0
+_HEALTH_EVERY_S = 3.0
 
 
 class HostParts:
@@ -38,13 +39,14 @@ class HostParts:
         self._tester = PartTester(versions, clock)
         self._clock = clock
         self._survey_at = math.inf
+        self._health_at = math.inf
 
     def blamed_for(self, result: PassResult, kind: ApplyKind) -> Generator[ApplyStep, PassResult, Holds]:
         """Return the writes for which the present version is refused, or keeps the service unwell."""
         status, versions = self._records.status, self._versions
         if kind is ApplyKind.CHANGE and is_rolled_back(result):
-            present, holds = versions.present, versions.holds.parts
-            return status.blamed or rolled_back(versions.suspects(present), result, present, holds)
+            present = versions.present
+            return status.blamed or rolled_back(versions.suspects(present), result, present)
         if not (names_in(result) or (kind is ApplyKind.CHANGE and is_refusal(result))):
             return ()
         if status.blamed and not names_in(result):
@@ -83,24 +85,35 @@ class HostParts:
             yield from self._tester.test_held(guidance.tests)
             records.note_released(holds.released)
         yield from self._survey(guidance.tests)
-        yield from self._answer_promotion(guidance.promotion)
+        yield from self._check_health(guidance)
         dry_run_at = self._tester.next_test_at(guidance.tests) if is_at_rest else math.inf
-        self.tests_at = min(dry_run_at, self._survey_at)
+        self.tests_at = min(dry_run_at, self._survey_at, self._health_at)
         own = self._versions.files.held
         records.note_left_out(keys_of(own))
-        of_group = (*self._blamed(), *(part for part in holds.parts if part.along != Along.NOW))
+        of_group = (*self._blamed(), *holds.parts)
         held = (*of_group, *without_keys(own, keys_of(of_group)))
         if isinstance(result, PassOutcome):
             return result.with_findings(held_parts=held) if held else result
         result.held_parts = held
         return result
 
-    def _answer_promotion(self, request: int) -> Generator[ApplyStep, PassResult, None]:
-        """Run the health checks that the request of this revision waits for, unless they have run."""
-        if request not in (0, self._records.status.promotion):
+    def watch_health(self) -> None:
+        """Plan the first health checks after the bake time."""
+        self._health_at = min(self._health_at, self._clock() + _HEALTH_EVERY_S)
+        self.tests_at = min(self.tests_at, self._health_at)
+
+    def _check_health(self, guidance: Guidance) -> Generator[ApplyStep, PassResult, None]:
+        """Run the health checks for a promotion, and from time to time while a rollout depends on them."""
+        status, began_at = self._records.status, self._clock()
+        is_watched = status.state == HostState.DONE and (guidance.watches_health or bool(status.health_error))
+        if guidance.promotion not in (0, status.promotion) or (is_watched and began_at >= self._health_at):
             resource = self._versions.present.resource
             health = yield ApplyStep(resource, None, ApplyKind.CHANGE, only_checks_health=True)
-            self._records.note_health(request, failure_text(health, resource))
+            self._records.note_health(guidance.promotion or status.promotion, failure_text(health, resource))
+            is_watched, self._health_at = True, math.inf
+        # Slow checks, as of many upstreams, take no more than half of the time.
+        due_at = self._clock() + max(_HEALTH_EVERY_S, self._clock() - began_at)
+        self._health_at = min(self._health_at, due_at) if is_watched else math.inf
 
     def _survey(self, names: tuple[str, ...]) -> Generator[ApplyStep, PassResult, None]:
         """From time to time, see whether the stopped parts still have a way back that works."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
-from etcd_fleet.protocol.codes import Along, HostState, RolloutPhase
-from etcd_fleet.protocol.holds import going_along, keys_of
+from etcd_fleet.protocol.codes import HostState, RolloutPhase
+from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.records import Guidance
 
 
@@ -15,11 +15,11 @@ def choose_present(
 ) -> None:
     """Set the present version, and name it in the status. Raises EtcdError."""
     had_deferred = _take_keys(records, versions, intake, now)
-    stopped = keys_of(part for part in versions.holds.parts if part.is_stopped and part.along != Along.NOW)
+    stopped = keys_of(part for part in versions.holds.parts if part.is_stopped)
     names = versions.leave_out_held_parts(intake.guidance.blamed)
     records.begin_pass(versions.named, names, is_v2=is_v2, has_deferred=had_deferred)
     holds = versions.holds
-    records.retry_released(stopped - keys_of(holds.parts) - holds.corrected.keys())
+    records.retry_released((stopped - keys_of(holds.parts) - holds.corrected.keys()) | holds.take_retried())
     can_hold = versions.has_parts and not versions.is_good_gone
     records.note_holds(versions.newest.patterns if can_hold else (), holds.corrected)
     records.note_released(holds.released)
@@ -38,8 +38,7 @@ def _take_keys(records: OwnRecords, versions: KnownVersions, intake: Intake, now
         return False
     # A further write can replace the status before the coordinator has read it and pinned the next rollout.
     had_deferred = versions.named is not versions.present or (status.has_deferred and is_open and not up_to)
-    along = keys_of(going_along(versions.holds.parts))
-    if intake.defers(versions.taken, versions.newest, status.keys, along):
+    if intake.defers(versions.taken, versions.newest, status.keys):
         versions.take_up_to(up_to)
     else:
         versions.take_newest()

@@ -207,9 +207,7 @@ class StepRunner:
         is_attempt = records.attempt is not None and kind is ApplyKind.CHANGE
         records.end_attempt(result, version.resource)
         if is_attempt and records.unwritten_failure is not None:
-            blamed = rolled_back(
-                self._versions.suspects(version), result, version, self._versions.holds.parts
-            )
+            blamed = rolled_back(self._versions.suspects(version), result, version)
             records.unwritten_failure = replace(records.unwritten_failure, blamed=blamed)
 
     def _record_crash(self, result: PassResult) -> None:

@@ -82,6 +82,8 @@ class TrackedResource:
         # A host that refuses the change shows its own error, and a pass would only repeat its probe.
         shows_blame = guidance.blamed != previous.blamed and not self.records.status.waits_for
         is_asked = guidance.promotion not in (0, previous.promotion)
+        if guidance.watches_health and not previous.watches_health:
+            self.reconciler.parts.watch_health()
         if shows_blame or is_asked or (guidance.tests and guidance.tests != previous.tests):
             self.wake()
 

@@ -57,8 +57,6 @@ class VersionFile:
         """The hash of those files."""
         self.target: HostVersion | None = None
         """The version of a step that has begun and is not finished."""
-        self.slot_lease = 0
-        """The lease of the slot that was taken for ``target``."""
         self.held = ""
         """Names the version that an operator has rolled back on this host."""
         self.held_values = HeldValues({})
@@ -85,7 +83,6 @@ class VersionFile:
         self.held = document.get("held", "")
         self.held_values = HeldValues(document.get("held_values", {}))
         self.files_hash = document.get("hash", "")
-        self.slot_lease = int(document.get("slot_lease", 0))
         self._definitions = document.get("definitions", {})
         self.current = self._parse_version(document.get("current"), present)
         self.target = self._parse_version(document.get("target"), present)
@@ -111,8 +108,6 @@ class VersionFile:
         document: dict[str, Any] = {"hash": self.files_hash, "held": self.held}
         if self.held_values.digests:
             document["held_values"] = self.held_values.digests
-        if self.target is not None and self.slot_lease:
-            document["slot_lease"] = self.slot_lease
         versions = {}
         for name, version in (("current", self.current), ("target", self.target)):
             if version is None:

@@ -8,7 +8,7 @@ The oracles of `tests/properties` judge each value that a service loads.
     start       hosts=N; parts: each key is a part; named_checks: a failing health check names its part;
                 second: another resource reads a; on_failure=, max_failures=: the policy;
                 schedule=N: another order of the agents' steps
-    put         KEY=VALUE ..., delete=(KEY,...): one transaction
+    put         KEY=VALUE ..., delete=(KEY,...): one transaction; with retry, `--retry`
     put-again   puts the stored value of each key again
     script      every=SECONDS: a program keeps writing another key; without the argument, it stops
     undo        `rollout undo`; with keys, `--keys`
@@ -66,8 +66,8 @@ class Interaction:
 
     def put(self, command):
         deleted = filter(None, command.text("delete", "").split(","))
-        values = {key: value for key, value in command.arguments.items() if key != "delete"}
-        self.group.write(**values, **dict.fromkeys(deleted))
+        values = {key: value for key, value in command.arguments.items() if key not in ("delete", "retry")}
+        self.group.write(retries=PARTS * command.flag("retry"), **values, **dict.fromkeys(deleted))
 
     def put_again(self, command):
         for key, value in self.group.keys.items():

@@ -109,9 +109,9 @@ def test_promote_asks_the_canary_whether_it_is_still_healthy(tmp_path, state):
             wait_until(lambda: "BLOCKED" in rollout("status").stdout, "the refusal")
         (tmp_path / canary / "alive").unlink()
         refused = rollout("promote")
-        assert refused.returncode != 0 and f"stays {state}: {canary} is unhealthy" in refused.stderr
+        assert refused.returncode != 0 and f": {canary} is unhealthy" in refused.stderr
         shown = rollout("status").stdout
-        assert state.upper() in shown and f"at the last promote {canary} was unhealthy" in shown
+        assert "BLOCKED" in shown and f"{canary} has the change, and is now unhealthy" in shown
 
         (tmp_path / canary / "alive").touch()
         assert rollout("promote").returncode == 0

@@ -39,6 +39,7 @@ def test_every_part_of_the_configuration_has_its_permissions(tmp_path: Path) -> 
         ("read [/app, /app0)", "keys of a, b"),
         ("read [/b, /b0)", "keys of a"),
         ("read prefix /_agents/deletions/", "deletions that their writers have permitted"),
+        ("read prefix /_agents/retries/", "requests for a retry"),
         ("read [/_schemas, /_schemas0)", "schemas of the values"),
         ("readwrite /services/web/h%201", "registration of web"),
         ("readwrite prefix /_agents/rollout/web/", "rollout of group web"),
@@ -81,13 +82,13 @@ def test_the_commands_are_safe_for_a_shell(tmp_path: Path) -> None:
     found = list(commands(config, "etcdctl", "a;b", "r"))
     assert found[0].startswith("# The permissions of the agent on x\\nreboot, from ")
     assert found[3] == "etcdctl role grant-permission r read '/a b$(reboot)' '/a b$(reboot)0'"
-    assert found[6:8] == [
+    assert found[8:10] == [
         f"# asks for the password, because there is no {password} now",
         "etcdctl user add 'a;b'",
     ]
     password.write_text("secret")
     password.chmod(0o600)
     config = agent_file.load(config.source)
-    assert list(commands(config, "etcdctl", "a;b", "r"))[6] == (
+    assert list(commands(config, "etcdctl", "a;b", "r"))[8] == (
         f"etcdctl user add 'a;b' --interactive=false < '{password}'"
     )

@@ -33,7 +33,8 @@ class Host:
     def run(self, **users):
         self.revision += 1
         keys = {f"/access/users/{name}": value for name, value in users.items()}
-        return self.applier.run(self.resource, snapshot(keys, self.revision)).kind
+        self.keys = snapshot(keys, self.revision)
+        return self.applier.run(self.resource, self.keys).kind
 
     @property
     def files(self):
@@ -44,7 +45,9 @@ def test_the_file_of_a_deleted_key_goes_and_a_rollback_brings_it_back(tmp_path):
     host = Host(tmp_path)
     (tmp_path / "own.keys").write_text("not the agent's")
     assert host.run(ann="BAD") == "rolled_back" and host.files == ["ann.keys", "bob.keys", "own.keys"]
-    assert host.run(ann="new") == "applied" and host.files == ["ann.keys", "own.keys"]
+    assert host.run(ann="new") == "held"  # The deletion may have been the cause.
+    assert host.applier.run(host.resource, host.keys, force=True).kind == "applied"
+    assert host.files == ["ann.keys", "own.keys"]
     host.applier.roll_back(host.resource, None)
     assert (tmp_path / "bob.keys").read_text() == "b"
 

@@ -59,31 +59,28 @@ def test_other_bytes_from_the_same_keys_end_no_hold(host, monkeypatch, how, is_o
     for release in ("new", "newer"):
         monkeypatch.setenv("RELEASE", release)
         restart(host)
-        plan = host.applier.plan(host.resource, snapshot({KEY: value}, host.revision))
-        assert host.applier.hold_of(host.resource, plan)
-        assert (host.again(value), host.text) == (HELD, "good old\n")
+        assert host.again(value) == HELD and host.text.startswith("good ")
     assert (host.apply("better"), host.text) == (APPLIED, "better newer\n")
 
 
 @pytest.mark.parametrize("is_old", [False, True])
 @pytest.mark.parametrize("how", ["failure", "by hand"])
-def test_an_edit_of_the_template_takes_along_only_a_failed_value(host, how, is_old):
+def test_an_edit_of_the_template_takes_no_stopped_value_along(host, how, is_old):
     value = hold(host, how)
     if is_old:
         as_an_earlier_release_stores_it(host)
     (host.folder / "templates/a.j2").write_text('{{ getv("/value") | lower }}\n')
     restart(host)
-    expected = (APPLIED, f"{value.lower()}\n") if how == "failure" else (HELD, "good\n")
-    assert (host.again(value), host.text) == expected
+    assert (host.again(value), host.text) == (HELD, "good\n")
 
 
-@pytest.mark.parametrize(("how", "kind"), [("failure", ROLLED_BACK), ("by hand", HELD)])
+@pytest.mark.parametrize("how", ["failure", "by hand"])
 @pytest.mark.parametrize("edit", ['mode = "0640"', '[[template]]\ncontents = "more"\ndest = "FOLDER/more"'])
-def test_other_settings_bring_no_withdrawn_value_back(host, how, kind, edit):
+def test_other_settings_bring_no_withdrawn_value_back(host, how, edit):
     value = hold(host, how)
     restart(host, configure(host.folder, template=edit.replace("FOLDER", str(host.folder))))
     (host.folder / "templates/a.j2").write_text(TEMPLATE)
-    assert (host.again(value), host.text) == (kind, "good old\n")
+    assert (host.again(value), host.text) == (HELD, "good old\n")
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
@@ -102,16 +99,16 @@ def test_a_deleted_file_comes_back_during_a_hold(host, how):
     (host.folder / "a.conf").unlink()
     restart(host)
     reloads = host.service.reloads
-    assert [host.again(value), host.again(value)] == [RESUMED, HELD]
+    assert [host.again(value), host.again(value)] == [HELD, HELD]
     assert (host.text, host.service.reloads) == ("good old\n", reloads + 1)
 
 
 def test_the_deletion_of_an_older_key_ends_a_hold(host):
     (host.folder / "templates/a.j2").write_text('{{ getv("/value") }} {{ getv("/value/more", "") }}\n')
-    assert (
-        host.applier.run(host.resource, snapshot({KEY: "new", f"{KEY}/more": "BAD"}, 20)).kind == ROLLED_BACK
-    )
     assert host.applier.run(host.resource, snapshot({KEY: "new"}, 20)).kind == APPLIED
+    both = snapshot({KEY: "new", f"{KEY}/more": "BAD"}, 21)
+    assert host.applier.run(host.resource, both).kind == ROLLED_BACK
+    assert host.applier.run(host.resource, snapshot({KEY: "new"}, 21)).kind == UNCHANGED
 
 
 def test_a_failure_that_no_key_has_caused_holds_only_its_bytes(host, monkeypatch):

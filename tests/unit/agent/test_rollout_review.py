@@ -8,13 +8,16 @@ from dataclasses import replace
 import pytest
 
 from etcd_agent.model.settings import Report, Rollout
+from etcd_client import ops
+from etcd_client.internal_keys import RETRIES
 from etcd_fleet.operator.following import ChangeFollower
 from etcd_fleet.operator.reach import Reach, file_hashes, reach_of
 from etcd_fleet.operator.review import may_revert, objection_to_undo
 from etcd_fleet.operator.status import template_remarks
 from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.operator.waiting import Patience
-from etcd_fleet.protocol.records import Change
+from etcd_fleet.protocol.codec import dump
+from etcd_fleet.protocol.records import Change, Slot
 from etcd_fleet.protocol.reports import HostReports
 from tests.properties import fleet_host
 from tests.properties.fleet_host import PATHS
@@ -184,6 +187,53 @@ def test_a_value_that_has_crashed_after_the_short_bake_time_gets_the_long_bake_t
     world.run(20)
     assert len(having(world, "late")) == 2
     world.run(120)
-    world.put("/app/b", "good")
+    world.put_with_retry("/app/b", "good", stopped="/app/a")
     world.run(20)
     assert len(having(world, "late")) == 1
+
+
+@pytest.mark.parametrize("is_halted", [False, True])
+def test_a_rollout_goes_on_only_while_its_canary_is_healthy(is_halted):
+    world = group(hosts=3, canaries=1, bake_s=10.0, max_concurrent=1)
+    world.put("/app/a", "leaky")
+    while len(having(world, "leaky")) < 2:
+        canary = world.hosts[int((having(world, "leaky") or ["h0"])[0][1:])]
+        world.run(1)
+    if is_halted:
+        world.operator.halt()
+        world.run(30)
+    canary.is_leaking = True
+    world.run(5)
+    world.resume()
+    world.run(60)
+    rollout = world.operator.rollout()
+    assert len(having(world, "leaky")) == 2 and rollout.state == "blocked" and " undo " in rollout.next
+    assert rollout.reason == f"{canary.name} has the change, and is now unhealthy: it leaks"
+    canary.is_leaking = False
+    world.run(30)
+    assert len(having(world, "leaky")) == 3 and world.operator.is_applied()
+
+
+def test_a_restarted_agent_frees_a_slot_that_it_has_never_heard_of():
+    world = group(hosts=2, canaries=1, lease_ttl_s=600.0)
+    host = world.hosts[0]
+    slot = Slot(host.name, "app", member=host.member.id)
+    world.client.put(PATHS.slot(0), dump(slot), lease=world.client.lease(600).lease_id)
+    host.start()
+    world.put("/app/a", "next")
+    world.run(60)
+    assert len(having(world, "next")) == 2
+
+
+def test_writes_that_have_failed_together_are_retried_one_by_one():
+    world = group(hosts=2, canaries=1, on_failure="undo")
+    world.operator.halt()
+    world.put("/app/a", "innocent")
+    world.put("/app/b", "bad")
+    world.resume()
+    world.run(60)
+    assert world.operator.rollout().next.endswith("put --retry --ignore-value --ignore-lease -- /app/a")
+    world.client.txn(success=[ops.put("/app/a", world.keys["/app/a"]), ops.put(f"{RETRIES}/app/a", "")])
+    world.changed()
+    world.run(60)
+    assert len(having(world, "innocent")) == 2 and not having(world, "bad")

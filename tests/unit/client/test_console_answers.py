@@ -27,9 +27,9 @@ def group_of(records):
     return Group(PATHS, [KeyValue(key, value, 1, 1, 1) for key, value in keys.items()])
 
 
-def held(name, along="with the next write"):
+def held(name, state="ROLLED_BACK"):
     changes = [{"revision": 5, "keys": [f"/nginx/{name}/1"]}]
-    return {"name": f"upstream {name}", "changes": changes, "rollout": 2, "along": along}
+    return {"name": f"upstream {name}", "changes": changes, "rollout": 2, "state": state}
 
 
 def test_each_question_of_the_member_has_an_answer():
@@ -62,9 +62,9 @@ def test_a_reason_loses_the_error_that_it_quotes(text, error, rest):
     assert without_errors(text, [error]) == rest
 
 
-def test_a_stopped_value_goes_out_again_only_with_a_write_to_its_part():
-    state = {**UNDONE, "blamed": [held("blog")], "patterns": PATTERNS}
-    parts = {"parts": [held("wiki"), held("docs", along="")], "patterns": PATTERNS}
+def test_only_a_waiting_value_goes_out_with_a_write_to_its_part():
+    state = {**UNDONE, "blamed": [held("blog", "FAILED")], "patterns": PATTERNS}
+    parts = {"parts": [held("wiki", "WAITING_PROBE"), held("docs")], "patterns": PATTERNS}
     group = group_of({"state/nginx": state, "held/nginx": parts})
     for name, keys in (("shop", []), ("docs", []), ("blog", ["/nginx/blog/1"]), ("wiki", ["/nginx/wiki/1"])):
         assert list(_returning(group, [f"/nginx/{name}/2"])) == keys

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import NamedTuple
 
-from etcd_agent.rollout.coordinator.rules import held_parts
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
 from etcd_fleet.protocol.codes import Reason, RolloutResult
@@ -77,8 +76,6 @@ def finish(decision: Decision, tally: Tally) -> None:
     is_completed = bool(tally.tested or tally.dead)
     if tally.tested or not running.unproven:
         accept_all(decision, running, done, rollout=decision.progress.number if is_completed else 0)
-    if tally.tested:
-        held_parts.note_completed(decision)
     decision.clear_exposures(observed.exposures)
     _forget_absent_hosts(decision)
     failed = (*decision.progress.failed, *observed.some_hosts(tally.unfinished))[:MOST_NAMES]

@@ -14,14 +14,11 @@ from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
 from etcd_agent.rollout.coordinator.rules.waves import size_of
 from etcd_fleet.protocol.codes import GrantVerdict
-from etcd_fleet.protocol.holds import going_along
 from etcd_fleet.protocol.policy import Wave
 
 
 def _earlier_testers(decision: Decision) -> set[str]:
     """Return the hosts that have gone back from a write of the rollout, which must not harm a second host."""
-    if harmed := {part.host for part in going_along(decision.stored.held.holds) if part.host}:
-        return harmed
     carried = {change.revision for change in decision.progress.changes}
     for rollout in decision.stored.rollouts():
         if (

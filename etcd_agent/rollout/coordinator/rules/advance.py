@@ -180,17 +180,8 @@ def _pause_after(decision: Decision, stage: PresentStage) -> _Pause | None:
         text = f"{stage.title} is done, but one change has run nowhere; promote gives it to one host"
         return _Pause(Reason.STAGE_DONE, text, promote) if is_held else None
     if stage.wave.pause:
-        return _Pause(Reason.STAGE_DONE, f"{stage.title} is done{_refused_promotion(stage)}", promote)
+        return _Pause(Reason.STAGE_DONE, f"{stage.title} is done", promote)
     return None
-
-
-def _refused_promotion(stage: PresentStage) -> str:
-    """Return the end of a rollout's reason if the last promotion has found a host with the change unwell."""
-    for member in stage.tally.tested:
-        status = stage.observed.statuses[member]
-        if status.health_error and status.promotion > stage.progress.revision:
-            return f", but at the last promote {stage.observed.host_of(member)} was {status.health_error}"
-    return ""
 
 
 def _run_stage(decision: Decision, stage: PresentStage) -> None:
@@ -210,12 +201,11 @@ def _run_stage(decision: Decision, stage: PresentStage) -> None:
 def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
     """Show the obstacle, and admit no further members, except in the stage of the named canaries."""
     decision.admitted = stage.restarted
-    if stage.has_named_canaries:
+    if stage.has_named_canaries and obstacle.reason is not Reason.HOST_UNHEALTHY:
         decision.admitted += stage.admitted
     decision.wait_notice = WaitNotice(WaitReason.BLOCKED, f"blocked: {obstacle.text}")
-    refusal = _refused_promotion(stage)
-    helps = not refusal and _would_promotion_help(stage.tally, obstacle)
-    advice, text = decision.command("promote" if helps else "undo"), obstacle.text + refusal
+    helps = _would_promotion_help(stage.tally, obstacle)
+    advice, text = decision.command("promote" if helps else "undo"), obstacle.text
     if obstacle.reason is Reason.HOST_DIED and not helps:
         text += "; start its agent to finish the test, or undo the change"
     if obstacle.reason is Reason.PROBE_FAILS:  # The advice must be harmless for a typo.
@@ -231,7 +221,7 @@ def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
 
 def _would_promotion_help(tally: Tally, obstacle: Obstacle) -> bool:
     """Whether to advise a promotion of a blocked rollout, and not an undo."""
-    if (tally.refusing or tally.lost) and not tally.tested:
+    if obstacle.reason is Reason.HOST_UNHEALTHY or ((tally.refusing or tally.lost) and not tally.tested):
         return False  # All evidence is against the change.
     if tally.ready:
         return True

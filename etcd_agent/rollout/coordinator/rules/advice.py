@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules import late_failures
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_fleet.protocol.advice import revert, write_anew
+from etcd_fleet.protocol.advice import retry_alone, revert, write_anew
 from etcd_fleet.protocol.codes import Reason
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES
@@ -46,7 +46,9 @@ def _way_back(decision: Decision, suspects: tuple[int, ...]) -> str:
     old_value_fails = progress.old_value_fails or any(part.is_old_target_dead for part in progress.blamed)
     if old_value_fails and not set(suspects) & set(progress.stopped_changes):
         return write_anew(progress.keys)
-    return revert(suspects) if suspects else f"{decision.command('undo')} --keys"
+    if suspects:
+        return revert(suspects)
+    return next(filter(None, map(retry_alone, progress.blamed)), f"{decision.command('undo')} --keys")
 
 
 def _fails_only_on_new_hosts(decision: Decision) -> bool:

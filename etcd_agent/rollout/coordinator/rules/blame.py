@@ -10,13 +10,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_fleet.protocol.codes import Along, HostState, Reason, State
-from etcd_fleet.protocol.holds import NEWEST, Holds, keys_of, without_keys
+from etcd_fleet.protocol.codes import HostState, Reason, State
+from etcd_fleet.protocol.holds import NEWEST, Holds, as_stopped, independent, keys_of, linked, without_keys
 from etcd_fleet.protocol.logins import OLD_IS_REFUSED
 from etcd_fleet.protocol.parts import holds_of
 from etcd_fleet.protocol.progress import Progress, merge_changes
 from etcd_fleet.protocol.records import Change, HeldPart, HostFailure, HostStatus, PartPattern
-from etcd_fleet.protocol.subtrees import is_urgent, subtree_of, within
+from etcd_fleet.protocol.subtrees import within
 
 _REFUSED = (Reason.PROBE_FAILS, Reason.HOST_REFUSES)
 
@@ -74,9 +74,7 @@ def with_dead_targets(decision: Decision, parts: Iterable[HeldPart]) -> tuple[He
 def _of_failures(decision: Decision, failures: Sequence[HostFailure]) -> Holds:
     """Return the writes that hosts have rolled back; all writes, if the hosts name none."""
     named = [replace(part, host=each.host) for each in failures for part in each.blamed]
-    return (
-        _completed(decision, named) if named or not failures else _all_writes(decision, Along.WITH_NEXT_WRITE)
-    )
+    return _completed(decision, named) if named or not failures else _all_writes(decision)
 
 
 def stopping_failures(decision: Decision) -> list[HostFailure]:
@@ -104,20 +102,14 @@ def of_undo(decision: Decision) -> Holds:
     """Return the undone writes. An undo that a rollback has caused is meant only for the writes at fault."""
     progress, request = decision.progress, decision.stored.undo
     if request is None or request.is_by_person:
-        return _all_writes(decision, Along.NEVER)
+        return _all_writes(decision)
     if progress.blamed:
-        return tuple(part if part.is_stopped else _as_stopped(part) for part in progress.blamed)
+        return as_stopped(progress.blamed, keys_of(progress.blamed))
     innocent = (
         key for each in progress.changes if each.revision not in request.suspects for key in each.keys
     )
     at_fault = {key for each in progress.changes if each.revision in request.suspects for key in each.keys}
-    return without_keys(
-        _all_writes(decision, Along.WITH_NEXT_WRITE), set(innocent) - at_fault if at_fault else ()
-    )
-
-
-def _as_stopped(part: HeldPart) -> HeldPart:
-    return replace(part, state=State.ROLLED_BACK, along=Along.WITH_NEXT_WRITE)
+    return without_keys(_all_writes(decision), set(innocent) - at_fault if at_fault else ())
 
 
 def in_way_of_repair(decision: Decision) -> Holds:
@@ -126,7 +118,7 @@ def in_way_of_repair(decision: Decision) -> Holds:
     if progress.reason_code != Reason.GROUP_HALTED or decision.halt is None or decision.is_halted_by_operator:
         return ()
     failing = {name for member in observed.up_to_date for name in observed.statuses[member].failing or ()}
-    changed = _all_writes(decision, Along.NEVER) if failing else ()
+    changed = _all_writes(decision) if failing else ()
     repair = keys_of(part for part in changed if part.name in failing)
     waiting = (part for part in changed if repair and repair.isdisjoint(part.keys))
     return tuple(replace(part, state=State.WAITING_SLOT, cause=decision.halt.reason) for part in waiting)
@@ -154,7 +146,7 @@ def _changed_keys(decision: Decision) -> dict[str, int]:
     return decision.observed.changed_keys(decision.observed.up_to_date)
 
 
-def _all_writes(decision: Decision, along: Along) -> Holds:
+def _all_writes(decision: Decision) -> Holds:
     """Return all writes of the rollout, once the members' statuses show which keys are deleted."""
     progress = decision.progress
     if not progress.has_all_keys or not can_hold(decision):
@@ -172,7 +164,6 @@ def _all_writes(decision: Decision, along: Along) -> Holds:
         cause=progress.cause or progress.reason,
         deleted=tuple(key for key in keys if not changed[key] and progress.may_delete(key)),
         revision=progress.read_revision,
-        along=along,
     )
     return _completed(decision, holds_of(changes, patterns_of(decision), common))
 
@@ -191,7 +182,8 @@ def _last_write_seen(decision: Decision) -> int:
 def _can_be_held(decision: Decision, parts: Sequence[HeldPart]) -> bool:
     """Whether all members can leave the writes out. Beside new templates, only an undo blames a write."""
     keys = dict.fromkeys(keys_of(parts))
-    if decision.progress.templates and not all(part.is_final for part in parts):
+    request = decision.stored.undo
+    if decision.progress.templates and not (request and request.is_by_person):
         return False
     return can_hold(decision) and len(within(keys, decision.stored.last_good)) == len(keys)
 
@@ -204,31 +196,39 @@ def _completed(decision: Decision, parts: Sequence[HeldPart]) -> Holds:
     # A host that has run the earlier writes blames fewer.
     by_name = {part.name: part for part in sorted(parts, key=lambda part: len(part.changes))[::-1]}
     deleted = {key for key, at in _changed_keys(decision).items() if not at and progress.may_delete(key)}
+    whole = _whole_writes(decision)
     first = by_name | {part.name: part for part in progress.blamed}
-    return tuple(
+    completed = tuple(
         replace(
-            _with_writes(part, progress, deleted),
+            _with_writes(part, progress, whole, deleted),
             rollout=progress.number,
             cause=_cause(first[name].cause, part.cause),
             revision=max(first[name].revision, *part.revisions.values()),
         )
         for name, part in sorted(by_name.items())
     )
+    request = decision.stored.undo
+    stopped = [change for part in completed if part.is_stopped for change in part.changes]
+    is_among_others = len(independent(stopped)) > 1 and not (request and request.is_by_person)
+    return tuple(replace(part, is_among_others=is_among_others) for part in completed)
 
 
-def _with_writes(part: HeldPart, progress: Progress, deleted: set[str]) -> HeldPart:
-    """Add what only the store's log knows: authors, and which deletions belong to a transaction."""
+def _whole_writes(decision: Decision) -> list[Change]:
+    """Return the rollout's writes, also with the keys that were overwritten before the rollout began."""
+    revisions = {change.revision for change in decision.progress.changes}
+    earlier = (each for rollout in decision.stored.rollouts() for each in rollout.changes)
+    return list(
+        merge_changes([*decision.progress.changes, *(it for it in earlier if it.revision in revisions)])
+    )
+
+
+def _with_writes(part: HeldPart, progress: Progress, whole: Sequence[Change], deleted: set[str]) -> HeldPart:
+    """Add what only the store's log knows: authors, deletions, and the writes that share a key with these."""
     last = {key: change for change in progress.changes for key in change.keys}
     revisions = {key: at or last.get(key, Change()).revision for key, at in part.revisions.items()}
-    own = set(revisions.values())
-    # A held key goes back past its earlier writes too, and the urgent keys of those must go with it.
-    earlier = {change.revision for change in progress.changes if not revisions.keys().isdisjoint(change.keys)}
-    urgent = tuple(pattern for subtree_id in progress.targets for pattern in subtree_of(subtree_id).urgent)
-    further = {
-        key: last[key].revision
-        for key in last.keys() & progress.keys
-        if last[key].revision in (own | earlier if is_urgent(key, urgent) else own)
-    }
+    tied = {key for change in linked(whole, revisions) for key in change.keys}
+    further = {key: last[key].revision for key in tied & last.keys() & set(progress.keys)}
+    own = {*revisions.values(), *further.values()}
     writes = [Change(at, (key,)) for key, at in (further | revisions).items()]
     authors = [replace(change, keys=()) for change in progress.changes if change.revision in own]
     changes = merge_changes([*writes, *authors])

@@ -7,6 +7,7 @@ read further moves the pin for all, so the stages need not know of it.
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -48,15 +49,37 @@ def guide_members(decision: Decision) -> None:
         )
     for_all = replace(for_all, blamed=tuple(map(_abridged, decision.progress.blamed[:MOST_NAMES])))
     tests = testers(decision)
-    refreshes = _refreshes(decision)
+    refreshes, watchers = _refreshes(decision), _watchers(decision)
     for member in decision.group.members:  # Also a starting member, whose status may be on its way.
         refresh, status = refreshes.get(member, 0), observed.statuses.get(member)
         held = 0 if status is None or observed.has_read_held_parts(status) else decision.stored.held_revision
         promotion = decision.asked_for_health.get(member, 0)
-        if any((refresh, held, promotion, member in tests, for_all.up_to, for_all.blamed)):
+        if any(
+            (refresh, held, promotion, member in tests, member in watchers, for_all.up_to, for_all.blamed)
+        ):
             decision.guidance[member] = replace(
-                for_all, refresh=refresh, held=held, tests=tests.get(member, ()), promotion=promotion
+                for_all,
+                refresh=refresh,
+                held=held,
+                tests=tests.get(member, ()),
+                promotion=promotion,
+                watches_health=member in watchers,
             )
+
+
+def _watchers(decision: Decision) -> list[str]:
+    """Return the first members that have baked the change. A fault that takes time shows there first."""
+    progress, exposures = decision.progress, decision.stored.exposures
+    if not progress.is_open or progress.is_undone:
+        return []
+
+    def baked_at(member: str) -> int:
+        return decision.group.revision_of(decision.paths.exposure(decision.resource, member))
+
+    baked = (
+        member for member in decision.observed.statuses.keys() & exposures if exposures[member].has_baked
+    )
+    return heapq.nsmallest(MOST_NAMES, baked, key=baked_at)
 
 
 def _refreshes(decision: Decision) -> dict[str, int]:
@@ -83,7 +106,7 @@ def _abridged(part: HeldPart) -> HeldPart:
     """Return what a host's report needs of a part. Each member gets a copy."""
     changes = tuple(replace(change, keys=change.keys[:MOST_NAMES]) for change in part.changes[-MOST_NAMES:])
     deleted = tuple(key for change in changes for key in change.keys if key in part.deleted)
-    return HeldPart(part.name, part.state, part.cause, changes, deleted, part.revision, along=part.along)
+    return HeldPart(part.name, part.state, part.cause, changes, deleted, part.revision)
 
 
 def _pin_if_due(decision: Decision) -> bool:

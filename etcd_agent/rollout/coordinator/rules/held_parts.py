@@ -13,16 +13,12 @@ from dataclasses import replace
 from etcd_agent.rollout.coordinator.rules import blame
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_fleet.protocol import holds
-from etcd_fleet.protocol.codes import Along, Reason, RolloutPhase, State
+from etcd_fleet.protocol.codes import Reason, RolloutPhase, State
 from etcd_fleet.protocol.holds import NEWEST, Holds, keys_of, without_keys
 from etcd_fleet.protocol.parts import HeldParts, keys_by_part
-from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import ON_FAILURE, HeldPart, PartPattern, RolloutRequest
 from etcd_fleet.protocol.subtrees import within
 from etcd_fleet.state.undo_scope import undo_targets
-
-_FAILED = (Reason.ROLLED_BACK, Reason.PROBE_FAILS, Reason.HOST_REFUSES)
-
 
 # --- the holds in the record ---
 
@@ -31,36 +27,26 @@ def update(decision: Decision) -> bool:
     """Apply later writes, passed tests and requests to the holds. Returns whether the record changes."""
     if decision.stored.release is not None:
         decision.delete(decision.paths.release(decision.resource), is_guarded=True)
-    recorded, observed, corrected = decision.stored.held.holds, decision.observed, _corrected(decision)
+    recorded, observed, corrected = decision.stored.held.parts, decision.observed, _corrected(decision)
     decision.progress = decision.progress.with_corrections(corrected.values())
     if not recorded:
         return False
     kept = tuple(part for part in recorded if not _is_released(decision, part))
     held = dict.fromkeys(keys_of(kept))
     readers = [member for member in observed.up_to_date if within(held, observed.roots([member]))]
-    kept = holds.after_writes(
-        holds.after_failure_alone(kept, decision.progress.blamed),
-        _dated(decision, observed.changed_keys(readers, by_first_put=True)),
-        corrected,
-        _patterns(decision),
-        is_edited=any(map(observed.new_template_text, observed.up_to_date)),
-    )
+    pending = _dated(decision, observed.changed_keys(readers, by_first_put=True))
+    written = {key: at for key, at in pending.items() if key not in held} | corrected
+    kept = without_keys(holds.after_writes(kept, written, _patterns(decision)), corrected)
     return put(decision, blame.with_dead_targets(decision, kept if blame.can_hold(decision) else ()))
-
-
-def note_completed(decision: Decision) -> None:
-    """Record that the writes of the rollout have passed."""
-    if recorded := decision.stored.held.holds:
-        applied = _dated(decision, dict.fromkeys(decision.progress.keys, 0))
-        put(decision, holds.after_success(recorded, applied, _patterns(decision)))
 
 
 def put(decision: Decision, parts: Holds, *, is_read_again: bool = False) -> bool:
     """Plan to write the record if it differs, and return whether it does. Each member then reads it again."""
-    stored, record = decision.stored.held, HeldParts.of(parts, _patterns(decision))
-    is_new = (record.parts, record.going_along) != (stored.parts, stored.going_along)
+    is_new = parts != decision.stored.held.parts
     if is_new or (is_read_again and parts):
-        decision.put(decision.paths.held(decision.resource), record)
+        decision.put(
+            decision.paths.held(decision.resource), HeldParts(parts, _patterns(decision) if parts else ())
+        )
     return is_new
 
 
@@ -127,10 +113,9 @@ def hold_if_overtaken(decision: Decision) -> bool:
     if not progress.is_open or progress.is_undone or (request and request.is_by_person):
         return False
     blamed = blame.of_failed_canary(decision) or progress.blamed or blame.in_way_of_repair(decision)
-    is_joint = has_failed_along(decision, blamed)
-    if not (is_joint or is_overtaken(decision, blamed)):
+    if not is_overtaken(decision, blamed):
         return False
-    if not _needs_undo(decision, is_joint=is_joint):
+    if not _needs_undo(decision):
         hold(decision, blamed)
         decision.set_phase(
             RolloutPhase.IN_PROGRESS, Reason.STAGE_RUNNING, "it goes on without the held writes"
@@ -143,7 +128,7 @@ def hold_if_overtaken(decision: Decision) -> bool:
     return request is None
 
 
-def _needs_undo(decision: Decision, *, is_joint: bool) -> bool:
+def _needs_undo(decision: Decision) -> bool:
     """Whether further hosts or resources have a part of a failed change, which an undo takes back at once."""
     progress = decision.progress
     if decision.stored.undo is not None and not decision.stored.failures:
@@ -155,18 +140,7 @@ def _needs_undo(decision: Decision, *, is_joint: bool) -> bool:
     ):
         return False
     has_spread = progress.stage > 0 and progress.done > 0
-    return has_spread or (not is_joint and len(undo_targets(decision.group, [progress])) > 1)
-
-
-def has_failed_along(decision: Decision, blamed: Holds) -> bool:
-    """Whether the rollout has failed with rolled-back writes, so that its other writes are due alone."""
-    progress = decision.progress
-    along = keys_of(holds.failed_along(decision.stored.held.holds, blamed)).intersection(progress.keys)
-    is_stopped = blamed and not progress.is_running  # A running rollout may still blame corrected writes.
-    has_failed = any(
-        (is_stopped, progress.is_undone, progress.reason_code in _FAILED, blame.stopping_failures(decision))
-    )
-    return has_failed and not along.issubset(progress.overtaken)
+    return has_spread or len(undo_targets(decision.group, [progress])) > 1
 
 
 def uncorrected(decision: Decision, blamed: Holds) -> Holds:
@@ -204,13 +178,13 @@ def hold(decision: Decision, blamed: Iterable[HeldPart]) -> None:
     """Record the writes as held, and drop the failures and the halt that they have caused."""
     progress, paths = decision.progress, decision.paths
     blamed = tuple(_with_suspects(part, progress.suspects) for part in blamed)
-    parts = _after_failure_of(progress, decision.stored.held.holds, blamed)
+    parts = holds.with_blamed(decision.stored.held.parts, blamed)
     put(decision, parts)
     for host in decision.stored.failures:
         decision.delete(paths.failure(decision.resource, host), is_guarded=True)
     if decision.is_halted_by_own_failures:
         decision.delete(paths.halt, is_guarded=True)
-    left_out = keys_of(part for part in parts if part.along != Along.NOW).intersection(progress.keys)
+    left_out = keys_of(parts).intersection(progress.keys)
     decision.progress = replace(
         progress,
         overtaken=tuple(sorted(left_out.union(progress.overtaken))),
@@ -220,23 +194,6 @@ def hold(decision: Decision, blamed: Iterable[HeldPart]) -> None:
         cause=progress.cause or next((part.cause for part in blamed), ""),
         has_failed=progress.has_failed or bool(decision.stored.failures),
     )
-
-
-def _after_failure_of(rollout: Progress, recorded: Holds, blamed: Holds) -> Holds:
-    """Return the holds after a failed rollout. If only writes that went along differ, they are final.
-
-    The write that has taken them along has then only put keys back, so hosts run that write alone already.
-    """
-    recorded = tuple(_as_during(rollout, part) for part in recorded)
-    parts = holds.after_failure(recorded, blamed, rollout.read_revision)
-    along = keys_of(holds.failed_along(recorded, blamed))
-    return holds.as_final(parts, along) if along.issuperset(rollout.keys) and not rollout.templates else parts
-
-
-def _as_during(rollout: Progress, part: HeldPart) -> HeldPart:
-    """Return a hold as it was during a rollout. A write after its failure may have taken the hold along."""
-    is_later = part.along == Along.NOW and part.has_verdict and set(part.keys).isdisjoint(rollout.keys)
-    return replace(part, along=Along.WITH_NEXT_WRITE) if is_later and rollout.has_all_keys else part
 
 
 def _with_suspects(part: HeldPart, suspects: tuple[int, ...]) -> HeldPart:

@@ -28,6 +28,7 @@ def find_obstacle(stage: PresentStage) -> Obstacle | None:
     """Return the first obstacle that a check finds, or None."""
     checks = (
         _hosts_died,
+        _hosts_unhealthy,
         _probe_fails,
         _canary_refuses,
         _absent_canary_fails,
@@ -56,6 +57,17 @@ def _hosts_died(stage: PresentStage) -> Obstacle | None:
         return None
     hosts = stage.observed.some_hosts(tally.lost)
     return Obstacle(Reason.HOST_DIED, f"{hosts[0]} died while it took the change", hosts)
+
+
+def _hosts_unhealthy(stage: PresentStage) -> Obstacle | None:
+    """Block while a host that has baked the change fails its health checks."""
+    observed = stage.observed
+    unhealthy = [member for member in stage.tally.tested if observed.statuses[member].health_error]
+    if not unhealthy or stage.progress.rushed_by:
+        return None
+    first = min(unhealthy)
+    text = f"{observed.host_of(first)} has the change, and is now {observed.statuses[first].health_error}"
+    return Obstacle(Reason.HOST_UNHEALTHY, text, observed.some_hosts(unhealthy))
 
 
 def _probe_fails(stage: PresentStage) -> Obstacle | None:

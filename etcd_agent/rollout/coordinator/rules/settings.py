@@ -1,16 +1,17 @@
 """Works out the settings by which a resource is rolled out: from the group's policy, and the hosts' own.
 
-Hosts disagree while new settings are being deployed, or if someone has forgotten a host. A vote alone would
-let new hosts release a paused change, so the canaries, pauses and bake time of any host hold for all.
+Hosts disagree while new settings are being deployed, or if someone has forgotten a host. The most careful
+value of any host then holds for all, however many hosts have another. So new hosts release no paused change.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
-from etcd_agent.rollout.coordinator.rules.waves import size_of
+from etcd_agent.rollout.coordinator.rules.waves import size_of, slots_of
+from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.group_policy import DEFAULT_POLICY, SETTINGS, values_of
 from etcd_fleet.protocol.policy import EVERY_HOST, Rollout, Wave
 from etcd_fleet.protocol.records import MOST_NAMES, SettingsInForce
@@ -21,7 +22,7 @@ from etcd_fleet.state.group import Group
 def settings_in_force(group: Group, resource: str) -> SettingsInForce:
     """Return the settings for the next decision, and the hosts whose own ones are overruled by others'."""
     state, statuses = group.resources[resource], group.living(resource)
-    candidates = _by_votes(status.policy for status in statuses.values()) or [Rollout()]
+    candidates = sorted({status.policy for status in statuses.values()}, key=dump) or [Rollout()]
     settings = _most_careful(candidates, len(statuses))
     if state.progress.is_open and state.settings is not None:
         settings = _keeping_stages(settings, state.settings.settings, len(statuses))
@@ -39,15 +40,6 @@ def settings_in_force(group: Group, resource: str) -> SettingsInForce:
     return SettingsInForce(
         settings, overruled=tuple(sorted(overruled)[:MOST_NAMES]), other_templates=other_templates
     )
-
-
-def _by_votes(of_hosts: Iterable[Rollout]) -> list[Rollout]:
-    """Return the different settings of hosts, those with the most common values first."""
-    counts = Counter(of_hosts)
-    votes: Counter[Rollout] = Counter()
-    for own, count in counts.items():
-        votes[replace(own, stated_defaults=())] += count
-    return sorted(counts, key=lambda own: -votes[replace(own, stated_defaults=())])
 
 
 def _other_templates(group: Group, resource: str) -> tuple[str, ...]:
@@ -73,10 +65,13 @@ def _shared_values(settings: Rollout) -> tuple[object, ...]:
 
 
 def _most_careful(candidates: Sequence[Rollout], hosts: int) -> Rollout:
-    """Return the first of the candidates, with the canaries, the waves and the longest bake time of all."""
-    with_canary = next(filter(_has_canary, candidates), candidates[0])
+    """Return the most careful value of each setting: the fewest hosts at risk, for the longest time."""
+    with_canary = min(filter(_has_canary, candidates), key=lambda own: own.canaries, default=candidates[0])
+    slowest = min(candidates, key=lambda own: slots_of(own, hosts))
     return replace(
-        candidates[0],
+        slowest,
+        max_failures=min(own.max_failures for own in candidates),
+        on_failure="undo" if any(own.on_failure == "undo" for own in candidates) else "halt",
         canary=with_canary.canary,
         canaries=with_canary.canaries,
         waves=_merged([own.waves for own in candidates], hosts),

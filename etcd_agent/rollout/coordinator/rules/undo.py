@@ -16,7 +16,7 @@ from etcd_agent.rollout.coordinator.rules.change_list import keys_without_revisi
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
-from etcd_fleet.protocol.holds import Holds, as_final
+from etcd_fleet.protocol.holds import Holds, as_stopped
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import HostStatus, RolloutRequest, Version
 from etcd_fleet.protocol.subtrees import root_of, subtree_of
@@ -43,7 +43,7 @@ def begin_if_requested(decision: Decision) -> bool:
     if not dropped and not progress.is_open:
         return False
     listed = progress.overtaken if request.is_by_person and progress.is_open else ()
-    held_parts.put(decision, as_final(decision.stored.held.holds, listed), is_read_again=bool(dropped))
+    held_parts.put(decision, as_stopped(decision.stored.held.parts, listed), is_read_again=bool(dropped))
     decision.progress = _describing(_reopened(decision, dropped, request_revision), request)
     _list_undone_writes(decision, to)
     if _may_be_cancelled(progress, request, dropped):
@@ -243,7 +243,7 @@ def cancel_if_refused(decision: Decision) -> bool:
         return False
     for root, versions in groupby(progress.dropped, key=lambda version: root_of(version.subtree)):
         decision.put_last_good((*versions, *decision.stored.last_good[root]))
-    held_parts.put(decision, decision.stored.held.holds, is_read_again=True)
+    held_parts.put(decision, decision.stored.held.parts, is_read_again=True)
     is_own = any(version.rollout == progress.number for version in progress.dropped)
     result = RolloutResult.COMPLETED if is_own else RolloutResult.WITHDRAWN
     text = f"the undo is refused by {observed.host_of(stuck[0])}: {observed.statuses[stuck[0]].restore_error}"
@@ -270,7 +270,7 @@ def end_if_over(decision: Decision) -> bool:
         blamed = blame.of_undo(decision)
         if not _has_further_change(decision, blamed):
             return False
-        if held_parts.is_overtaken(decision, blamed) or held_parts.has_failed_along(decision, blamed):
+        if held_parts.is_overtaken(decision, blamed):
             extend_to_other_resources(decision)
             held_parts.hold(decision, blamed)
     decision.clear_exposures(observed.exposures)
@@ -288,13 +288,9 @@ def _has_further_change(decision: Decision, blamed: Holds) -> bool:
     if not any(map(observed.wants_change, observed.statuses)):
         return not blamed and _is_revised(decision)
     if not blamed or decision.progress.templates:
-        return _is_revised(decision) or (not blamed and held_parts.has_failed_along(decision, blamed))
+        return _is_revised(decision)
     is_corrected = not held_parts.uncorrected(decision, blamed)
-    return (
-        is_corrected
-        or held_parts.is_overtaken(decision, blamed)
-        or held_parts.has_failed_along(decision, blamed)
-    )
+    return is_corrected or held_parts.is_overtaken(decision, blamed)
 
 
 def _is_put_back(decision: Decision, member: str) -> bool:

@@ -1,0 +1,103 @@
+"""Finds the writes for which a check or a probe refuses a bundle, and tests them until they pass."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from itertools import combinations, repeat
+
+from etcd_agent.apply.bundles.host_log import HostLog
+from etcd_agent.errors import AgentError, CheckError, ProbeError, RenderError, SchemaError
+from etcd_agent.model.results import State
+from etcd_fleet.protocol import bundles
+from etcd_fleet.protocol.bundles import Log
+from etcd_fleet.protocol.holds import keys_of, without_keys
+from etcd_fleet.protocol.records import TEMPLATES, HeldPart
+
+# Not the guards: they judge all keys together, and a loss of keys would pass them part by part.
+_OF_PARTS = (RenderError, SchemaError, CheckError, ProbeError)
+_MOST_PAIRED = 4
+
+
+class Refusals:
+    """The waiting writes during one pass. ``dry_run`` returns the error of a log's bundle, if it has one."""
+
+    def __init__(self, host: HostLog, dry_run: Callable[[Log], AgentError | None]) -> None:
+        self._host, self._dry_run = host, dry_run
+        self._errors: dict[str, AgentError] = {}
+        """The error of each waiting key that this pass has tested."""
+
+    def hold_refused(self, error: AgentError) -> bool:
+        """Let the writes wait that have caused the error. Returns false if it is not known to be theirs."""
+        free = self._host.log.free
+        writes = bundles.separable(free, self._host.keys)
+        if not isinstance(error, _OF_PARTS) or not writes:
+            return False
+        named = _with_failed_targets(writes, error)
+        if not named and any(TEMPLATES in write.keys for write in free) and self._without(writes):
+            return False  # The new templates are refused with the old keys too.
+        found = zip(named, repeat(error)) if named else self._search(list(writes), writes, error)
+        refused: list[tuple[HeldPart, AgentError]] = list(found)
+        by_keys = {tuple(part.keys): (part, cause) for part, cause in refused if part.name not in str(cause)}
+        by_keys |= {tuple(part.keys): (part, cause) for part, cause in refused if part.name in str(cause)}
+        self._errors |= {key: cause for part, cause in by_keys.values() for key in part.keys}
+        self._host.hold(self._waiting(part, cause) for part, cause in by_keys.values())
+        return bool(refused)
+
+    def _search(
+        self, untested: list[HeldPart], suspects: Sequence[HeldPart], error: AgentError
+    ) -> Iterator[tuple[HeldPart, AgentError]]:
+        """Halve the suspects, which fail with ``error``. Yields the refused; the rest leave ``untested``."""
+        if len({tuple(part.keys) for part in suspects}) == 1:
+            yield from ((part, error) for part in suspects)
+            return
+        middle = len(suspects) // 2
+        for half in (suspects[:middle], suspects[middle:]):
+            if refusal := self._without(without_keys(untested, keys_of(half))):
+                yield from self._search(untested, half, refusal)
+            else:
+                untested[:] = without_keys(untested, keys_of(half))
+
+    def _without(self, writes: Sequence[HeldPart]) -> AgentError | None:
+        return self._dry_run(self._host.log.holding(writes))
+
+    def _waiting(self, part: HeldPart, error: AgentError) -> HeldPart:
+        """Return the hold of writes that cannot be rendered, or fail a check or a probe."""
+        if not isinstance(error, ProbeError):
+            return replace(part, state=State.FAILED, cause=self._host.public(str(error)))
+        own = [": ".join(filter(None, rest)) for name, *rest in error.failures if name == part.name]
+        return replace(part, state=State.WAITING_PROBE, cause="; ".join(own) or str(error))
+
+    def release_cured(self) -> bool:
+        """Test the writes that earlier passes have refused, and end the wait of the first that pass now.
+
+        Parts may need each other, such as a certificate and a private key with its own name. So those that
+        fail a check are also tested together. Returns whether any wait has ended.
+        """
+        waiting = [part for part in self._host.log.holds if not part.is_stopped]
+        untested = [[part] for part in waiting if part.keys[0] not in self._errors]
+        failed = [part for part in waiting if part.state == State.FAILED] if untested else []
+        pairs = combinations(failed, 2) if 2 < len(failed) <= _MOST_PAIRED else ()
+        for parts in (*untested, *[failed] * (len(failed) > 1), *pairs):
+            keys = keys_of(parts)
+            together = [part for part in waiting if not keys.isdisjoint(part.keys)]
+            if (refusal := self._dry_run(self._host.log.releasing(together))) is None:
+                self._host.release(together)
+                return True
+            self._errors = dict.fromkeys(keys, refusal) | self._errors
+        return False
+
+    @property
+    def next_error(self) -> AgentError | None:
+        """The error that stands for all waiting writes: the one whose test is due first."""
+        waiting = keys_of(part for part in self._host.log.holds if not part.is_stopped)
+        errors = [error for key, error in self._errors.items() if key in waiting]
+        probes = [error for error in errors if isinstance(error, ProbeError)]
+        return min(probes, key=lambda error: error.pause_s) if probes else next(iter(errors), None)
+
+
+def _with_failed_targets(writes: Sequence[HeldPart], error: AgentError) -> list[HeldPart]:
+    """Return the writes to the parts whose probes have failed; urgent writes only if there is no other."""
+    names = [name for name, _, _ in error.failures] if isinstance(error, ProbeError) else []
+    named = [part for part in writes if part.name in names]
+    return [part for part in named if not part.is_urgent] or named

@@ -1,0 +1,67 @@
+"""`--retry` of `put` and `apply`: which stopped writes go out with the new write. Functions raise Failure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from etcd_client.changeset import KeyChange
+from etcd_client.client import Client
+from etcd_common.display.streams import echo
+from etcd_common.overrides import TRAILER, Override
+from etcd_ctl.commandline import REJECTED, Failure
+from etcd_fleet.operator.retries import StoppedWrite, stopped_writes
+from etcd_fleet.protocol.entries import in_subtree, key_text
+from etcd_fleet.protocol.records import MOST_NAMES, TEMPLATES
+
+if TYPE_CHECKING:
+    from etcd_ctl.fleet.options import Delivery
+
+
+def for_put(delivery: Delivery, client: Client, key: bytes, *, is_new_value: bool) -> Delivery:
+    """Retry the stopped writes in the key's part. A put of a stopped value retries only its own write."""
+    name = key_text(key)
+    stopped = stopped_writes(delivery.held_beside(client, [name]))
+    if not stopped:
+        raise Failure(
+            f"{Override.RETRY}: no report that this user may read names a stopped write in the part "
+            f"of {name}; nothing was written",
+            REJECTED,
+        )
+    own = [] if is_new_value else [each for each in stopped if name in each.keys]
+    return _retrying(delivery, own or stopped)
+
+
+def for_commit(
+    delivery: Delivery, client: Client, changes: Sequence[KeyChange], staying: Sequence[KeyChange]
+) -> Delivery:
+    """Retry the stopped writes that a commit fixes. `staying`: the keys whose values are not the files'.
+
+    Without the option, the files may have no other stopped value in a part that the commit changes.
+    """
+    changed, others = ({key_text(each.key) for each in some} for some in (changes, staying))
+    stopped = stopped_writes(delivery.held_beside(client, changed)) if changed else []
+    if Override.RETRY not in delivery.overrides:
+        for each in (each for each in stopped if changed.isdisjoint(each.keys)):
+            if any(
+                in_subtree(key, top) for key in each.keys - others - {TEMPLATES} for top in delivery.scope
+            ):
+                raise Failure(
+                    f"the files still have a stopped value in a part that they change; nothing was written. "
+                    f"{each.problem}. Correct or revert it. To send it out again with this change, give "
+                    f"{Override.RETRY}, or commit with the line `{TRAILER}: {Override.RETRY}` in the message",
+                    REJECTED,
+                )
+        stopped = [each for each in stopped if not changed.isdisjoint(each.keys)]
+    return _retrying(delivery, [each for each in stopped if not each.keys <= changed])
+
+
+def _retrying(delivery: Delivery, stopped: Sequence[StoppedWrite]) -> Delivery:
+    """Return the delivery with these writes. `--check` tests them too, and `--wait` waits for them."""
+    if not stopped:
+        return delivery
+    keys = sorted({key for each in stopped for key in each.keys})
+    more = f" and {len(keys) - MOST_NAMES} more" * (len(keys) > MOST_NAMES)
+    echo(f"the stopped values of {', '.join(keys[:MOST_NAMES])}{more} go out again", err=True)
+    return replace(delivery, retried=tuple(each.keys for each in stopped))

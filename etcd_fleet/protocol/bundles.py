@@ -1,0 +1,187 @@
+"""Which of the store's writes go into the next bundle (decision 55). Pure.
+
+A *bundle* has a value for each key. The *stable* bundle is the one in use. The *log* lists the writes that
+the stable bundle lacks, and the values that must stay out. The next bundle has all other writes of the log.
+Writes that share a key go out together or not at all, so no bundle has half of a transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+from etcd_fleet.protocol.entries import Entries, keys_with_other_values
+from etcd_fleet.protocol.holds import Holds, Patterns, keys_of, linked, without_keys
+from etcd_fleet.protocol.parts import SINGLE_PART, keys_by_part, writes_of
+from etcd_fleet.protocol.records import TEMPLATES, Change, HeldPart
+
+
+@dataclass(frozen=True)
+class Keys:
+    """The keys of a resource in the stable bundle and in the store. Both count `TEMPLATES` as a key."""
+
+    stable: Entries
+    stored: Entries
+    revision: int
+    """The revision at which the store had those."""
+    patterns: Patterns
+    urgent: Set[str] = frozenset()
+    """The urgent keys of either side."""
+    is_one_write: bool = False
+    """All new values belong together, because they have waited for a trigger."""
+
+    @cached_property
+    def pending(self) -> set[str]:
+        """The keys that have other values in the store."""
+        return set(keys_with_other_values(self.stable, self.stored))
+
+    def is_staged(self, write: Change) -> bool:
+        """Whether a write has any key that is not urgent. Its urgent keys then wait for it."""
+        return not self.urgent >= set(write.keys)
+
+    def name_of(self, keys: Collection[str]) -> str:
+        """Return the name of the part that has all of these keys, or else a name for any write."""
+        names = list(keys_by_part((key for key in keys if key != TEMPLATES), self.patterns))
+        return names[0] if len(names) == 1 else SINGLE_PART
+
+
+@dataclass(frozen=True, slots=True)
+class Log:
+    """The pending writes of a resource, and the values among them that wait or are stopped."""
+
+    writes: tuple[Change, ...] = ()
+    holds: Holds = ()
+    """The `changes` of a stopped hold have only the keys that are suspected."""
+
+    @property
+    def keys(self) -> set[str]:
+        """The keys of all pending writes."""
+        return {key for write in self.writes for key in write.keys}
+
+    @property
+    def left_out(self) -> set[str]:
+        """The keys that keep their stable values in the next bundle."""
+        held = keys_of(self.holds)
+        return held.union(*(write.keys for write in linked(self.writes, held)))
+
+    @property
+    def free(self) -> list[Change]:
+        """The writes that go into the next bundle."""
+        left_out = self.left_out
+        return [write for write in self.writes if left_out.isdisjoint(write.keys)]
+
+    def holding(self, holds: Iterable[HeldPart]) -> Log:
+        """Return the log with further holds."""
+        return replace(self, holds=(*self.holds, *holds))
+
+    def releasing(self, holds: Collection[HeldPart]) -> Log:
+        """Return the log without these holds. Their writes go out, unless another hold keeps them."""
+        return replace(self, holds=tuple(part for part in self.holds if part not in holds))
+
+    def whole(self, part: HeldPart) -> HeldPart:
+        """Return a hold with all the writes that stay out because of it."""
+        return replace(part, changes=tuple(linked(self.writes, part.keys)) or part.changes)
+
+
+def take_writes(log: Log, keys: Keys, rewritten: Set[str]) -> Log:
+    """Log the new writes, and drop those that are stable or overwritten.
+
+    `rewritten`: the logged keys that have got other values. A stop ends with its last suspected value.
+    A wait ends with each new write to its part, because the two may pass together.
+    """
+    holds = without_keys(log.holds, rewritten | (keys_of(log.holds) - keys.pending))
+    new = _writes_to(keys.pending - (log.keys - rewritten), keys)
+    alone = {key for write in new if not keys.is_staged(write) for key in write.keys}
+    staged = [key for write in new for key in write.keys if key not in alone]
+    parts = keys_by_part(staged, keys.patterns).keys()
+
+    def is_due(part: HeldPart) -> bool:
+        is_rewritten = part not in log.holds  # It has lost a key.
+        is_awaited = TEMPLATES in staged or not parts.isdisjoint(keys_by_part(part.keys, keys.patterns))
+        return not part.is_stopped and (is_rewritten or (is_awaited and not part.is_urgent))
+
+    earlier = [_without(write, alone) for write in log.writes]  # An urgent write waits for no transaction.
+    last = {key: write for write in (*earlier, *new) for key in write.keys if key in keys.pending}
+    writes = tuple(write for write in (*earlier, *new) if any(last.get(key) is write for key in write.keys))
+    return Log(writes, tuple(part for part in holds if not is_due(part)))
+
+
+def _writes_to(changed: Set[str], keys: Keys) -> list[Change]:
+    """Return the writes that have given these keys their stored values."""
+    puts = writes_of(keys.stored, sorted(changed))
+    gone = changed - keys.stored.keys()
+    joint = gone - keys.urgent
+    if joint or keys.is_one_write:  # A deletion leaves no revision, so it may belong to any staged write.
+        joint = joint.union(*(write.keys for write in puts if keys.is_staged(write))) - {TEMPLATES}
+    writes = [_without(write, joint) for write in puts]
+    writes += [Change(keys.revision, tuple(sorted(each))) for each in (joint, gone - joint)]
+    return [write for write in writes if write.keys]
+
+
+def _without(write: Change, keys: Collection[str]) -> Change:
+    return replace(write, keys=tuple(key for key in write.keys if key not in keys))
+
+
+def retry(log: Log, requests: Mapping[str, int]) -> Log:
+    """End the stops that a person wants tried again. `requests`: a key of each, with the revision.
+
+    Templates have no key in the store, and belong to each part. So each request ends their stop.
+    """
+    requests = {**requests, TEMPLATES: max(requests.values(), default=0)}
+    stopped = (part for part in log.holds if part.is_stopped)
+    return log.releasing(
+        [
+            part
+            for part in stopped
+            if any(requests.get(key, 0) > part.revision for key in log.whole(part).keys)
+        ]
+    )
+
+
+def suspects(writes: Sequence[Change], keys: Keys, failing: Collection[str], spared: Set[str]) -> set[str]:
+    """Return the keys that may have broken a service which has loaded these writes. None of them is `spared`.
+
+    Urgent keys are suspected only if nothing else has changed. If health checks name the `failing` parts,
+    only the keys of those parts are.
+    """
+    changed = {key for write in writes for key in write.keys if key in keys.pending} - spared
+    changed = (changed - keys.urgent) or changed
+    by_part = keys_by_part(changed - {TEMPLATES}, keys.patterns)
+    named = {key for name in failing for key in by_part.get(name, ())}
+    return named | (changed & {TEMPLATES}) if named else changed
+
+
+def stops_of(log: Log, keys: Keys, suspected: Set[str], common: HeldPart) -> Iterator[HeldPart]:
+    """Yield a hold for each write with suspected values, so that each can be corrected or retried alone."""
+    last = {key: write for write in log.writes for key in write.keys if key in suspected}
+    for write in dict.fromkeys(last.values()):
+        own = tuple(key for key in write.keys if last.get(key) is write)
+        yield replace(
+            common,
+            name=keys.name_of(own),
+            changes=(replace(write, keys=own),),
+            deleted=tuple(key for key in own if key not in keys.stored),
+            revision=keys.revision,
+            patterns=keys.patterns,
+        )
+
+
+def separable(writes: Sequence[Change], keys: Keys) -> Holds:
+    """Divide writes into the smallest sets that can wait by themselves: those of a part, with their links.
+
+    Urgent writes stand apart, so that a failover does not wait with a person's mistake.
+    """
+    urgent = [write for write in writes if not keys.is_staged(write)]
+    staged = [write for write in writes if keys.is_staged(write)]
+    found = []
+    for own, is_urgent in ((staged, False), (urgent, True)):
+        written = {key for write in own for key in write.keys} - {TEMPLATES}
+        for name, of_part in sorted(keys_by_part(written, keys.patterns).items()):
+            changes = tuple(linked(own, of_part))
+            found.append(
+                HeldPart(
+                    name, changes=changes, revision=keys.revision, patterns=keys.patterns, is_urgent=is_urgent
+                )
+            )
+    return tuple(found)

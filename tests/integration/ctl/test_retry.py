@@ -1,0 +1,90 @@
+"""A stopped value goes out again only if its writer says so: `--retry`, and the fix of a commit."""
+
+import json
+import re
+from types import SimpleNamespace
+
+import pytest
+
+from etcd_ctl import main
+from tests.ctl import run_ctl
+from tests.integration.ctl.test_terminal_output import on_terminal
+from tests.integration.fleet_support import AgentFleet
+from tests.servers import start_server
+from tests.waiting import wait_until
+
+RESOURCE = """
+[resource]
+prefix = "/shop"
+keys = ["/"]
+[[template]]
+contents = "{{ getv('/host') }}:{{ getv('/port') }} {{ getv('/color') }}\\n"
+dest = "FOLDER/app.conf"
+[reload]
+cmd = "cat FOLDER/app.conf >>FOLDER/loads && grep -qE '^(old:1|new:2) ' FOLDER/app.conf"
+"""
+FIRST = {"host": "old", "port": 1, "color": "red"}
+
+
+@pytest.fixture(params=["in a group", "alone"])
+def shop(request, tmp_path):
+    with start_server("etcd-py", tmp_path) as server, AgentFleet(tmp_path, 1, [server.url]) as fleet:
+
+        def ctl(command):
+            done = run_ctl(server.url, *command.split())
+            return done.returncode, done.stdout + done.stderr
+
+        def commit(options="", **values):
+            (tmp_path / "shop.json").write_text(json.dumps(FIRST | values))
+            return ctl(f"apply {tmp_path}/shop.json --nested --prefix /shop/ --yes --wait {options}")
+
+        def loads():
+            return (tmp_path / "loads").read_text().splitlines() if (tmp_path / "loads").exists() else []
+
+        folder = tmp_path / fleet.canary
+        (folder / "conf.d/app.toml").write_text(RESOURCE.replace("FOLDER", str(tmp_path)))
+        if request.param == "alone":
+            settings = folder / "agent.toml"
+            settings.write_text(re.sub(r"(?m)^group = .*$", "", settings.read_text()))
+        for key, value in FIRST.items():
+            ctl(f"put /shop/{key} {value}")
+        fleet.start(fleet.canary)
+        wait_until(lambda: loads() and ctl("fleet")[0] == 0, "the first files")
+        yield SimpleNamespace(ctl=ctl, commit=commit, loads=loads, url=server.url)
+
+
+def test_only_a_put_with_the_option_completes_a_rolled_back_write(shop):
+    status, said = shop.ctl("put /shop/port 1 --retry")
+    assert status == 7 and "nothing was written" in said
+    assert shop.ctl("put /shop/host new --wait")[0] != 0
+    status, said = shop.ctl("put /shop/color green --wait")
+    assert status == 0 and "a write is held (/shop/host)" in said and "--retry" in said
+    assert shop.loads() == ["old:1 red", "new:1 red", "old:1 red", "old:1 green"]
+    status, said = shop.ctl("put /shop/port 2 --retry --wait")
+    assert status == 0 and "the stopped values of /shop/host go out again" in said, said
+    assert shop.loads()[4:] == ["new:2 green"]
+
+
+def test_a_commit_is_refused_beside_a_stopped_value_unless_it_is_the_fix(shop):
+    assert shop.commit(host="typo", port=2)[0] != 0
+    status, said = shop.commit(host="typo", port=2, color="green")
+    assert status == 7 and "still have a stopped value" in said and "/shop/host" in said
+    assert shop.ctl("get /shop/color --print-value-only")[1] == "red\n"
+    status, said = shop.commit(host="new", port=2)
+    assert status == 0, said
+    assert shop.loads() == ["old:1 red", "typo:2 red", "old:1 red", "new:2 red"]
+
+
+def test_a_commit_with_the_option_takes_the_stopped_value_along(shop):
+    assert shop.commit(host="new")[0] != 0
+    status, said = shop.commit("--retry", host="new", port=2)
+    assert status == 0 and shop.loads()[-1] == "new:2 red", said
+
+
+def test_wait_learns_of_a_rollback_at_once_and_get_tells_a_person(shop):
+    status, said = shop.ctl("put /shop/host new --wait --timeout 15s")
+    assert status != 0 and re.search("^(failed|undone): ", said, re.MULTILINE), said
+    assert shop.ctl("get /shop/host --print-value-only") == (0, "new\n")
+    for key, is_stopped in (("host", True), ("port", False)):
+        shown = on_terminal(main, ["--endpoints", shop.url, "get", f"/shop/{key}"])
+        assert ("a value is stopped" in shown) is is_stopped, shown
