@@ -10,14 +10,15 @@ with backslashes. Two kinds of values have no form that all readers agree on: py
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterator, Mapping
 
-from etcd_agent import RenderError, refuse_change, tables, warn
+from etcd_agent import RenderError, refuse_change, tables
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _BARE = re.compile(r"[A-Za-z0-9_@%+=:,./-]*")
 _CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f\x7f]")
 _SPECIAL = re.compile(r'(["\\$`])')
+_ASSIGNMENT = re.compile(r"""\b(\w+)=(?:'[^']*'|"((?:[^"\\]|\\.)*)")""", re.DOTALL)
 _BARE_FOR_COMPOSE = re.compile(r"""[^\s\x00-\x1f\x7f'"\\$#`;&|<>()]*""")
 READER = tables.choice("any", "dotenv", "shell", "docker", "compose")
 """The setting ``env_reader``."""
@@ -45,6 +46,14 @@ def _has_variable(value: str) -> bool:
     return "}" in value.partition("${")[2]
 
 
+def names_with_escapes(text: str) -> Iterator[str]:
+    """Yield the variables that ``lines`` has written with a backslash before ``$`` or a backquote."""
+    for name, written in _ASSIGNMENT.findall(text):
+        value = re.sub(r"\\(.)", r"\1", written)
+        if set("$`") & set(value) and not _CONTROL.search(value) and quoted(value) == f'"{written}"':
+            yield name
+
+
 def lines(
     variables: Mapping[str, str],
     exact: Container[str] = (),
@@ -57,7 +66,8 @@ def lines(
 
     A variable of ``exact`` that dotenv would change is refused if ``reader`` includes dotenv. If no reader is
     stated, a failover still gets its file, which is right for a shell and systemd. With ``allows_escapes``,
-    a value that only needs a backslash before ``$`` or a backquote is then written with a warning.
+    a value that only needs a backslash before ``$`` or a backquote is then left to the caller, who finds it
+    with ``names_with_escapes`` once the path of the file is known.
     """
     for name, value in variables.items():
         if not names.fullmatch(name):
@@ -69,8 +79,8 @@ def lines(
             )
             if reader != UNSTATED:
                 raise RenderError(problem)
-            report = warn if allows_escapes and not _has_variable(value) else refuse_change
-            report(problem)
+            if _has_variable(value) or not allows_escapes:
+                refuse_change(problem)
     return "".join(f"{name}={_written(name, value, reader)}\n" for name, value in variables.items())
 
 

@@ -6,13 +6,16 @@ Attach it with a table ``[plugins.files]``; README.md is the manual. The plugin 
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from etcd_agent import (
     Problem,
+    ReloadError,
     Resource,
     Snapshot,
     View,
@@ -21,6 +24,7 @@ from etcd_agent import (
     refuse_change,
     tables,
     templates_beside,
+    units,
 )
 from etcd_common.display import printable
 
@@ -141,17 +145,8 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         return list(model.leaves(own(view), start(top)))
 
     def environment(view: View, top: str | None = None) -> str:
-        """Write the keys below ``top`` as an environment file.
-
-        Only secrets must be exact: in another value, ${NAME} may be meant for dotenv to replace.
-        """
-        templates = view.resource.templates
-        is_sensitive = any(each.sensitive and not each.src.startswith("database:") for each in templates)
-
-        def is_exact(name: str) -> bool:
-            return is_sensitive or bool(_SECRET.search(name))
-
-        upper = settings.env_case == "upper"
+        """Write the keys below ``top`` as an environment file."""
+        upper, is_exact = settings.env_case == "upper", partial(_is_secret, view.resource)
         return formats.to_env(
             leaves(view, top), settings.env_prefix, upper=upper, is_exact=is_exact, reader=settings.env_reader
         )
@@ -167,14 +162,67 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
     }
 
 
+def _is_secret(resource: Resource, variable: str) -> bool:
+    """Whether dotenv must read the variable unchanged. In others, it may be meant to replace ${NAME}."""
+    is_sensitive = any(each.sensitive and not each.src.startswith("database:") for each in resource.templates)
+    return is_sensitive or bool(_SECRET.search(variable))
+
+
 @hookimpl
 def agent_adapt(
     resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes], snapshot: Snapshot
 ) -> None:
-    """Refuse keys that would turn a list of the file in force into a map. It changes no file."""
-    settings = settings_of(resource)
+    """Refuse files that their reader would get wrong. It changes no file."""
+    if (settings := settings_of(resource)) is None:
+        return
+    if settings.env_reader == envfile.UNSTATED:
+        _refuse_escapes(resource, files)
+    _refuse_gaps(settings, resource, files, previous, snapshot)
+
+
+def _refuse_escapes(resource: Resource, files: Mapping[str, bytes]) -> None:
+    """Refuse a secret with a backslash that dotenv would keep, unless systemd reads the file.
+
+    The function ``tree_env`` cannot decide that: it knows no path, and a unit changes without a key.
+    """
+    sources = {each.dest: each.src for each in resource.templates}
+    for dest, content in files.items():
+        is_own = sources.get(dest) == f"{NAME}:env.j2"
+        may_call_tree_env = is_own or ":" not in sources.get(dest, "")
+        if not may_call_tree_env or (b"\\$" not in content and b"\\`" not in content):
+            continue
+        names = envfile.names_with_escapes(os.fsdecode(content))
+        secret = next((name for name in names if _is_secret(resource, name)), None)
+        if secret and not _is_read_by_systemd(resource, dest):
+            refuse_change(
+                f"{dest}: dotenv libraries would read another value of {secret if is_own else 'a secret'}, "
+                "because of a $ or a backquote; change the value, name the file in EnvironmentFile= of the "
+                'unit in [reload], or set env_reader = "shell" if only a shell or systemd reads the file',
+                is_public=True,  # Only in the plugin's own template is the name surely that of a key.
+            )
+
+
+def _is_read_by_systemd(resource: Resource, dest: str) -> bool:
+    """Whether ``[reload]`` names units, and each has the file as an ``EnvironmentFile=``."""
+    name, command = resource.reload.unit, resource.reload.cmd
+    named = [units.Unit(name, resource)] if name else units.Unit.within(command, resource)
+    try:
+        states = [state for unit in named for state in unit.states(["EnvironmentFiles"])]
+    except ReloadError:  # no systemd
+        return False
+    return bool(states) and all(f" {dest} (" in f" {state.text('EnvironmentFiles')}" for state in states)
+
+
+def _refuse_gaps(
+    settings: Settings,
+    resource: Resource,
+    files: Mapping[str, bytes],
+    previous: Mapping[str, bytes],
+    snapshot: Snapshot,
+) -> None:
+    """Refuse keys that would turn a list of the file in force into a map."""
     changed = [dest for dest in files if dest in previous and files[dest] != previous[dest]]
-    if settings is None or not changed or not any(map(_NUMBERED.search, snapshot.entries)):
+    if not changed or not any(map(_NUMBERED.search, snapshot.entries)):
         return
     from . import lists  # slow to import
 

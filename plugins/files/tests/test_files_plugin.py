@@ -24,12 +24,14 @@ from tests.plugin_support import (
     SECTIONS,
     Readme,
     functions_of,
+    plugin_module,
     rendered,
     resource_of,
     view_of,
 )
 from tests.waiting import WAIT_S
 
+envfile = plugin_module("common.envfile")
 PARTS = st.text(
     st.characters(exclude_categories=["Cc", "Cs"], exclude_characters="/"), min_size=1, max_size=8
 )
@@ -107,14 +109,24 @@ def test_environment_files_are_read_back(tree: dict[str, str]) -> None:
     assert read == {f"X_{name.replace('/', '_').upper()}": value for name, value in tree.items()}
 
 
-@pytest.mark.parametrize("value", ["a${b}c", "it's$5", "a\\`b"])
-def test_a_secret_that_dotenv_would_change_is_a_warning_unless_a_reader_is_stated(value: str) -> None:
+@pytest.mark.parametrize("value", ["a${b}c", "it's${b}"])
+def test_a_secret_with_a_variable_stops_no_failover_unless_a_reader_is_stated(value: str) -> None:
     with omissions.collected() as warnings:
         for_shell = call("tree_env", {"/db/password": value}, env_reader="shell")
         assert not warnings
         assert call("tree_env", {"/db/password": value}) == for_shell
     (warning,) = warnings
     assert warning.startswith("DB_PASSWORD: dotenv") and value not in warning
+    assert isinstance(warning, omissions.Refusal)
+
+
+@FAST
+@given(st.lists(st.text("a=$`'\"\\# \n", max_size=8), min_size=1, max_size=3))
+def test_each_value_whose_backslash_dotenv_keeps_is_found_in_the_file(values: list[str]) -> None:
+    variables = {f"V{number}": value for number, value in enumerate(values)}
+    text = envfile.lines(variables)
+    read = dotenv.dotenv_values(stream=io.StringIO(text))
+    assert list(envfile.names_with_escapes(text)) == [name for name in read if read[name] != variables[name]]
 
 
 @pytest.mark.parametrize("reader", ["any", "dotenv"])
