@@ -54,6 +54,7 @@ from . import (
     other_users,
     pool,
     pool_hba,
+    pool_rights,
     probe,
     shared_file,
     spring,
@@ -185,7 +186,7 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         "pgpass": lambda view: formats.pgpass(_databases(view)),
         "pgbouncer_ini": pool_file,
         "pgbouncer_userlist": lambda view: pool.userlist(_databases(view), model.pool(view)),
-        "pgbouncer_hba": lambda view: pool_hba.pairs(_databases(view), model.pool(view)),
+        "pgbouncer_hba": lambda view: pool_hba.pairs(_databases(view)),
         "sqlalchemy_url": lambda view, name="", driver="": jdbc.written(
             partial(formats.sqlalchemy_url, driver=driver or settings.driver), one(view, name), "sqlalchemy"
         ),
@@ -298,7 +299,7 @@ def agent_adapt(
     snapshot: Snapshot = undefined.NO_KEYS,
     foreign: Collection[str] = (),
 ) -> Adapted | None:
-    """Keep a pool's former users, and put the rendered lines among the others of each shared file."""
+    """Keep a pool's former users and its entries apart, and put the rendered lines into each shared file."""
     if (settings := settings_of(resource)) is None:
         return None
     contents: dict[str, bytes] = {}
@@ -325,13 +326,14 @@ def agent_adapt(
     userlist = b"".join(contents.get(dest, files[dest]) for dest in other_users.dests(resource))
     for dest in pool_hba.dests(resource):
         contents[dest] = pool_hba.merged(files[dest], previous.get(dest, b""), userlist)
-    has_pairs = any(files[dest] for dest in pool_hba.dests(resource))
+    ask = partial(pool.auth_type, settings.console, resource.health.timeout_s)
+    warnings += (_LOGINS + each for each in pool_rights.judge(resource, {**files, **contents}, previous, ask))
     for dest in files.keys() & {each.dest for each in resource.templates if each.src == _POOL_SOURCE}:
         texts = os.fsdecode(files[dest]), os.fsdecode(previous.get(dest, b""))
-        if not has_pairs and pool.mixes_further_user(*texts):
+        if pool.mixes_further_user(*texts) and _has_clients(View(resource, snapshot)):
             warnings.append(
-                f"{_LOGINS}each client of the pool can use every database with the rights of its stored "
-                "user; to keep them apart, list the allowed pairs in pgbouncer's auth_hba_file"
+                f"{_LOGINS}each user below /clients can use every entry of the pool with the rights of that "
+                "entry's user, unless pgbouncer's auth_hba_file rejects it"
             )
     for dest, form in shared_file.formats_of(resource).items():
         present = previous.get(dest, b"")
@@ -346,6 +348,11 @@ def agent_adapt(
     if not contents and not warnings:
         return None
     return Adapted(contents, tuple(warnings), own_parts={dest: files[dest] for dest in contents})
+
+
+def _has_clients(view: View) -> bool:
+    """Whether the pool's clients have logins of their own."""
+    return view.resource.covers("/clients") and bool(view.ls("/clients"))
 
 
 def _shares_users(settings: Settings, present: bytes) -> bool:
@@ -371,7 +378,7 @@ def _former_users(
     )
     replaced = former_users.replaced(users, old_users, entries, old_entries)
     warnings: list[str] = []
-    if resource.covers("/clients") and view.ls("/clients"):
+    if _has_clients(view):
         kept = [each for each in replaced if _is_connected(settings, resource, each.user)]
         end = "while such a client is connected; give it a key below /clients"
         warnings += (

@@ -6,6 +6,7 @@ out a present client, or take the agent's login to the console.
 
 from __future__ import annotations
 
+import os
 import re
 
 from etcd_agent import Resource
@@ -19,6 +20,11 @@ _USER = re.compile(rb'^[ \t]*("(?:[^"\n]|"")*").*\n?', re.M)
 def dests(resource: Resource) -> list[str]:
     """Return the paths of the resource's lists of users."""
     return [template.dest for template in resource.templates if template.src == SOURCE]
+
+
+def names(content: bytes) -> set[str]:
+    """Return all users of a file."""
+    return {os.fsdecode(user[1:-1]).replace('""', '"') for user in _USER.findall(content)}
 
 
 def merged(rendered: bytes, present: bytes) -> bytes:

@@ -229,6 +229,11 @@ class Shown:
     servers: Mapping[str, tuple[str, ...]]
 
 
+def has_marker(content: bytes) -> bool:
+    """Whether a file has the output of ``ini``."""
+    return MARKER.encode() in content and bool(_MARKER_LINE.search(os.fsdecode(content)))
+
+
 def expected(files: Iterable[str]) -> Files | None:
     """The first of these files that has a marker."""
     for path in files:
@@ -328,6 +333,14 @@ def has_clients(console: Console, user: str, timeout_s: float, *, in_doubt: bool
     """Whether a client is connected as this user."""
     result = _run(console, "SHOW CLIENTS", timeout_s)
     return any(row.get("user") == user for row in differences.rows(result.output)) if result.ok else in_doubt
+
+
+def auth_type(console: Console, timeout_s: float) -> str:
+    """The ``auth_type`` of the running pgbouncer; "" without a console that answers."""
+    try:
+        return _setting(console, "auth_type", timeout_s) if console.conninfo else ""
+    except ReloadError:
+        return ""
 
 
 def weak_tls(console: Console, files: Files, timeout_s: float) -> str:

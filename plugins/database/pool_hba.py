@@ -6,12 +6,13 @@ own lines below them still say who is admitted, and how. Comments record which u
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterable
 
 from etcd_agent import Resource
 
-from .model import FALLBACK, POSTGRESQL, Database, Pool
+from .model import FALLBACK, POSTGRESQL, Database
 
 SOURCE = "database:pgbouncer.hba.j2"
 _BEGIN, _END = b"# BEGIN etcd-py-agent: changes up to END are overwritten\n", b"# END etcd-py-agent\n"
@@ -26,11 +27,16 @@ def dests(resource: Resource) -> list[str]:
     return [template.dest for template in resource.templates if template.src == SOURCE]
 
 
-def pairs(databases: Iterable[Database], pool: Pool) -> str:
-    """Return a comment for each entry with its user; none if clients have logins of their own."""
-    entries = (each for each in databases if each.engine == POSTGRESQL and each.name != FALLBACK)
-    users = ((each.name, each.user.replace('"', '""')) for each in entries if each.user and not pool.clients)
+def pairs(databases: Iterable[Database]) -> str:
+    """Return a comment for each entry with its user, who may also have a key below ``/clients``."""
+    named = (each for each in databases if each.engine == POSTGRESQL and each.name != FALLBACK)
+    users = ((each.name, each.user.replace('"', '""')) for each in named if each.user)
     return "".join(f'# allowed: "{name}" "{user}"\n' for name, user in users)
+
+
+def entries(content: bytes) -> frozenset[str]:
+    """Return the entries that the agent's lines in a file keep apart."""
+    return frozenset(os.fsdecode(entry[1:-1]) for entry, _ in _PAIR.findall(content))
 
 
 def merged(rendered: bytes, present: bytes, userlist: bytes) -> bytes:
@@ -39,12 +45,10 @@ def merged(rendered: bytes, present: bytes, userlist: bytes) -> bytes:
     After a rotation, an entry's former user stays allowed for as long as ``userlist`` has it.
     """
     allowed, listed = set(_PAIR.findall(rendered)), set(_USER.findall(userlist))
-    entries = {entry for entry, _ in allowed}
-    allowed |= {
-        (entry, user) for entry, user in _PAIR.findall(present) if entry in entries and user in listed
-    }
+    names = {entry for entry, _ in allowed}
+    allowed |= {(entry, user) for entry, user in _PAIR.findall(present) if entry in names and user in listed}
     users = {user for _, user in allowed}
-    others = sorted({(entry, user) for entry in entries for user in users} - allowed)
+    others = sorted({(entry, user) for entry in names for user in users} - allowed)
     lines = [b"# allowed: %s %s\n" % pair for pair in sorted(allowed)]
     lines += (form % pair for pair in others for form in _REJECTIONS)
     return _with_block(present, b"".join((_BEGIN, *lines, _END)))

@@ -57,6 +57,12 @@ EXCEPTIONS = (
         status=3,
         outage="Each client of the old port is refused.",
     ),
+    Exemption(
+        "pools: add a database on the standby",
+        since="0.8.0",
+        status=3,
+        outage="A leak: without hba, the new reader can write through the entry of the other user.",
+    ),
 )
 
 KNOWN_BREAKS = {

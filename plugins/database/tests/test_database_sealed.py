@@ -128,6 +128,7 @@ def test_a_pool_lends_the_sealed_password_to_no_other_server(
 ) -> None:
     host = Host(tmp_path, *POOL)
     host.put({"url": WITHOUT_TLS}, is_sealed=True)
+    host.put({"/pgbouncer/auth_type": "hba"})
     if is_refused:
         with pytest.raises(RenderError, match="could log in there with the sealed password"):
             host.put({"/databases/second": json.dumps(entry)})

@@ -192,12 +192,37 @@ def test_a_new_password_needs_a_key_for_the_pools_clients(servers, tmp_path):
         servers["primary"].execute("ALTER ROLE caller PASSWORD 'right'")
 
 
-def test_a_further_user_of_a_pool_is_announced_once(servers, tmp_path):
-    host = Host(tmp_path, servers, "pgbouncer.ini", "userlist.txt")
-    main, reports = host.url("writer"), {"databases__reports": host.url("reader")}
-    assert not host.apply(main) and not host.apply(main, databases__same=main)
-    assert "every database with the rights" in host.apply(main, **reports)
-    assert not host.apply(main, **reports)
+@pytest.mark.parametrize("templates", [(), ("pgbouncer.hba",)])
+def test_a_further_user_of_a_pool_needs_hba_in_the_running_pgbouncer(servers, templates):
+    (port,) = free_ports(1)
+    with tempfile.TemporaryDirectory(prefix="etcd-py-pgbouncer-") as name, ExitStack() as stack:
+        folder = Path(name)
+        console = f"host=127.0.0.1 port={port} user=admin dbname=pgbouncer"
+        settings = f'keep_other_users = true\npgbouncer = "{console}"\npassfile = "{folder}/passfile"'
+        host = Host(folder, servers, "pgbouncer.ini", "userlist.txt", *templates, settings=settings)
+        main = f"""[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =
+auth_type = scram-sha-256\nauth_file = {folder}/userlist.txt\nadmin_users = admin
+auth_hba_file = {folder}/pgbouncer.hba\n%include {folder}/pgbouncer.ini"""
+        files = {"userlist.txt": '"admin" "own"\n', "passfile": "*:*:*:admin:own\n", "pgbouncer.ini": ""}
+        files["pgbouncer.hba"] = "host all all 127.0.0.1/32 scram-sha-256\n"
+        write_tree(folder, {**files, "main.ini": main})
+        (folder / "passfile").chmod(0o600)
+        postgres.give(folder)
+        writer, reports = host.url("writer"), {"databases__reports": host.url("reader")}
+        host.apply(writer)
+        stack.callback(postgres.Pgbouncer(folder / "main.ini", folder / "log").stop)
+        wait_until(lambda: "process up" in (folder / "log").read_text(), (folder / "log").read_text)
+        assert not host.apply(writer, databases__same=writer)
+        with pytest.raises(RenderError, match="auth_type = hba"):
+            host.apply(writer, **reports)
+        (folder / "main.ini").write_text(main.replace("scram-sha-256", "hba"))
+        with psycopg.connect(console, password="own", autocommit=True) as admin:
+            admin.execute("RELOAD")
+        assert not host.apply(writer, **reports)
+        psycopg.connect(f"postgresql://reader:right@127.0.0.1:{port}/reports").close()
+        if templates:
+            with pytest.raises(psycopg.OperationalError, match="login rejected"):
+                psycopg.connect(f"postgresql://reader:right@127.0.0.1:{port}/main")
 
 
 def test_a_connected_client_keeps_the_former_user_in_the_pool(servers, monkeypatch):

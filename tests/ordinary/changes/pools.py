@@ -27,7 +27,7 @@ sensitive = true
 keep_other_users = true
 """
 POOL = Setup("/app", {MAIN: postgres()}, resource=_RESOURCE)
-"""As `init --plugin pgbouncer` writes it, without the console."""
+"""As `init --plugin pgbouncer` of 0.7.0 writes it, without the console."""
 WITH_CLIENTS = replace(POOL, keys={**POOL.keys, "/clients/web": "web-secret"})
 
 # fmt: off
@@ -37,6 +37,8 @@ CHANGES = (
     Change(WITH_CLIENTS, "give a client a new password", {"/clients/web": "next-secret"}),
     Change(POOL, "name the first client", {"/clients/blue": "blue-secret", "/clients/web": "web-secret"}),
     Change(POOL, "add a database on the standby", {REPORTS: ON_STANDBY}),
+    Change(WITH_CLIENTS, "add a reader behind the clients", {REPORTS: ON_STANDBY}),
+    Change(POOL, "add a second entry of the same user", {REPORTS: postgres(path="shop_next")}),
     Change(POOL, "move the reports to the standby", {REPORTS: ON_STANDBY}, before={REPORTS: READER}),
     Change(POOL, "remove the reports", {REPORTS: DELETED}, before={REPORTS: READER}),
     Change(POOL, "size the pool", {MAIN: {"url": postgres(), "pgbouncer": {"pool_size": 5}}}),
