@@ -408,6 +408,8 @@ class ResourceApplier:
                 self._context.end(resource)
             if (hold := self.record(resource).hold) and host:
                 host.withdraw(hold.error)
+                if held is None:
+                    host.keep_earlier_holds()
                 if host.log.free and not host.log.holds and not resource.rollout.group:
                     self._forget_failure(resource)  # The hold would stop writes that the files never had.
                 host.save(self._find_writes)

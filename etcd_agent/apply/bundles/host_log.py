@@ -19,7 +19,7 @@ from etcd_agent.store.public_errors import public_error
 from etcd_fleet.protocol import bundles
 from etcd_fleet.protocol.bundles import Keys, Log
 from etcd_fleet.protocol.entries import Entries, Entry, keys_with_other_values, with_keys_from
-from etcd_fleet.protocol.holds import Holds, digest_of, keys_of
+from etcd_fleet.protocol.holds import Holds, digest_of, keys_of, without_keys
 from etcd_fleet.protocol.parts import part_checked_by, single_part
 from etcd_fleet.protocol.records import TEMPLATES, Change, HeldPart, KeyAt
 from etcd_fleet.protocol.subtrees import within
@@ -170,6 +170,13 @@ class HostLog:
         before = self.keys.stable
         self.follow()
         self.stop(self.suspects(set(keys_with_other_values(before, self.keys.stable))), cause)
+
+    def keep_earlier_holds(self) -> None:
+        """Add the saved log again. Without the store's keys, nothing shows that its holds have ended."""
+        saved = self._disk.file
+        own = without_keys(self.log.holds, keys_of(saved.log.holds))
+        self.log = Log((*self.log.writes, *saved.log.writes), (*saved.log.holds, *own))
+        self._digests |= saved.digests
 
     def stop_urgent_writes(self, outcome: PassOutcome) -> None:
         """In a group: stop the values of a rollback if all are urgent. The group decides on the others."""
