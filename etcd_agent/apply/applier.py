@@ -17,9 +17,10 @@ from functools import partial
 
 from etcd_agent.apply.announcer import Announcer
 from etcd_agent.apply.audit import Audit
+from etcd_agent.apply.bundles.engine import Engine
 from etcd_agent.apply.bundles.held_file import HeldFile
 from etcd_agent.apply.bundles.host_log import Disk, FindWrites, HostLog
-from etcd_agent.apply.bundles.host_pass import Engine, run_pass
+from etcd_agent.apply.bundles.host_pass import run_pass
 from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.dry_run import DryRuns
 from etcd_agent.apply.files.early_edits import is_taken_back
@@ -70,7 +71,6 @@ from etcd_agent.model.results import (
     Snapshot,
     State,
 )
-from etcd_agent.model.service import Owed
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource
 from etcd_agent.model.version import HostVersion
 from etcd_agent.selinux.denials import Denial, denials
@@ -79,7 +79,6 @@ from etcd_agent.store.permits import Permits
 from etcd_client._tools.secrets import Secrets
 from etcd_client.errors import EtcdError
 from etcd_fleet.protocol import bundles
-from etcd_fleet.protocol.entries import keys_with_other_values
 from etcd_fleet.protocol.holds import has_stopped_write, keys_of
 from etcd_fleet.protocol.subtrees import within
 
@@ -439,49 +438,30 @@ class ResourceApplier:
         if keys is None:
             return self._announced(wanted, Pass.apply)
 
-        host, results = self._host_log(keys.version), list[PassResult]()
+        host = self._host_log(keys.version)
         if wanted.override is Override.ALL:
             host.release(host.log.holds)
 
-        def inputs(bundle: HostVersion) -> tuple[Resource, Snapshot]:
-            """The values of the files on disk have passed the schemas of their time."""
-            new = keys_with_other_values(host.keys.stable, bundle.entries)
-            defined = resource if bundle.template == keys.version.template else bundle.resource
-            return defined, keys.snapshot.with_entries(bundle.entries, checked=new)
-
-        def apply(bundle: HostVersion | None, timing: Timing = wanted.timing) -> PassResult:
-            keys.memory.held_parts = host.reported
-            if bundle is None:
-                one_pass = replace(wanted, snapshot=None)
-            elif bundle is keys.version and not results:
-                one_pass = wanted
-            else:
-                defined, snapshot = inputs(bundle)
-                urgent = self._versions.urgent_keys(defined, bundle, keys.snapshot)
-                one_pass = self._pass(defined, snapshot, timing, Override.NONE, urgent)
-            results.append(self._announced(one_pass, Pass.apply))
-            return results[-1]
-
-        def dry_run(bundle: HostVersion) -> AgentError | None:
-            result = self._dry_run(*inputs(bundle), newest=keys.snapshot)
-            return result if isinstance(result, AgentError) else None
+        def make_pass(version: HostVersion, defined: Resource, snapshot: Snapshot, timing: Timing) -> Pass:
+            urgent = self._versions.urgent_keys(defined, version, keys.snapshot)
+            return self._pass(defined, snapshot, timing, Override.NONE, urgent)
 
         def announce(error: AgentError) -> None:
             self._announcer.announce(resource, error, self.manifest(resource), keys.snapshot, 0.0)
 
         engine = Engine(
-            resource=resource,
-            manifest=partial(self.manifest, resource),
-            apply=apply,
-            apply_at_once=partial(apply, timing=Timing.NOW),
-            dry_run=dry_run,
-            has_failed_with=lambda bundle: self._is_held(*inputs(bundle)),
-            is_reload_withheld=lambda: self.record(resource).owed is Owed.WITHHELD_RELOAD,
+            wanted=wanted,
+            keys=keys,
+            host=host,
+            make_pass=make_pass,
+            run=partial(self._announced, run=Pass.apply),
+            test=partial(self._dry_run, newest=keys.snapshot),
+            is_held=self._is_held,
             announce=announce,
             forget_failure=partial(self._forget_failure, resource),
             find_writes=self._find_writes,
         )
-        result, self._other_parts[resource.name] = run_pass(engine, host, self._retries(host, keys.snapshot))
+        result, self._other_parts[resource.name] = run_pass(engine, self._retries(host, keys.snapshot))
         return result
 
     def _retries(self, host: HostLog, snapshot: Snapshot) -> Mapping[str, int]:

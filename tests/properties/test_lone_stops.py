@@ -6,7 +6,7 @@ import pytest
 
 from etcd_agent.apply.bundles import host_log
 from etcd_agent.apply.bundles.host_log import HostLog
-from etcd_agent.errors import ConfigError
+from etcd_agent.errors import CheckError, ConfigError
 from etcd_fleet.protocol import bundles
 from tests.properties.lone_stops import KEYS, LEADER, TEMPLATE, LoneHost, lone_values_stay_stopped
 
@@ -142,3 +142,12 @@ def test_the_expiry_of_a_stopped_write_removes_no_setting():
     host.write({A1: "bad"}, leased=True)
     del host.entries[A1]
     assert ({A1: old} | host.write({A2: "good"})).items() <= host.running.items()
+
+
+def test_a_refusal_of_the_whole_resource_hides_no_stopped_write():
+    host = LoneHost()
+    host.write({A1: "bad"})
+    host.put({A2: "invalid"})
+    with pytest.raises(CheckError) as refusal:
+        host.applier.run(host.resource, host.snapshot)
+    assert [part.keys for part in refusal.value.held_parts] == [[A1]]

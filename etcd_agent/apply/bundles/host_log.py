@@ -48,20 +48,21 @@ class HostLog:
         self._digests = dict(disk.file.digests)
         self.ranges = newest.resource.ranges
         self.log = disk.file.log
-        self.follow()
+        self.stable = self._version_of(disk.manifest().on_disk)
+        if self.log.holds:  # Otherwise all writes go out, and only a failure makes it worth listing them.
+            self.follow()
 
     def follow(self) -> None:
         """Compare the store with the files as they are now, and log the writes that those lack."""
-        self._stable = stable = self._version_of(self._disk.manifest().on_disk)
+        self.stable = stable = self._version_of(self._disk.manifest().on_disk)
         newest = self._newest
         staged = stable.staged.keys() | newest.staged.keys()
-        urgent = (stable.entries.keys() | newest.entries.keys()) - staged
         self.keys = Keys(
             self._values_of(stable),
             self._values_of(newest),
             newest.revision,
             newest.resource.parts or single_part(newest.resource.ranges),
-            urgent,
+            urgent=(stable.entries.keys() | newest.entries.keys()) - staged,
             is_one_write=bool(newest.resource.trigger),
         )
         self.log = bundles.take_writes(self.log, self.keys, self._rewritten_keys())
@@ -90,7 +91,7 @@ class HostLog:
 
         A trigger only says when a bundle is cut, so its put is no write.
         """
-        values, ranges = dict(version.entries), {self._stable.resource.ranges, self._newest.resource.ranges}
+        values, ranges = dict(version.entries), {self.stable.resource.ranges, self._newest.resource.ranges}
         for each in ranges - {version.resource.ranges}:  # Other keys come and go with the resource file.
             values = within(values, each)
         values.pop(trigger_key(self._newest.resource), None)
@@ -118,15 +119,15 @@ class HostLog:
         newest, left_out = self._newest, (log or self.log).left_out
         if not left_out:
             return newest
-        entries = dict(sorted(with_keys_from(newest.entries, self._stable.entries, left_out).items()))
+        entries = dict(sorted(with_keys_from(newest.entries, self.stable.entries, left_out).items()))
         if any(entries[key].value is _LOST for key in left_out & entries.keys()):
             return None
         if TEMPLATES not in left_out:
             return replace(newest, entries=entries)
-        resource = with_definition(newest.resource, definition_of(self._stable.resource))
-        unfollowed = self._stable.entries.keys() - within(self._stable.entries, newest.resource.ranges)
-        entries = with_keys_from(within(entries, resource.ranges), self._stable.entries, unfollowed)
-        return replace(newest, resource=resource, template=self._stable.template, entries=entries)
+        resource = with_definition(newest.resource, definition_of(self.stable.resource))
+        unfollowed = self.stable.entries.keys() - within(self.stable.entries, newest.resource.ranges)
+        entries = with_keys_from(within(entries, resource.ranges), self.stable.entries, unfollowed)
+        return replace(newest, resource=resource, template=self.stable.template, entries=entries)
 
     def bundle_after(self, written: Collection[str]) -> HostVersion | None:
         """Return the bundle for the plan of a write. Held values that it repeats count as retried."""
@@ -150,13 +151,13 @@ class HostLog:
 
     def suspects(self, among: Set[str], outcome: PassOutcome | None = None) -> set[str]:
         """Return those of these keys that a rollback speaks against. The keys of programs never go back."""
-        spared = self._newest.keys_of_programs(self._stable) | (self.keys.pending - among)
+        spared = self._newest.keys_of_programs(self.stable) | (self.keys.pending - among)
         failing = list(map(part_checked_by, outcome.findings.failing_checks)) if outcome else []
         return bundles.suspects(self.log.free, self.keys, failing, spared)
 
-    def taken_back(self, before: Entries) -> set[str]:
+    def taken_back(self, before: HostVersion) -> set[str]:
         """Return the stored values that the files have lost. ``before``: the stable bundle until then."""
-        return self.keys.pending.difference(keys_with_other_values(before, self.keys.stored))
+        return self.keys.pending.difference(keys_with_other_values(self._values_of(before), self.keys.stored))
 
     def stop(self, suspected: Set[str], cause: str, *, is_in_doubt: bool = False) -> None:
         """Stop these values. ``is_in_doubt``: the service may be unwell for another reason."""
@@ -167,9 +168,11 @@ class HostLog:
 
     def withdraw(self, cause: str) -> None:
         """Stop the keys that a person's rollback has just changed in the files."""
-        before = self.keys.stable
+        before = self.stable
         self.follow()
-        self.stop(self.suspects(set(keys_with_other_values(before, self.keys.stable))), cause)
+        self.stop(
+            self.suspects(set(keys_with_other_values(self._values_of(before), self.keys.stable))), cause
+        )
 
     def keep_earlier_holds(self) -> None:
         """Add the saved log again. Without the store's keys, nothing shows that its holds have ended."""

@@ -2,43 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import replace
 from typing import NamedTuple
 
-from etcd_agent.apply.bundles.host_log import FindWrites, HostLog
+from etcd_agent.apply.bundles.engine import Engine
+from etcd_agent.apply.bundles.host_log import HostLog
 from etcd_agent.apply.bundles.refusals import Refusals
-from etcd_agent.disk.manifest import Manifest
 from etcd_agent.errors import AgentError, fit_for_all
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import HELD, ROLLED_BACK, UNCHANGED, WRITTEN, PassOutcome
-from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
 from etcd_fleet.protocol import bundles
-from etcd_fleet.protocol.bundles import Log
-from etcd_fleet.protocol.entries import Entries
 from etcd_fleet.protocol.holds import Holds
 from etcd_fleet.protocol.records import HeldPart
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Engine:
-    """What a pass needs of the applier."""
-
-    resource: Resource
-    manifest: Callable[[], Manifest]
-    apply: Callable[[HostVersion | None], PassResult]
-    """Applies a bundle. With None it only finishes what an earlier apply has left."""
-    apply_at_once: Callable[[HostVersion], PassResult]
-    dry_run: Callable[[HostVersion], AgentError | None]
-    has_failed_with: Callable[[HostVersion], bool]
-    """Whether the files of a bundle are known to break the service."""
-    is_reload_withheld: Callable[[], bool]
-    announce: Callable[[AgentError], None]
-    forget_failure: Callable[[], None]
-    """Lets the files that were last rolled back be applied again."""
-    find_writes: FindWrites
 
 
 class Results(NamedTuple):
@@ -48,18 +26,18 @@ class Results(NamedTuple):
     others: PassOutcome | None = None
 
 
-def run_pass(engine: Engine, host: HostLog, retries: Mapping[str, int]) -> Results:
+def run_pass(engine: Engine, retries: Mapping[str, int]) -> Results:
     """Apply all writes that neither wait nor are stopped. ``retries``: as in ``bundles.retry``.
 
     Each failure holds further writes, and the rest is applied again. The writes that earlier passes have
     held without a verdict come last, so that no good change waits for their tests.
     """
-    refusals = Refusals(host, lambda log: _dry_run(engine, host, log))
+    host = engine.host
+    refusals = Refusals(host, engine.dry_run)
     held, host.log = host.log.holds, bundles.retry(host.log, retries)
     if host.log.holds != held:
         engine.forget_failure()
     in_doubt = [part for part in host.log.holds if part.lacks_verdict]
-    results: list[PassResult] = []
     while True:
         if in_doubt and not host.log.free:
             host.release(in_doubt)
@@ -67,23 +45,20 @@ def run_pass(engine: Engine, host: HostLog, retries: Mapping[str, int]) -> Resul
         if (bundle := host.bundle()) is None:  # Without the old values, a waiting write is tested with all.
             host.release([part for part in host.log.holds if not part.is_stopped])
             bundle = host.bundle()
-        if host.log.holds and not host.log.free and engine.is_reload_withheld():
+        if host.log.holds and not host.log.free and engine.is_reload_withheld:
             bundle = None  # The stable bundle would look like the keys' return, which brings that reload.
-        before, has_files = host.keys.stable, bool(engine.manifest().on_disk.hash)
-        results.append(result := engine.apply(bundle))
-        host.follow()
+        before, has_files = host.stable, bool(engine.files_hash)
+        result = engine.apply(bundle)
+        if host.log.holds or _has_failed(result):
+            host.follow()
         is_blamed = has_files and _hold_what_failed(engine, host, refusals, bundle, result, before)
         host.save(engine.find_writes)
         if _has_failed(result) and not is_blamed:
-            return Results(_with_effects(engine, result, [*results, *_apply_urgent_writes(engine, host)]))
+            _apply_urgent_writes(engine, host)
+            return Results(_with_holds(_with_effects(engine, result), host.reported))
         is_more_to_apply = is_blamed and _is_more_to_apply(engine, host)
         if not (is_more_to_apply or (in_doubt and not host.log.free) or refusals.release_cured()):
-            return _results_of(engine, host, refusals, results)
-
-
-def _dry_run(engine: Engine, host: HostLog, log: Log) -> AgentError | None:
-    bundle = host.bundle(log)
-    return engine.dry_run(bundle) if bundle else AgentError("the values in use were not saved")
+            return _results_of(engine, host, refusals)
 
 
 def _has_failed(result: PassResult) -> bool:
@@ -96,7 +71,7 @@ def _hold_what_failed(
     refusals: Refusals,
     bundle: HostVersion | None,
     result: PassResult,
-    before: Entries,
+    before: HostVersion,
 ) -> bool:
     """Hold the writes that a failure speaks against. Returns whether they explain the result.
 
@@ -121,35 +96,42 @@ def _is_more_to_apply(engine: Engine, host: HostLog) -> bool:
     return bool(host.log.free) or is_trigger_due
 
 
-def _apply_urgent_writes(engine: Engine, host: HostLog) -> list[PassResult]:
+def _apply_urgent_writes(engine: Engine, host: HostLog) -> None:
     """Apply the urgent writes alone, after a failure that is not known to be that of single writes."""
     staged = tuple(filter(host.keys.is_staged, host.log.free))
     log = host.log.holding([HeldPart(changes=staged)])
-    if not (staged and log.free and engine.manifest().on_disk.hash) or (bundle := host.bundle(log)) is None:
-        return []
-    result = engine.apply_at_once(bundle)
+    if not (staged and log.free and engine.files_hash) or (bundle := host.bundle(log)) is None:
+        return
+    result = engine.apply(bundle, at_once=True)
     host.follow()
     if isinstance(result, PassOutcome) and result.kind is ROLLED_BACK and not result.retry:
         host.stop(host.suspects({key for write in log.free for key in write.keys}, result), result.error)
     host.save(engine.find_writes)
-    return [result]
 
 
-def _with_effects(engine: Engine, result: PassResult, results: Sequence[PassResult]) -> PassResult:
+def _with_effects(engine: Engine, result: PassResult) -> PassResult:
     """Return a result with the files and reloads that all applies of the pass have left."""
-    if isinstance(result, AgentError) or results == [result]:
+    if isinstance(result, AgentError) or engine.results == [result]:
         return result
-    has_reloaded = any(isinstance(each, PassOutcome) and each.reloaded for each in results)
-    return replace(result, hash=engine.manifest().on_disk.hash, reloaded=has_reloaded)
+    has_reloaded = any(isinstance(each, PassOutcome) and each.reloaded for each in engine.results)
+    return replace(result, hash=engine.files_hash, reloaded=has_reloaded)
 
 
-def _results_of(engine: Engine, host: HostLog, refusals: Refusals, results: Sequence[PassResult]) -> Results:
+def _with_holds(result: PassResult, held: Holds) -> PassResult:
+    """Let a failure of the whole resource name the writes that were held before it."""
+    if isinstance(result, AgentError):
+        result.held_parts = held
+        return result
+    return result.with_findings(held_parts=held)
+
+
+def _results_of(engine: Engine, host: HostLog, refusals: Refusals) -> Results:
     """Return what stands for a pass. While writes are held, that is their failure."""
-    held = host.reported
+    held, results = host.reported, engine.results
     if not held:
-        return Results(_with_effects(engine, results[-1], results))
+        return Results(_with_effects(engine, results[-1]))
     outcomes = [each for each in results if isinstance(each, PassOutcome)]
-    unchanged = PassOutcome(UNCHANGED, host.keys.revision, hash=engine.manifest().on_disk.hash)
+    unchanged = PassOutcome(UNCHANGED, host.keys.revision, hash=engine.files_hash)
     others = next((each for each in reversed(outcomes) if not _has_failed(each)), unchanged)
     others = replace(others, reloaded=any(each.reloaded for each in outcomes))
     others = others.with_findings(held_parts=held, held="")
@@ -161,7 +143,7 @@ def _results_of(engine: Engine, host: HostLog, refusals: Refusals, results: Sequ
         return Results(others, others)
     earlier = replace(_held_outcome(held, host.keys.revision), findings=others.findings)
     stopped = next((each for each in reversed(outcomes) if _has_failed(each)), earlier)
-    return Results(_with_effects(engine, stopped, results), others)
+    return Results(_with_effects(engine, stopped), others)
 
 
 def _held_outcome(held: Holds, revision: int) -> PassOutcome:

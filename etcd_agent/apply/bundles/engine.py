@@ -1,0 +1,81 @@
+"""Gives the bundles of one pass to the code that checks, swaps, reloads and rolls back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+
+from etcd_agent.apply.bundles.host_log import FindWrites, HostLog
+from etcd_agent.apply.modes import Timing
+from etcd_agent.apply.one_pass import Pass
+from etcd_agent.apply.service.urgent_keys import UrgentKeys
+from etcd_agent.errors import AgentError
+from etcd_agent.model.gate import PassResult
+from etcd_agent.model.results import Snapshot
+from etcd_agent.model.service import Owed
+from etcd_agent.model.settings import Resource
+from etcd_agent.model.version import HostVersion
+from etcd_fleet.protocol.bundles import Log
+from etcd_fleet.protocol.entries import keys_with_other_values
+
+
+@dataclass(slots=True, kw_only=True)
+class Engine:
+    """The applies of one pass. ``wanted`` would apply all keys of the store, which ``keys`` has."""
+
+    wanted: Pass
+    keys: UrgentKeys
+    host: HostLog
+    make_pass: Callable[[HostVersion, Resource, Snapshot, Timing], Pass]
+    run: Callable[[Pass], PassResult]
+    test: Callable[[Resource, Snapshot], PassResult]
+    is_held: Callable[[Resource, Snapshot], bool]
+    """Whether the service's record keeps the files of these keys from being applied."""
+    announce: Callable[[AgentError], None]
+    forget_failure: Callable[[], None]
+    """Lets the files that were last rolled back be applied again."""
+    find_writes: FindWrites
+    results: list[PassResult] = field(default_factory=list, init=False)
+
+    @property
+    def resource(self) -> Resource:
+        return self.wanted.resource
+
+    @property
+    def files_hash(self) -> str:
+        """The hash of the files on disk; "" if there are none."""
+        return self.wanted.installer.work.state.manifest().on_disk.hash
+
+    @property
+    def is_reload_withheld(self) -> bool:
+        return self.wanted.installer.work.state.record().owed is Owed.WITHHELD_RELOAD
+
+    def apply(self, bundle: HostVersion | None, *, at_once: bool = False) -> PassResult:
+        """Apply a bundle, and note the result. With None, only finish what an earlier apply has left."""
+        self.keys.memory.held_parts = self.host.reported
+        if bundle is None:
+            one_pass = replace(self.wanted, snapshot=None)
+        elif bundle is self.keys.version and not self.results:
+            one_pass = self.wanted
+        else:
+            timing = Timing.NOW if at_once else self.wanted.timing
+            one_pass = self.make_pass(bundle, *self._inputs(bundle), timing)
+        self.results.append(self.run(one_pass))
+        return self.results[-1]
+
+    def dry_run(self, log: Log) -> AgentError | None:
+        """Render, check and probe the bundle of a log. Returns the error that its apply would have."""
+        if (bundle := self.host.bundle(log)) is None:
+            return AgentError("the values in use were not saved")
+        result = self.test(*self._inputs(bundle))
+        return result if isinstance(result, AgentError) else None
+
+    def has_failed_with(self, bundle: HostVersion) -> bool:
+        """Whether the files of a bundle are known to break the service."""
+        return self.is_held(*self._inputs(bundle))
+
+    def _inputs(self, bundle: HostVersion) -> tuple[Resource, Snapshot]:
+        """Return what renders a bundle. The values in use have passed the schemas of their time."""
+        new = keys_with_other_values(self.host.stable.entries, bundle.entries)
+        resource = self.resource if bundle.template == self.keys.version.template else bundle.resource
+        return resource, self.keys.snapshot.with_entries(bundle.entries, checked=new)
