@@ -409,8 +409,6 @@ class ResourceApplier:
                 host.withdraw(hold.error)
                 if held is None:
                     host.keep_earlier_holds()
-                if host.log.free and not host.log.holds and not resource.rollout.group:
-                    self._forget_failure(resource)  # The hold would stop writes that the files never had.
                 host.save(self._find_writes)
             outcome = self._without_declared(resource, snapshot, cleaned(outcome))
             self._announcer.announce(resource, outcome, before, None, time.monotonic() - started_s)

@@ -166,9 +166,10 @@ class ServiceRecord:
         """Return the failures of files that were rendered from the same keys."""
         return self.attempts.get(_name_of(content))
 
-    def has_last_failed_with(self, keys: Snapshot) -> bool:
-        """Whether the latest failure was with exactly these keys."""
-        return list(self.attempts)[-1:] == [_name(len(keys.entries), keys.data_revision)]
+    def was_cleared_of_blame(self, keys: Snapshot) -> bool:
+        """Whether the latest failure was with these keys, and the restored files have failed too since."""
+        name = _name(len(keys.entries), keys.data_revision)
+        return list(self.attempts)[-1:] == [name] and self.attempts[name].old_files_fail
 
     def do_old_files_fail(self, content: Content) -> bool:
         """Whether these files were rolled back before, and the service has not worked with the old ones."""

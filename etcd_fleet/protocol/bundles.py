@@ -97,6 +97,10 @@ def take_writes(log: Log, keys: Keys, rewritten: Set[str]) -> Log:
     parts = keys_by_part(staged, keys.patterns).keys()
 
     def is_due(part: HeldPart) -> bool:
+        if part.keys == [TEMPLATES]:  # They get another attempt when the keys beside them are corrected.
+            return part.is_among_others and all(
+                each is part or each.revision != part.revision for each in holds
+            )
         is_rewritten = part not in log.holds  # It has lost a key.
         is_awaited = TEMPLATES in staged or not parts.isdisjoint(keys_by_part(part.keys, keys.patterns))
         return not part.is_stopped and (is_rewritten or (is_awaited and not part.is_urgent))
@@ -155,7 +159,8 @@ def suspects(writes: Sequence[Change], keys: Keys, failing: Collection[str], spa
 def stops_of(log: Log, keys: Keys, suspected: Set[str], common: HeldPart) -> Iterator[HeldPart]:
     """Yield a hold for each write with suspected values, so that each can be corrected or retried alone."""
     last = {key: write for write in log.writes for key in write.keys if key in suspected}
-    for write in dict.fromkeys(last.values()):
+    writes = dict.fromkeys(last.values())
+    for write in writes:
         own = tuple(key for key in write.keys if last.get(key) is write)
         yield replace(
             common,
@@ -164,6 +169,7 @@ def stops_of(log: Log, keys: Keys, suspected: Set[str], common: HeldPart) -> Ite
             deleted=tuple(key for key in own if key not in keys.stored),
             revision=keys.revision,
             patterns=keys.patterns,
+            is_among_others=common.is_among_others and len(writes) > 1,
         )
 
 

@@ -187,11 +187,12 @@ class EditedWorld(World):
         if numbers:
             number = self.random.choice(numbers)
             self.story.append(f"rollback --to {number}")
-            self.has_gone_on = False
+            before = self.outputs()
             self.agent.orders[name] = Order("rollback", name, number=number)
             self.agent.scheduler.wake(name, goes_back=True)
             self.run(0.0)
             restored, keys = self.outputs(), texts(self.store.keys)
+            self.has_gone_on &= restored == before
             shown = {word.decode() for state in restored.values() for word in state.content.split()}
             self.stopped_values |= {
                 (key, keys.get(key)) for key in (*VALUE_KEYS, *ITEM_KEYS) if keys.get(key) not in shown

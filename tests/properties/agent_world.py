@@ -692,7 +692,10 @@ class World:
             if self.host.reloads["base"] == self.host.reloads_at_start["base"]:
                 # A service that was starting holds nothing back, since it may need the dependent's files.
                 base = max(base, *(self.text(each) for each in self.config.resources if each.name == "base"))
-            if base < seen:  # The agent would take an AssertionError here for a plugin's failure.
+            # Before its first deletion, a missing key is older than each of its values.
+            is_deleted = any(key == "/p/base/v" and entry is None for _, key, entry in self.true_store.log)
+            if base < seen and (seen != "none" or is_deleted):
+                # The agent would take an AssertionError here for a plugin's failure.
                 self.violations.append(f"top runs with base {seen}, base itself with {base!r}")
 
     def check_applied(self) -> None:

@@ -129,6 +129,10 @@ class LoneHost:
         with suppress(ConfigError):  # It is rolled back already.
             self.applier.roll_back(self.resource, None, self.snapshot)
         withdrawn = [key for key in KEYS if self.running[key] != before[key]]
+        writes = [self.oracle.writes[key] for key in withdrawn]
+        if any(None in write.values.values() for write in writes):  # A deletion has no revision of its own.
+            for write in writes:
+                write.keys.update(withdrawn)
         self.oracle.undone(dict.fromkeys(withdrawn, self.oracle.count), self.now)
 
 

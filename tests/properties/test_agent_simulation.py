@@ -123,8 +123,8 @@ def test_after_all_faults_the_newest_keys_are_applied(
         pytest.param(1801, id="it refuses the old files"),
         pytest.param(1811, id="the agent is killed while it saves a version"),
         pytest.param(1663, id="the agent is killed during a person's rollback"),
-        pytest.param(1268, id="a check refuses everything while a write goes along"),
-        pytest.param(1416, id="the same, and the attempt without that write comes in a later pass"),
+        pytest.param(1268, id="a check refuses everything beside a stopped write"),
+        pytest.param(1416, id="the same, and the next attempt comes in a later pass"),
     ],
 )
 def test_rare_orders_of_events(seed: int, renderer: Renderer, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -179,12 +179,9 @@ def check_converged(world: World) -> None:
         held = world.held.get(resource.name, set())
         if any(mark in wanted for mark in MARKS) or wanted in held:
             continue
-        if any(
-            keys.get(key) == value
-            for key, value in world.stopped[resource.name]
-            if resource.name in world.held
-        ):
-            continue  # A person has rolled that value back.
+        is_stopped = any(keys.get(key) == value for key, value in world.stopped[resource.name])
+        if is_stopped and (resource.name in world.held or not world.host.attempts[resource.name, wanted]):
+            continue  # A person has rolled that value back, or the service has before later writes.
         tried = (resource, *(other for other in world.config.resources if other.name in resource.requires))
         if any(waits_for_a_person(world, other) for other in tried):
             continue

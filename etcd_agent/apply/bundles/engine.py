@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
@@ -9,7 +10,7 @@ from etcd_agent.apply.bundles.host_log import FindWrites, HostLog
 from etcd_agent.apply.modes import Timing
 from etcd_agent.apply.one_pass import Pass
 from etcd_agent.apply.service.urgent_keys import UrgentKeys
-from etcd_agent.errors import AgentError
+from etcd_agent.errors import AgentError, FilesError
 from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.service import Owed
@@ -17,6 +18,7 @@ from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
 from etcd_fleet.protocol.bundles import Log
 from etcd_fleet.protocol.entries import keys_with_other_values
+from etcd_fleet.protocol.records import TEMPLATES
 
 
 @dataclass(slots=True, kw_only=True)
@@ -73,6 +75,37 @@ class Engine:
     def has_failed_with(self, bundle: HostVersion) -> bool:
         """Whether the files of a bundle are known to break the service."""
         return self.is_held(*self._inputs(bundle))
+
+    def last_failed_bundle(self) -> HostVersion | None:
+        """Return the bundle of the latest rollback, if nothing has come since that could go out instead.
+
+        The service's record still judges those files: it holds them, or finds that another cause was at work.
+        """
+        log, record = self.host.log, self.wanted.installer.work.state.record()
+        stopped = [part for part in log.holds if part.is_stopped]
+        if record.is_held_by_hand:  # That holds the store's keys, whatever has stayed out before.
+            bundle: HostVersion | None = self.keys.version
+        elif stopped and not log.free:
+            latest = max(part.revision for part in stopped)
+            bundle = self.host.bundle(log.releasing([part for part in stopped if part.revision == latest]))
+        else:
+            return None
+        if bundle is None:
+            return None
+        if record.hold is None:
+            return bundle if record.was_cleared_of_blame(self._inputs(bundle)[1]) else None
+        return bundle if self.has_failed_with(bundle) else None
+
+    def withdrawn_keys(self) -> set[str]:
+        """Return the stored values that the files had before a rollback by hand, if one is in force."""
+        state, stored = self.wanted.installer.work.state, self.keys.version.seen
+        for number in state.generations.numbers()[-1:] if state.record().is_held_by_hand else ():
+            with contextlib.suppress(FilesError):  # It is damaged, and only the record holds those values.
+                ran = state.generations.read(number).content.keys
+                return {key for key in self.host.keys.pending if ran.get(key) == stored.get(key)} - {
+                    TEMPLATES
+                }
+        return set()
 
     def _inputs(self, bundle: HostVersion) -> tuple[Resource, Snapshot]:
         """Return what renders a bundle. The values in use have passed the schemas of their time."""

@@ -69,11 +69,12 @@ class HeldFile:
         """The digest of each logged value. It tells a correction from a put of the same value."""
 
     def save(self, log: Log, digests: Mapping[str, str]) -> None:
-        """Keep the writes that stay out. On a full disk they stay in memory until the next call."""
+        """Keep a log, and write what stays out of it. On a full disk, the next call writes that."""
+        self.log, self.digests = log, dict(digests)
         held = keys_of(log.holds)
-        self.log = Log(tuple(linked(log.writes, held)), log.holds)
-        self.digests = {key: digests[key] for key in sorted(self.log.keys)}
-        content = _Content(log.holds, self.log.writes, self.digests) if held else _Content()
+        writes = tuple(linked(log.writes, held))
+        own = {key: digests[key] for write in writes for key in write.keys}
+        content = _Content(log.holds, writes, own) if held else _Content()
         if content == self._stored:
             return
         with contextlib.suppress(FilesError):

@@ -19,7 +19,7 @@ from etcd_agent.store.public_errors import public_error
 from etcd_fleet.protocol import bundles
 from etcd_fleet.protocol.bundles import Keys, Log
 from etcd_fleet.protocol.entries import Entries, Entry, keys_with_other_values, with_keys_from
-from etcd_fleet.protocol.holds import Holds, digest_of, keys_of, without_keys
+from etcd_fleet.protocol.holds import Holds, digest_of, keys_of, linked, without_keys
 from etcd_fleet.protocol.parts import part_checked_by, single_part
 from etcd_fleet.protocol.records import TEMPLATES, Change, HeldPart, KeyAt
 from etcd_fleet.protocol.subtrees import within
@@ -49,7 +49,7 @@ class HostLog:
         self.ranges = newest.resource.ranges
         self.log = disk.file.log
         self.stable = self._version_of(disk.manifest().on_disk)
-        if self.log.holds:  # Otherwise all writes go out, and only a failure makes it worth listing them.
+        if self.log.writes:  # Otherwise all writes go out, and only a failure makes it worth listing them.
             self.follow()
 
     def follow(self) -> None:
@@ -159,9 +159,14 @@ class HostLog:
         """Return the stored values that the files have lost. ``before``: the stable bundle until then."""
         return self.keys.pending.difference(keys_with_other_values(self._values_of(before), self.keys.stored))
 
-    def stop(self, suspected: Set[str], cause: str, *, is_in_doubt: bool = False) -> None:
-        """Stop these values. ``is_in_doubt``: the service may be unwell for another reason."""
-        common = HeldPart(cause=self.public(cause), old_value_fails=is_in_doubt)
+    def stop(
+        self, suspected: Set[str], cause: str, *, is_in_doubt: bool = False, is_meant: bool = False
+    ) -> None:
+        """Stop these values. ``is_meant``: a person has rolled each of them back.
+
+        ``is_in_doubt``: the service may be unwell for another reason.
+        """
+        common = HeldPart(cause=self.public(cause), old_value_fails=is_in_doubt, is_among_others=not is_meant)
         is_urgent = self._newest.entries.keys() - self._newest.staged.keys()
         stops = bundles.stops_of(self.log, self.keys, suspected - keys_of(self.log.holds), common)
         self.hold(replace(part, is_urgent=is_urgent.issuperset(part.keys)) for part in stops)
@@ -170,9 +175,9 @@ class HostLog:
         """Stop the keys that a person's rollback has just changed in the files."""
         before = self.stable
         self.follow()
-        self.stop(
-            self.suspects(set(keys_with_other_values(self._values_of(before), self.keys.stable))), cause
-        )
+        changed = keys_with_other_values(self._values_of(before), self.keys.stable)
+        withdrawn = self.keys.pending.intersection(changed) - self._newest.keys_of_programs(self.stable)
+        self.stop(withdrawn, cause, is_meant=True)
 
     def keep_earlier_holds(self) -> None:
         """Add the saved log again. Without the store's keys, nothing shows that its holds have ended."""
@@ -194,7 +199,11 @@ class HostLog:
 
     def save(self, find_writes: FindWrites) -> None:
         """Store the log, with the authors of the writes that have begun to stay out."""
-        left_out, known = self.log.left_out, {write.revision for write in self._disk.file.log.writes}
+        saved = self._disk.file.log
+        left_out, known = (
+            self.log.left_out,
+            {write.revision for write in linked(saved.writes, keys_of(saved.holds))},
+        )
         new = [
             each for each in self.log.writes if each.revision not in {0, *known} and each.keys[-1] in left_out
         ]

@@ -38,27 +38,40 @@ def run_pass(engine: Engine, retries: Mapping[str, int]) -> Results:
     if host.log.holds != held:
         engine.forget_failure()
     in_doubt = [part for part in host.log.holds if part.lacks_verdict]
+    repeated = engine.last_failed_bundle()
     while True:
-        if in_doubt and not host.log.free:
+        if in_doubt and not (repeated or host.log.free):
             host.release(in_doubt)
             in_doubt = []
-        if (bundle := host.bundle()) is None:  # Without the old values, a waiting write is tested with all.
-            host.release([part for part in host.log.holds if not part.is_stopped])
-            bundle = host.bundle()
-        if host.log.holds and not host.log.free and engine.is_reload_withheld:
-            bundle = None  # The stable bundle would look like the keys' return, which brings that reload.
+        bundle = repeated or _next_bundle(engine, host)
         before, has_files = host.stable, bool(engine.files_hash)
         result = engine.apply(bundle)
-        if host.log.holds or _has_failed(result):
+        if host.log.writes or _has_failed(result):
             host.follow()
-        is_blamed = has_files and _hold_what_failed(engine, host, refusals, bundle, result, before)
+        if repeated and isinstance(result, PassOutcome):
+            if _has_failed(result) and not host.log.holds:  # A kill can keep a rollback by hand from the log.
+                host.stop(host.suspects(engine.withdrawn_keys()), result.error, is_meant=True)
+            is_explained, is_more_to_apply = bool(host.log.holds), False
+        else:
+            is_explained = has_files and _hold_what_failed(engine, host, refusals, bundle, result, before)
+            is_more_to_apply = (
+                _is_more_to_apply(engine, host) if is_explained else bool(in_doubt) and not host.log.free
+            )
         host.save(engine.find_writes)
-        if _has_failed(result) and not is_blamed:
+        if _has_failed(result) and not is_explained:
             _apply_urgent_writes(engine, host)
             return Results(_with_holds(_with_effects(engine, result), host.reported))
-        is_more_to_apply = is_blamed and _is_more_to_apply(engine, host)
-        if not (is_more_to_apply or (in_doubt and not host.log.free) or refusals.release_cured()):
+        if not (is_more_to_apply or refusals.release_cured()):
             return _results_of(engine, host, refusals)
+        repeated = None
+
+
+def _next_bundle(engine: Engine, host: HostLog) -> HostVersion | None:
+    """Return the bundle with all free writes; None if the files must stay as they are."""
+    if host.bundle() is None:  # Without the old values, a waiting write can only be tested with all others.
+        host.release([part for part in host.log.holds if not part.is_stopped])
+    # The stable bundle would look like the return of the keys, which brings a withheld reload.
+    return None if host.log.holds and not host.log.free and engine.is_reload_withheld else host.bundle()
 
 
 def _has_failed(result: PassResult) -> bool:

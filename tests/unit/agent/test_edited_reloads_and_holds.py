@@ -59,7 +59,9 @@ def test_other_bytes_from_the_same_keys_end_no_hold(host, monkeypatch, how, is_o
     for release in ("new", "newer"):
         monkeypatch.setenv("RELEASE", release)
         restart(host)
-        assert host.again(value) == HELD and host.text.startswith("good ")
+        plan = host.applier.plan(host.resource, snapshot({KEY: value}, host.revision))
+        assert host.applier.hold_of(host.resource, plan)
+        assert (host.again(value), host.text) == (HELD, "good old\n")
     assert (host.apply("better"), host.text) == (APPLIED, "better newer\n")
 
 
@@ -99,7 +101,7 @@ def test_a_deleted_file_comes_back_during_a_hold(host, how):
     (host.folder / "a.conf").unlink()
     restart(host)
     reloads = host.service.reloads
-    assert [host.again(value), host.again(value)] == [HELD, HELD]
+    assert [host.again(value), host.again(value)] == [RESUMED, HELD]
     assert (host.text, host.service.reloads) == ("good old\n", reloads + 1)
 
 

@@ -209,7 +209,7 @@ def test_a_renamed_resource_is_known_by_a_file_that_its_rollback_has_deleted(hos
     host.apply({"/v": "2"})
     host.roll_back()
     host.edit(host.fixed("second"), name="shop")
-    assert (host.apply(), host.files()) == (HELD, {"main": "1", "second": "1"})
+    assert (host.apply(), host.files()) == (HELD, {"main": "1"})
 
 
 @pytest.mark.parametrize("other", ["files", "keys", "still configured"])
