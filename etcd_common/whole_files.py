@@ -1,24 +1,39 @@
 """How the files of a folder become keys with the same bytes. `apply --files`, `export` and `adopt` share it.
 
 A file's name is its path below the folder. A symbolic link to another file of the folder becomes the value
-`etcd-py-link: NAME` (docs/adr/0053-whole-files.md).
+`etcd-py-link: NAME` (docs/adr/0053-whole-files.md). The keys of ``DECLARATIONS`` say something about the
+files, and no host writes them.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable
+import stat
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
+from urllib.parse import quote, unquote_to_bytes
 
 from etcd_common import limits
 
+EXECUTABLE, PRIVATE = DECLARATIONS = (".executable", ".private")
+"""Lists of names. The first stands for the files' modes, so only the second is a file in git."""
 _MOST_NAME_BYTES = 240
 """The agent writes each file under a longer name first."""
 _LINK = b"etcd-py-link: "
 _README = re.compile(r"(?i)readme(\.(md|txt|rst|adoc))?")
 _BACKUP = re.compile(r"(?s).*(~|\.(bak|orig|rej|swp|dpkg-\w+|ucf-\w+|rpm(new|save|orig)))|#.*#")
+_OF_TOOLS = {
+    "git": re.compile(r"\.(git(ignore|attributes|modules|keep|-crypt|-blame-ignore-revs)?|keep|mailmap)"),
+    "an editor": re.compile(r"(?s)\.(editorconfig|idea|vscode|DS_Store|#.*|_.*|.*\.sw[a-p])"),
+    "a pipeline": re.compile(
+        r"\.(github|gitlab|gitea|forgejo|circleci|buildkite|woodpecker"
+        r"|(gitlab-ci|woodpecker|drone|travis|pre-commit-config|sops)\.ya?ml)"
+    ),
+}
+_RESERVED = re.compile(r"(?is)|\.|\.\.|\.git|\..*\.etcd-py-agent")
+"""The last is the name under which the agent writes a file first."""
 _PUBLIC_KEY = re.compile(rb"-----BEGIN [A-Z0-9 ]{0,30}(PUBLIC KEY|CERTIFICATE)")
 _PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY")
 # PKCS #1, #8 and #12 and SEC 1 are sequences that begin with a small version. Certificates have none there.
@@ -34,6 +49,16 @@ def link_value(target: str) -> bytes:
 def link_target(value: bytes) -> str | None:
     """Return the name of the file that a value links to; None for the content of a file."""
     return os.fsdecode(value.removeprefix(_LINK)) if value.startswith(_LINK) else None
+
+
+def list_value(names: Iterable[str]) -> bytes:
+    """Return a list of names with one in each line. Unusual characters are escaped as in a URL."""
+    return "".join(f"{quote(os.fsencode(name))}\n" for name in sorted(names)).encode()
+
+
+def names_in(value: bytes) -> set[str]:
+    """Return the names in a list."""
+    return {os.fsdecode(unquote_to_bytes(line.strip())) for line in value.splitlines() if line.strip()}
 
 
 def has_private_key(name: str, content: bytes) -> bool:
@@ -53,8 +78,8 @@ def has_pem_private_key(content: bytes) -> bool:
 def name_fault(name: str) -> str:
     """Return why no file below a folder may have this name, or ""."""
     for part in name.split("/"):
-        if not part or part.startswith(".") or "\0" in part:
-            return "expected a path without empty parts, and without parts that begin with a dot"
+        if _RESERVED.fullmatch(part) or "\0" in part:
+            return "expected a path without empty parts, and without ., .., .git and .*.etcd-py-agent"
         if len(os.fsencode(part)) > _MOST_NAME_BYTES:
             return f"expected at most {_MOST_NAME_BYTES} bytes in each part of the path"
     return ""
@@ -69,7 +94,8 @@ def leaves_folder(folder: str, name: str) -> bool:
 class Files:
     """The values of a folder's files by name, and the reasons for the names without a value.
 
-    ``skipped`` are left out by rule. ``unusable`` would be missed, but cannot become keys.
+    ``skipped`` are left out by rule. ``unusable`` would be missed, but cannot become keys. ``private``
+    are the files with content that other users may not read.
     """
 
     values: dict[str, bytes] = field(default_factory=dict)
@@ -77,6 +103,8 @@ class Files:
     unusable: dict[str, str] = field(default_factory=dict)
     excluded: list[str] = field(default_factory=list)
     empty_folders: list[str] = field(default_factory=list)
+    executable: set[str] = field(default_factory=set)
+    private: set[str] = field(default_factory=set)
 
 
 def read_files(path: Path, is_excluded: Callable[[str], bool] = lambda name: False) -> Files:
@@ -96,8 +124,14 @@ def read_files(path: Path, is_excluded: Callable[[str], bool] = lambda name: Fal
         status = os.stat(file)
         if fault := name_fault(name) or limits.file_fault(status):
             files.unusable[name] = fault
+        elif name == EXECUTABLE:
+            files.unusable[name] = "that name is reserved for the list of executable files"
         else:
             sizes[name] = status.st_size
+            if status.st_mode & stat.S_IXUSR and name not in DECLARATIONS:
+                files.executable.add(name)
+            if status.st_size and not status.st_mode & stat.S_IROTH and name not in DECLARATIONS:
+                files.private.add(name)
     limits.check_total(path, sum(sizes.values()))
     for name in sizes:
         with open(regular[name], "rb", buffering=0) as opened:
@@ -151,9 +185,14 @@ def _list_folder(
     return dict(sorted(regular.items())), dict(sorted(links.items()))
 
 
+def tool_of(name: str) -> str:
+    """Return the kind of tool that a hidden file or folder of this name belongs to, or ""."""
+    return next((tool for tool, pattern in _OF_TOOLS.items() if pattern.fullmatch(name)), "")
+
+
 def _reason_to_skip(name: str) -> str:
-    if name.startswith("."):
-        return "it is hidden"
+    if tool := tool_of(name):
+        return f"it belongs to {tool}"
     if _README.fullmatch(name):
         return "it is a README"
     return "it is a backup" if _BACKUP.fullmatch(name) else ""

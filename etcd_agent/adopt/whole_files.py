@@ -27,7 +27,7 @@ from etcd_agent.operations.held_keys import read_keys_of_group
 from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View
 from etcd_client import EtcdError, PermissionDenied
-from etcd_client._tools.sealed_text import has_plain_private_key
+from etcd_client._tools.sealed_text import has_plain_private_key, has_sealed_text
 from etcd_client._tools.secrets import read_public_keys, sealing_prefix
 from etcd_client.sealing import PublicKey
 from etcd_client.types import to_bytes
@@ -107,8 +107,7 @@ def plan_adoption(draft: Draft, store: Store, request: FilesRequest) -> FilesPla
     own = {name: value for name, value in files.values.items() if name not in left}
     stored = read_keys_of_group(draft.config, store, resource)
     is_first = not any(key.startswith(resource.prefix + start) for key in stored.entries)
-    new_values = {resource.prefix + start + name: value for name, value in own.items()} if is_first else {}
-    new_values |= _sealed_private_keys(store, new_values)
+    new_values = _first_values(store, resource, files, own) if is_first else {}
     keys = snapshot_with(stored, new_values)
     view, links = View(resource, keys), {}
     for name, value in own.items():
@@ -127,13 +126,33 @@ def plan_adoption(draft: Draft, store: Store, request: FilesRequest) -> FilesPla
     )
 
 
-def _sealed_private_keys(store: Store, values: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Return the sealed text of each private key whose prefix has a key pair."""
-    private = [key for key, value in values.items() if has_plain_private_key(key, value)]
+def _first_values(
+    store: Store, resource: Resource, files: whole_files.Files, own: Mapping[str, bytes]
+) -> dict[str, bytes]:
+    """Return the keys for the ``own`` files. A private file is sealed, or else listed as private."""
+    template = resource.templates[0]
+    top = resource.prefix + template.copied_key.rpartition("/")[0] + "/"
+    values = {top + name: value for name, value in own.items()}
+    keys = {name for name, value in own.items() if has_plain_private_key(name, value)}
+    private = {name for name in files.private & own.keys() if not has_sealed_text(own[name])}
+    sealed = _sealed(store, {top + name: own[name] for name in keys | private})
+    lists = {
+        whole_files.EXECUTABLE: files.executable & own.keys(),
+        whole_files.PRIVATE: {name for name in private - keys if top + name not in sealed},
+    }
+    for list_name, names in lists.items():
+        if names and template.for_each is not None:
+            listed = whole_files.names_in(own.get(list_name, b""))
+            values[top + list_name] = whole_files.list_value(names | listed)
+    return values | sealed
+
+
+def _sealed(store: Store, values: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return the sealed text of each value whose prefix has a key pair."""
     sealed = {}
     try:
-        published = read_public_keys(store.client) if private else {}
-        for key in private:
+        published = read_public_keys(store.client) if values else {}
+        for key in values:
             if prefix := sealing_prefix(to_bytes(key), published):
                 sealed[key] = PublicKey.parse(published[prefix], key).seal(key, values[key])
     except PermissionDenied:  # The plan names the keys that stay plain.

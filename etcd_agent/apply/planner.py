@@ -33,7 +33,7 @@ from etcd_agent.model.key_use import KeyUse
 from etcd_agent.model.omissions import Refusal
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Safety, Template
-from etcd_agent.render import last_known
+from etcd_agent.render import copies, last_known
 from etcd_agent.render.isolation import Isolated
 from etcd_agent.render.render_cache import Offer, RenderCache, Rendered
 from etcd_agent.render.renderer import Renderer, owner_ids, with_secret
@@ -130,6 +130,8 @@ class Planner:
             return list(templates)
 
         files = self._cache.render(resource, snapshot, render)
+        if resource.has_whole_files:  # Their modes follow the files on disk, so they are not cached.
+            files = copies.with_declared_modes(resource, snapshot, files)
         return files, values, [f"key {key} is left out: a program's key has sealed text" for key in left_out]
 
     def _named_by_plugins(self, resource: Resource, snapshot: Snapshot) -> tuple[str, ...]:

@@ -29,6 +29,7 @@ from etcd_agent.systemd import drop_in
 from etcd_client._tools.sealed_text import has_plain_private_key
 from etcd_client.changeset import KeyChange
 from etcd_client.types import to_bytes
+from etcd_common import whole_files
 from etcd_common.display import printable
 
 KINDS = ("folder", "file")
@@ -148,13 +149,20 @@ def _drop_ins(draft: Draft, resource: Resource) -> dict[str, str]:
 
 def _show(plan: FilesPlan, path: str) -> None:
     prefix = f"{plan.resource.prefix}/"
-    stored = f"This host stores {counted(len(plan.new_values), 'file')} there." if plan.new_values else ""
+    count = len(plan.new_values.keys() - {prefix + name for name in whole_files.DECLARATIONS})
+    stored = f"This host stores {counted(count, 'file')} there." if count else ""
+    private = whole_files.names_in(plan.new_values.get(prefix + whole_files.PRIVATE, b""))
     echo(f"{printable(path)} will follow the keys below {prefix}. {stored}".rstrip(), "")
     section("These links become copies, which follow their targets:", list(map(printable, plan.links)))
     section(
         "These private keys would be stored unsealed, and stay in the history. With a key pair from "
         "`etcd-pyctl secret keygen`, adopt seals them:",
         [printable(key) for key, value in plan.new_values.items() if has_plain_private_key(key, value)],
+    )
+    section(
+        "These files will be private on all hosts, but plain in the store and in git. With a key pair, adopt "
+        "seals them:",
+        [printable(prefix + name) for name in sorted(private)],
     )
     section("Stays as it is:", [printable(f"{each}: {reason}") for each, reason in plan.left.items()])
     section("Each change is tested:", [*plan.guards, *_own_tests(plan.resource)])

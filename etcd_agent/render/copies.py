@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from etcd_agent.errors import RenderError, fit_for_all
-from etcd_agent.model.results import RenderedFile
-from etcd_agent.model.settings import Template
+from etcd_agent.model.results import RenderedFile, Snapshot
+from etcd_agent.model.settings import Resource, Template
 from etcd_agent.render.render_cache import ItemName, Output
 from etcd_agent.store.keyspace import View
 from etcd_agent.templates import reads
@@ -20,7 +21,49 @@ def item_names(template: Template, view: View) -> list[ItemName]:
     """Return the name of each file below the template's folder, or a single None for a single file."""
     if template.for_each is None:
         return [None]
-    return [key.removeprefix(template.copied_key) for key in view.keys(template.copied_key)]
+    names = (key.removeprefix(template.copied_key) for key in view.keys(template.copied_key))
+    return [name for name in names if name not in whole_files.DECLARATIONS]
+
+
+def declarations(resource: Resource, template: Template, snapshot: Snapshot, name: str) -> dict[str, bytes]:
+    """Return the values of a folder's declaration by key. Those of all layers count."""
+    keys = (top + template.copied_key + name for top in resource.prefixes if template.for_each is not None)
+    return {key: snapshot.entries[key].value for key in keys if key in snapshot.entries}
+
+
+def with_declared_modes(
+    resource: Resource, snapshot: Snapshot, files: Sequence[RenderedFile]
+) -> tuple[RenderedFile, ...]:
+    """Return the files as private and as executable as the lists of their folders say."""
+    view, result = View(resource, snapshot), list(files)
+    for index, template in enumerate(resource.templates):
+        private_lists, executable_lists = (
+            declarations(resource, template, snapshot, name).values()
+            for name in (whole_files.PRIVATE, whole_files.EXECUTABLE)
+        )
+        private = whole_files.names_in(b"\n".join(private_lists))
+        executable = whole_files.names_in(b"\n".join(executable_lists))
+        for at, file in enumerate(files if private_lists or executable_lists else ()):
+            if file.template == index:
+                name = file.dest.removeprefix(f"{template.top}/")
+                names = {name, whole_files.link_target(view.get_bytes(template.copied_key + name))}
+                if names & private:
+                    result[at] = _private(file)
+                if executable_lists and template.mode is None:
+                    result[at] = _with_execution(result[at], is_executable=bool(names & executable))
+    return tuple(result)
+
+
+def _with_execution(file: RenderedFile, *, is_executable: bool) -> RenderedFile:
+    """Return the file executable for those who may read it, or for nobody. The other bits stay."""
+    try:
+        present = stat.S_IMODE(os.stat(file.dest).st_mode)
+    except OSError:
+        present = 0o644
+    mode = file.mode or (0o600 if file.sensitive else present)
+    if bool(mode & stat.S_IXUSR) == is_executable:
+        return file
+    return replace(file, mode=mode | (mode & 0o444) >> 2 if is_executable else mode & ~0o111)
 
 
 def copy_of(

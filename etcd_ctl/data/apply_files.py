@@ -16,7 +16,7 @@ from etcd_client.errors import PermissionDenied
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
-from etcd_common.whole_files import has_pem_private_key
+from etcd_common.whole_files import EXECUTABLE, Files, has_pem_private_key, list_value, names_in
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.data.changes import require_one_transaction
 from etcd_ctl.data.last_apply import LastApply
@@ -50,8 +50,11 @@ class FilesApply:
     def run(self) -> bool:
         """Show the plan and carry it out. Returns whether any key differed. Raises Failure or InputError."""
         prefix, settings = self.selection.prefix, self.delivery.settings
-        wanted, skipped = self._read()
+        files = self._read()
+        skipped = [self.path / name for name in files.skipped]
+        wanted = {prefix + os.fsencode(name): value for name, value in files.values.items()}
         with settings.client() as client:
+            wanted |= self._list_of_executables(client, files)
             last_apply = LastApply(client, self.selection, self.path, self.delivery)
             delivery = last_apply.delivery.covering([*wanted, prefix] if self.prune else wanted)
             with waiting("comparing the keys"):
@@ -93,21 +96,32 @@ class FilesApply:
                 delivery.after(client, last_apply.in_force(wanted))
             return bool(changes or last_apply.staying)
 
-    def _read(self) -> tuple[dict[bytes, bytes], list[Path]]:
-        """Return the values by key, and the skipped paths, which it names."""
-        prefix = self.selection.prefix
+    def _is_excluded(self, name: str) -> bool:
+        return self.exclusion.covers(key_text(self.selection.prefix + os.fsencode(name)))
 
-        def is_excluded(name: str) -> bool:
-            return self.exclusion.covers(key_text(prefix + os.fsencode(name)))
-
-        files = read_files(self.path, is_excluded)
-        skipped = {self.path / name: reason for name, reason in sorted(files.skipped.items())}
-        for path, reason in skipped.items():
-            echo(f"Warning: {printable(os.fsencode(path))} is not read: {reason}", err=True)
+    def _read(self) -> Files:
+        """Return the files, and name the skipped paths."""
+        prefix, files = self.selection.prefix, read_files(self.path, self._is_excluded)
+        for name, reason in files.skipped.items():
+            echo(f"Warning: {printable(os.fsencode(self.path / name))} is not read: {reason}", err=True)
         if not files.values and not files.excluded:
             remedy = f"; `etcd-pyctl del --prefix {printable(prefix)}` deletes all keys" * self.prune
             raise Failure(f"{self.path}: has no files{remedy}", ARGUMENTS)
-        return {prefix + os.fsencode(name): value for name, value in files.values.items()}, list(skipped)
+        return files
+
+    def _list_of_executables(self, client: Client, files: Files) -> dict[bytes, bytes]:
+        """Return the key that names the executable files; nothing if the folder has never had one.
+
+        Without that key the hosts keep their modes, so it stays when it becomes empty.
+        """
+        key, before = self.selection.prefix + EXECUTABLE.encode(), None
+        if not self.path.is_dir() or self._is_excluded(EXECUTABLE):
+            return {}
+        with suppress(PermissionDenied):  # The user needs no more than the keys of the files.
+            before = client.get(key)
+        others = names_in(before.value if before else b"") - files.values.keys()
+        kept = {name for name in others if not self.prune or self._is_excluded(name)}
+        return {key: list_value(files.executable | kept)} if before or files.executable else {}
 
 
 def _refuse_too_many_new(client: Client, prefix: bytes, files: int) -> None:

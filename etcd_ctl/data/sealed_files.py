@@ -15,12 +15,13 @@ from etcd_client._tools.sealed_text import LINE, has_sealed_text, parse
 from etcd_client.errors import InputError, SealError
 from etcd_common import limits
 from etcd_common.display import printable
+from etcd_common.whole_files import tool_of
 
 _NAMED = 5
 
 
 class SealedFiles:
-    """The files with sealed text at or below a path. As `apply` does, it leaves out hidden names.
+    """The files with sealed text at or below a path. It leaves out those of git, editors and pipelines.
 
     ``faults`` names each line of a file whose sealed text cannot be replaced. ``too_large`` has the files
     that are not read, because `apply` would refuse them too. Methods raise InputError.
@@ -84,8 +85,8 @@ def _files(top: Path) -> list[Path]:
 
     found = [] if top.is_dir() else [top]
     for folder, folders, names in os.walk(top, onerror=fail) if top.is_dir() else ():
-        folders[:] = [name for name in folders if not name.startswith(".")]
-        found += (Path(folder, name) for name in names if not name.startswith("."))
+        folders[:] = [name for name in folders if not tool_of(name)]
+        found += (Path(folder, name) for name in names if not tool_of(name))
         limits.check_count(top, len(found))
     return sorted({path.resolve() if path.is_symlink() else path for path in found if path.is_file()})
 

@@ -28,6 +28,7 @@ from etcd_common.display.streams import echo
 from etcd_common.documents.nested import list_around, lists_of
 from etcd_common.overrides import Override, override_options
 from etcd_common.textfiles import TextError
+from etcd_common.whole_files import EXECUTABLE
 from etcd_ctl.commandline import ARGUMENTS, DIFFERENT, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.apply_files import FilesApply
@@ -146,7 +147,7 @@ def _export_files(prefix: bytes, keys: Mapping[bytes, bytes], folder: Path) -> N
     for name in write_files(folder, {os.fsdecode(key): value for key, value in keys.items()}):
         key = printable(prefix + os.fsencode(name))
         warn(f"{printable(str(folder / name))} has a private key; keep it out of git, or seal it for {key}")
-    echo(f"{counted(len(keys), 'file')} in {printable(str(folder))}")
+    echo(f"{counted(len(keys.keys() - {EXECUTABLE.encode()}), 'file')} in {printable(str(folder))}")
 
 
 @click.command(short_help="Make keys equal to those in files.")
@@ -237,7 +238,8 @@ def apply(
     A list in a nested file replaces the stored list.
 
     With --files, nothing in a file is interpreted, and subfolders are read. The plan is a diff, and changes
-    that do not fit into one transaction are refused. Hidden files, READMEs and backups are skipped.
+    that do not fit into one transaction are refused. READMEs, backups, and the files of git, editors and
+    pipelines are skipped.
 
     Before its first write, it has the server check sizes and permissions, and compares the values with the
     free quota; if that fails, nothing is changed. After a later failure it says how many changes were made.

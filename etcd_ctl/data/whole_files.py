@@ -81,6 +81,10 @@ def write_files(folder: Path, values: Mapping[str, bytes]) -> list[str]:
 
     Raises InputError, before the first write if a name is unusable or a file in the folder differs.
     """
+    executable, private = (
+        whole_files.names_in(values.get(name, b"")) for name in (whole_files.EXECUTABLE, whole_files.PRIVATE)
+    )
+    values = {name: value for name, value in values.items() if name != whole_files.EXECUTABLE}
     met = {*values, *(str(parent) for name in values for parent in Path(name).parents)}
     try:
         present = (
@@ -94,7 +98,9 @@ def write_files(folder: Path, values: Mapping[str, bytes]) -> list[str]:
                 )
         folder.mkdir(parents=True, exist_ok=True)
         for name, value in new.items():
-            _write_file(folder, name, value)
+            is_private = name in private or whole_files.has_private_key(name, value)
+            mode = (0o777 if name in executable else 0o666) & (0o700 if is_private else 0o777)
+            _write_file(folder, name, value, mode)
     except OSError as error:
         raise InputError(f"{error.filename}: {error.strerror}") from None
     return [name for name, value in values.items() if has_plain_private_key(name, value)]
@@ -112,11 +118,11 @@ def _obstacle(folder: Path, name: str, values: Mapping[str, bytes]) -> str:
     return "" if target is None or target in values else "it is a link to a key that does not exist"
 
 
-def _write_file(folder: Path, name: str, value: bytes) -> None:
+def _write_file(folder: Path, name: str, value: bytes, mode: int) -> None:
     path = folder / name
     path.parent.mkdir(parents=True, exist_ok=True)
     if (target := whole_files.link_target(value)) is not None:
         path.symlink_to(os.path.relpath(folder / target, path.parent))
     else:
-        path.touch(0o600 if whole_files.has_private_key(name, value) else 0o666, exist_ok=False)
+        path.touch(mode, exist_ok=False)
         path.write_bytes(value)

@@ -21,6 +21,7 @@ from .grammar import Statement
 _SERVERS_OF = re.compile(rb"\A.*\n# The servers of /(\w+)/(\S+)\n")
 _STREAM_PASS = re.compile(rb"\bproxy_pass [^/$;]+;")
 _WILDCARDS = frozenset("*?[")
+_DEEPEST_INCLUDE = 100
 _parsed: dict[str, tuple[str, list[Statement]]] = {}
 
 
@@ -142,6 +143,8 @@ class Configuration:
         real = self._real(path)
         if real in including:
             raise CheckError(f"{path} includes itself")
+        if len(including) > _DEEPEST_INCLUDE:
+            raise CheckError(f"{path} is included through more than {_DEEPEST_INCLUDE} other files")
         if real in self.files:
             return self.files[real]
         text = self._read(path, real).decode(errors="surrogateescape")

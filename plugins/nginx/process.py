@@ -104,7 +104,8 @@ class Nginx:
                 engine.log_since, container, time.time(), re.compile(r"\[emerg\] (?:\d+#\d+: )?(.*)")
             )
         error = re.compile(rf"\[emerg\] (?:{master}#\d+: |(?!\d+#))(.*)")
-        return processes.new_errors(master, self._logs(master), error)
+        errors = processes.new_errors(master, self._logs(master), error)
+        return lambda: _with_cure(errors())
 
     def prefix(self, master: int) -> str:
         """The folder that the master has got with ``-p``; "" if it has none."""
@@ -202,6 +203,16 @@ class Nginx:
             option(master, "e") or built_with(self._binary_of(master), "error-log-path") or "logs/error.log"
         )
         return [path for each in (*named, default) if (path := self._resolved(master, each))]
+
+
+def _with_cure(errors: str) -> str:
+    """Add the way out for a port that nginx cannot bind, because it keeps its old sockets during a reload."""
+    if "Address already in use" not in errors:
+        return errors
+    return (
+        f"{errors}; if nginx itself has that port on another address, only a restart can load the change: "
+        "run `systemctl stop nginx; etcd-py-agent apply --force RESOURCE; systemctl start nginx`"
+    )
 
 
 def master_pid(pid_file: str) -> int | None:

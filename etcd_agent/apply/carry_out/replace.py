@@ -9,7 +9,7 @@ from functools import partial
 
 from etcd_agent.apply.carry_out import urgent
 from etcd_agent.apply.carry_out.work import Work
-from etcd_agent.apply.files.plan import Plan
+from etcd_agent.apply.files.plan import Plan, sha256
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.new_rules import refusal_warning
 from etcd_agent.apply.rules import transitions
@@ -23,7 +23,7 @@ from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.errors import CheckError, FilesError, ProbeError
 from etcd_agent.model.probe import NO_CONTAINER
 from etcd_agent.model.protection import NextChange
-from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, PassOutcome, Snapshot
+from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, ActionKind, PassOutcome, Snapshot
 from etcd_agent.model.service import Owed
 from etcd_agent.process import workers
 
@@ -222,6 +222,10 @@ def swap(work: Work, plan: Plan, record: ServiceRecord, *, is_delayed: bool = Fa
     generation = work.swap.save_generation(before, plan)
     if work.urgent and not work.never_goes_back(before.current, plan.target):
         work.urgent.saved.keep(before.current)
+    for dest in _overwritten_edits(plan, before.on_disk):
+        text = "%s: %s was edited outside the agent; the edit is saved, and `%s` restores it"
+        name = work.resource.name
+        logger.warning(text, name, dest, f"etcd-py-agent rollback {name} --to {generation}")
     changed = plan.changed
     if record.owed is Owed.RELOAD_AFTER_START:
         # This reload must also cover the files that the start may have missed.
@@ -243,6 +247,16 @@ def swap(work: Work, plan: Plan, record: ServiceRecord, *, is_delayed: bool = Fa
             state.generations.remove(generation)
         raise
     state.save(*transitions.swap_ended(swapping, owing, owed, is_delayed=is_delayed))
+
+
+def _overwritten_edits(plan: Plan, written: Content) -> list[str]:
+    """Return the files that the plan replaces, and that have other bytes than the agent has given them."""
+    return [
+        each.dest
+        for each in plan.actions
+        if each.before and each.dest in written.files and each.kind is not ActionKind.ATTRIBUTES
+        if sha256(each.before.content) != written.files[each.dest].sha256
+    ]
 
 
 def put_back(work: Work, destinations: tuple[str, ...]) -> None:

@@ -119,3 +119,12 @@ def test_a_missing_include_is_left_to_nginx(tmp_path: Path) -> None:
 def test_no_main_file(tmp_path: Path) -> None:
     with pytest.raises(CheckError, match=r"nginx.conf: cannot be read for the check: No such file"):
         copy(tmp_path, {}, {})
+
+
+def test_a_long_chain_of_includes_is_refused_in_one_line(tmp_path: Path) -> None:
+    read = nginx_module("configuration").Configuration
+    for number in range(600):
+        (tmp_path / f"{number}.conf").write_text(f"include {number + 1}.conf;")
+    assert len(read(f"{tmp_path}/550.conf").files) == 50
+    with pytest.raises(CheckError, match="is included through more than 100 other files"):
+        read(f"{tmp_path}/0.conf")

@@ -3,6 +3,7 @@
 import http.client
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -357,7 +358,7 @@ def test_any_file_arrives_from_an_empty_folder_and_is_checked(host):
     assert (host.files / "empty").read_text() == (host.files / "quoted").read_text() == ""
 
 
-@pytest.mark.parametrize("name", ["../outside", "link/outside", "file", ".hidden", "a//b", "a/"])
+@pytest.mark.parametrize("name", ["../outside", "link/outside", "file", ".git/config", "a//b", "a/"])
 def test_no_key_chooses_a_path_outside_of_the_folder(host, client, name):
     (host.folder / "outside").write_text("root's")
     (host.files / "link").symlink_to(host.folder)
@@ -368,6 +369,60 @@ def test_no_key_chooses_a_path_outside_of_the_folder(host, client, name):
         status, said = host.command(command)
         assert status and name in said and "root's" not in said
     assert (host.folder / "outside").read_text() == "root's"
+
+
+def modes_in(folder):
+    return {
+        str(it.relative_to(folder)): it.stat().st_mode & 0o777 for it in folder.rglob("*") if it.is_file()
+    }
+
+
+def test_hidden_files_arrive_except_those_of_tools(host):
+    write_tree(host.files, {".htpasswd": "ann\nbob\n"})
+    host.begin()
+    tools = (".gitignore", ".gitlab-ci.yml", ".github/workflows/a.yml", "a/.b.swp", ".editorconfig")
+    assert host.merge({".htpasswd": "ann\n", ".well-known/a.txt": "a", **dict.fromkeys(tools, "")})[0] == 0
+    assert modes_in(host.files).keys() == {".htpasswd", ".well-known/a.txt"}
+    assert (host.files / ".htpasswd").read_text() == "ann\n"
+
+
+def test_a_file_is_executable_if_git_says_so(host):
+    write_tree(host.files, {"old.sh": "", "a": ""})
+    (host.files / "old.sh").chmod(0o755)
+    host.begin()
+    assert modes_in(host.git) == {"old.sh": 0o755, "a": 0o644}
+    write_tree(host.git, {"new one.sh": ""})
+    for old, new in ((0o755, 0o755), (0o644, 0o755), (0o644, 0o644)):
+        (host.git / "old.sh").chmod(old)
+        (host.git / "new one.sh").chmod(new)
+        assert host.merge({})[0] == 0
+        assert modes_in(host.files) == {"old.sh": old, "new one.sh": new, "a": 0o644}
+
+
+@pytest.mark.parametrize("has_key_pair", [False, True])
+def test_a_private_file_is_private_on_each_host(host, tmp_path, url, client, has_key_pair):
+    other = Host(tmp_path / "b", url)
+    write_tree(host.files, {"database.env": "hunter2", "a": "a"})
+    (host.files / "database.env").chmod(0o600)
+    if has_key_pair:
+        pair = run_ctl(url, "secret", "keygen", PREFIX).stdout
+        for each in (host, other):
+            write_tree(each.folder, {"etc/agent.keys/edge.key": pair})
+    assert ("plain in the store" in host.begin()) is not has_key_pair
+    assert (b"hunter2" in client.get(f"{PREFIX}database.env").value) is not has_key_pair
+    assert host.merge({"a": "b"})[0] == other.adopt("--use-keys")[0] == other.command("once")[0] == 0
+    assert modes_in(host.files) == modes_in(other.files) == {"database.env": 0o600, "a": 0o644}
+    assert (other.files / "database.env").read_text() == "hunter2"
+
+
+def test_an_overwritten_edit_is_named_with_its_saved_copy(host, caplog):
+    write_tree(host.files, {"a": "one"})
+    host.begin()
+    write_tree(host.files, {"a": "by hand"})
+    said = host.command("once")[1] + caplog.text
+    assert (host.files / "a").read_text() == "one"
+    command = re.search(r"/a was edited outside the agent.*`etcd-py-agent (.*)`", said)[1]
+    assert host.command(*command.split())[0] == 0 and (host.files / "a").read_text() == "by hand"
 
 
 def name_the_owner(host):
@@ -457,7 +512,7 @@ def test_a_refused_check_beside_a_private_key_names_its_place(nginx):
 
 
 def test_the_plan_is_a_diff_and_a_commit_is_one_transaction(host, client):
-    write_tree(host.git, {"a": "\tone\n", "b": "", "local/c": "", ".env": "", "README": ""})
+    write_tree(host.git, {"a": "\tone\n", "b": "", "local/c": "", ".gitignore": "", "README": ""})
     done = host.apply("--dry-run", "--exit-code")
     assert done.returncode == 11 and "+\tone\n" in done.stdout and "README is not read" in done.stderr
     assert host.apply("--yes").returncode == host.apply("--dry-run", "--exit-code").returncode == 0

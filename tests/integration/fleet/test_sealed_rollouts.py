@@ -219,7 +219,7 @@ def test_a_pipeline_pins_the_public_key(site):
 def test_files_are_sealed_anew_and_keep_all_other_bytes(site):
     line = site.ctl(f"secret seal {KEY}", OLD).strip()
     text = '\ufeff# the database\r\nvalue: "{}"  # sealed\r\nport: 80\r\n'
-    file, hidden = (write(site, f"git/{name}", text.format(line)) for name in ("app.yaml", ".hidden"))
+    file, hidden = (write(site, f"git/{name}", text.format(line)) for name in ("app.yaml", ".app.swp"))
     write(site, "git/cut.yaml", f"a: 1\nb: {line[:-9]}\n")
     new = site.keygen("new.key", "--replace")
     said = site.ctl(f"secret reseal /app/ --private-key {site.old} --files {file.parent} --yes", status=6)

@@ -75,3 +75,10 @@ def test_what_the_hosts_would_miss_is_refused_by_name(tmp_path):
         with pytest.raises(InputError, match=f"edge/{name}: .*--exclude"):
             read_files(tmp_path / "edge", (names - {name}).__contains__)
     assert read_files(tmp_path / "edge", names.__contains__).values == {}
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_any_names_return_from_their_list(seed):
+    choice = random.Random(seed)
+    names = {"".join(choice.choices([*SIGNS, "/", "\r", "%20"], k=4)) for _ in range(choice.randrange(9))}
+    assert whole_files.names_in(whole_files.list_value(names)) == names
