@@ -29,11 +29,14 @@ if TYPE_CHECKING:
     from etcd_agent.model.settings import Resource, UpstreamCheck
     from etcd_agent.process import commands, procfs
     from etcd_agent.process.workers import idle
+    from etcd_agent.rehearsal import for_plugins
     from etcd_agent.render import last_known
     from etcd_agent.selinux.domain import labelling_new_files
     from etcd_agent.store.keyspace import View
     from etcd_agent.systemd import units
     from etcd_fleet.protocol.records import PartPattern
+
+    rehearsing = for_plugins
 
 __all__ = [
     "HOOK_API",
@@ -123,13 +126,14 @@ _PLACES = {
     "View": "store.keyspace:View",
     "units": "systemd.units",
     "errors": "errors",
-    # For the containers of our own plugins; these names may still change.
+    # For our own plugins; these names may still change.
     "Container": "containers.container:Container",
     "option_values": "containers.container:option_values",
     "engine": "containers.engine",
     "surroundings": "containers.surroundings",
     "twin": "containers.twin",
     "mounts": "disk.mounts",
+    "rehearsing": "rehearsal.for_plugins",
 }
 
 if not TYPE_CHECKING:  # a type checker would accept every name

@@ -15,10 +15,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import quote, unquote_to_bytes
 
-from etcd_common import limits
+from etcd_common import expected_answers, limits
 
-EXECUTABLE, PRIVATE = DECLARATIONS = (".executable", ".private")
+EXECUTABLE, PRIVATE = ".executable", ".private"
 """Lists of names. The first stands for the files' modes, so only the second is a file in git."""
+DECLARATIONS = (EXECUTABLE, PRIVATE, expected_answers.NAME)
 _MOST_NAME_BYTES = 240
 """The agent writes each file under a longer name first."""
 _LINK = b"etcd-py-link: "

@@ -31,7 +31,7 @@ from etcd_client._tools.sealed_text import has_plain_private_key, has_sealed_tex
 from etcd_client._tools.secrets import read_public_keys, sealing_prefix
 from etcd_client.sealing import PublicKey
 from etcd_client.types import to_bytes
-from etcd_common import whole_files
+from etcd_common import expected_answers, whole_files
 
 _PLUGINS = ("nginx", "haproxy")
 _NEW_RESOURCE = """\
@@ -41,7 +41,7 @@ _NEW_RESOURCE = """\
 
 [resource]
 prefix = {prefix}
-keys = [{key}]
+keys = [{keys}]
 
 [[template]]
 copy = {key}
@@ -181,6 +181,7 @@ def _resource(draft: Draft, request: FilesRequest) -> tuple[Resource, str, tuple
         raise ConfigError(f"the resource {request.name} has other files: choose another --name")
     key = "/" if os.path.isdir(request.path) else f"/{os.path.basename(request.path)}"
     fields = {"prefix": literal(request.prefix), "key": literal(key), "dest": literal(request.path)}
+    fields["keys"] = ", ".join(map(literal, [key] if key == "/" else [key, f"/{expected_answers.NAME}"]))
     text = tables.read_text(path) if present else _NEW_RESOURCE.format(**fields)
     plugins = PluginSet(draft.config.plugins, builtin_plugins())
     settings, guards = _settings_of_options(request), tuple[str, ...]()

@@ -125,7 +125,9 @@ class DryRuns:
         name, oldest = prober.resource.name, time.monotonic() - _KEPT_S
         known = self._attempts.get(name, {})
         attempts = self._attempts[name] = {key: each for key, each in known.items() if each.ended_at > oldest}
-        key = (comparison.loss_of_keys, *((each, comparison.new[each].digest) for each in comparison.changed))
+        digests = ((each, comparison.new[each].digest) for each in comparison.changed)
+        key: tuple[object, ...] = (comparison.loss_of_keys, *digests)
+        key += (comparison.identity,) if prober.resource.has_whole_files else ()
         latest = attempts.get(key)
         if latest is None or latest.is_taken:
             attempts[key] = _Attempt(prober, comparison, latest.refusal if latest else None)

@@ -15,7 +15,7 @@ from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.rules import steps, transitions
 from etcd_agent.apply.rules.decide import Situation, next_step
 from etcd_agent.apply.rules.seen import Seen
-from etcd_agent.apply.service import certificate_guard
+from etcd_agent.apply.service import certificate_guard, rehearser
 from etcd_agent.disk.manifest import Content, Phase
 from etcd_agent.errors import GuardError
 from etcd_agent.model.results import (
@@ -72,6 +72,7 @@ class Installer:
             raise GuardError(f"generation {number} is not restored: {expired[0]}")
         if plan.actions:
             replacing.check_and_lock(work, plan, Snapshot(plan.target.cluster_id, plan.target.revision, {}))
+        rehearser.note_change(work.resource, plan, is_waived=True)
         work.service.record_baseline(is_urgent=True)
         if gone := plan.target.keys.keys() - current.keys.keys():
             state.save_leased(state.leased() | gone)

@@ -235,6 +235,7 @@ class Planner:
             reload_pending=is_pending,
             last_known=values,
             refusals=refusals,
+            expected=copies.expectations(resource, snapshot),
         )
 
     def _adapted(

@@ -31,6 +31,8 @@ from etcd_agent.model.protection import Protection
 from etcd_agent.model.results import APPLIED, WAITING, PassOutcome, Snapshot
 from etcd_agent.model.service import LONGEST_START_TIMEOUT_S
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.rehearsal import launch
+from etcd_agent.render.sealed import key_folder
 from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.follower import Store, connect, declared_secrets
 from etcd_agent.store.permits import Permits
@@ -62,6 +64,8 @@ def make_applier(
 
     Raises ConfigError for refused settings of a plugin.
     """
+    own = (config.source, config.credentials.client_key, config.credentials.password_file)
+    launch.hide([config.state_dir, str(key_folder(config)), *filter(None, own)])
     context = ApplyContext(
         config.state_dir,
         plugins,

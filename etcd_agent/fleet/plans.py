@@ -33,7 +33,7 @@ from etcd_agent.apply.applier import GroupHolds, ResourceApplier
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.fleet.own_faults import fails_anyway
-from etcd_agent.model.probe import LOGINS_LABEL
+from etcd_agent.model.probe import LOGINS_LABEL, REHEARSAL
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, grant_command, read_resource
@@ -124,6 +124,9 @@ def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
         error = preview.undeclared.masked(error)
     if omitted > 0:
         text += f"\n# {omitted} more characters are not shown\n"
+    if plan is not None:
+        report = "".join(f"# {each}\n" for each in plan.warnings if each.startswith(f"{REHEARSAL}: "))
+        text += report[:MAX_DIFF]
     return {
         "name": preview.resource.name,
         "diff": text,

@@ -27,6 +27,7 @@ from etcd_agent.model.probe import Probe, Target
 from etcd_agent.model.results import NO_KEYS, Applied, Event, Problem, Snapshot, Staged
 from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Resource
+from etcd_agent.rehearsal.sites import Sites
 from etcd_agent.store.keyspace import View
 from etcd_fleet.protocol.records import PartPattern
 
@@ -186,6 +187,16 @@ class AgentSpecs:
 
         If a change is to be compared (``probe.compare``), ``in_use`` has all targets of the files on disk by
         name, and ``planned`` those of the new files. Otherwise both are empty.
+        """
+
+    @hookspec(firstresult=True)
+    def agent_sites(
+        self, resource: Resource, files: Mapping[str, bytes], removed: Collection[str]
+    ) -> Sites | None:
+        """Describe a web server, so that a change of whole files can be rehearsed. *Provider.*
+
+        It is for the plugins nginx and haproxy, and its answer may still change. ``files`` and ``removed``
+        are as for ``agent_access``. It is called once for the old files, and once for the new files.
         """
 
     @hookspec

@@ -15,6 +15,8 @@ FAILS_LABEL, UNTRIED_LABEL, WARNS_LABEL, LOGINS_LABEL = LABELS = (
     "logins: ",
 )
 """A warning that begins with a label has no secret: it is a probe's, or tells who can log in to a pool."""
+REHEARSAL = "rehearsal"
+"""The name under which a rehearsal stops a change. The lines of its report begin with it too."""
 NO_CONTAINER = "the container is not running"
 """The cause of a probe that can be tried after the container's start."""
 

@@ -14,7 +14,7 @@ from etcd_agent.model.settings import Resource, Template
 from etcd_agent.render.render_cache import ItemName, Output
 from etcd_agent.store.keyspace import View
 from etcd_agent.templates import reads
-from etcd_common import whole_files
+from etcd_common import expected_answers, whole_files
 
 
 def item_names(template: Template, view: View) -> list[ItemName]:
@@ -27,8 +27,21 @@ def item_names(template: Template, view: View) -> list[ItemName]:
 
 def declarations(resource: Resource, template: Template, snapshot: Snapshot, name: str) -> dict[str, bytes]:
     """Return the values of a folder's declaration by key. Those of all layers count."""
-    keys = (top + template.copied_key + name for top in resource.prefixes if template.for_each is not None)
+    folder = template.copied_key.rpartition("/")[0]
+    keys = (f"{top}{folder}/{name}" for top in resource.prefixes)
     return {key: snapshot.entries[key].value for key in keys if key in snapshot.entries}
+
+
+def expectations(resource: Resource, snapshot: Snapshot) -> tuple[expected_answers.Expectation, ...]:
+    """Return the declared answers of a resource. Raises RenderError for a wrong line."""
+    found = []
+    for template in resource.templates if resource.has_whole_files else ():
+        for key, value in declarations(resource, template, snapshot, expected_answers.NAME).items():
+            try:
+                found += expected_answers.parse(value)
+            except ValueError as error:
+                raise RenderError(fit_for_all(f"{key}:{error}")) from error
+    return tuple(found)
 
 
 def with_declared_modes(
@@ -44,7 +57,7 @@ def with_declared_modes(
         private = whole_files.names_in(b"\n".join(private_lists))
         executable = whole_files.names_in(b"\n".join(executable_lists))
         for at, file in enumerate(files if private_lists or executable_lists else ()):
-            if file.template == index:
+            if file.template == index and template.for_each is not None:
                 name = file.dest.removeprefix(f"{template.top}/")
                 names = {name, whole_files.link_target(view.get_bytes(template.copied_key + name))}
                 if names & private:

@@ -13,6 +13,7 @@ from etcd_client._tools.sealed_text import has_plain_private_key
 from etcd_client.changeset import MAX_CHANGES, KeyChange, plan, stored
 from etcd_client.client import Client
 from etcd_client.errors import PermissionDenied
+from etcd_common import expected_answers
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
@@ -107,6 +108,10 @@ class FilesApply:
         if not files.values and not files.excluded:
             remedy = f"; `etcd-pyctl del --prefix {printable(prefix)}` deletes all keys" * self.prune
             raise Failure(f"{self.path}: has no files{remedy}", ARGUMENTS)
+        try:
+            expected_answers.parse(files.values.get(expected_answers.NAME, b""))
+        except ValueError as error:
+            raise Failure(f"{self.path / expected_answers.NAME}:{error}", ARGUMENTS) from None
         return files
 
     def _list_of_executables(self, client: Client, files: Files) -> dict[bytes, bytes]:

@@ -107,8 +107,6 @@ class Answer:
     sets_cookie: bool = False
     unusual_path: str = ""
     """The path, perhaps behind a redirect, whose answer has headers that a proxy may reject."""
-    is_maintenance: bool = False
-    """It is a 503 with Retry-After, which announces a planned pause."""
 
     def is_worse_than(self, other: Answer) -> bool:
         """Whether clients would lose by this answer. A rate limit says nothing about the page."""

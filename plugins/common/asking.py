@@ -191,7 +191,6 @@ async def _exchange(connection: socket.socket, question: Question, request: Requ
             answer,
             location=location,
             sets_cookie=b"set-cookie" in headers,
-            is_maintenance=status == 503 and b"retry-after" in headers,
             unusual_path="" if is_plain else request.path,
         )
     finally:
@@ -209,7 +208,7 @@ async def _head(reader: asyncio.StreamReader) -> tuple[int, dict[bytes, bytes], 
         if len(lines) < _MOST_LINES:
             lines.append(line)
         name, _, value = line.strip().partition(b":")
-        if name.lower() in (b"location", b"set-cookie", b"retry-after"):
+        if name.lower() in (b"location", b"set-cookie"):
             headers[name.lower()] = value.strip()
     return int(found[1]), headers, is_plain_head(lines)
 

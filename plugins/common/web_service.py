@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -74,6 +75,17 @@ def path_access(use: Use, path: str, where: str) -> Iterator[Access]:
     """The access to a path. Nothing for a path that is only known when the service runs."""
     if path.startswith("/") and "$" not in path and "\0" not in path:
         yield Access(use, path, where)
+
+
+def paths_for(accesses: Iterable[Access], *uses: Use) -> set[str]:
+    """The paths among the accesses that have one of these uses."""
+    return {os.path.normpath(str(each.target)) for each in accesses if each.use in uses}
+
+
+def ports_in(texts: Iterable[str]) -> list[int]:
+    """Each number in the texts that may be the port of a backend, and the usual ports."""
+    found = {int(port) for text in texts for port in re.findall(r":([0-9]{1,5})\b", text)}
+    return sorted(port for port in {80, 443, *found} if 0 < port < 2**16)
 
 
 def destinations(resource: Resource, plugin: str) -> Iterator[Access]:

@@ -13,6 +13,7 @@ import tempfile
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
+from pathlib import Path
 from typing import Any
 
 from etcd_agent import (
@@ -38,6 +39,7 @@ from etcd_agent import (
     commands,
     hookimpl,
     procfs,
+    rehearsing,
     surroundings,
     syntax,
     tables,
@@ -49,7 +51,6 @@ from ..common import (
     parts,
     processes,
     registered,
-    site_health,
     undefined,
     upstreams,
     web_service,
@@ -60,6 +61,7 @@ from . import (
     adoption,
     check,
     clusters,
+    conditions,
     control,
     fields,
     in_container,
@@ -68,8 +70,8 @@ from . import (
     old_leaders,
     references,
     runtime,
+    sites,
     traffic_health,
-    whole_files,
 )
 from .targets import probe, targets_in
 
@@ -215,6 +217,10 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
         return Problem(str(error))
     except OSError as error:
         return Problem(f"haproxy's files cannot be prepared for haproxy -c: {error}")
+    if not result.ok and resource.has_whole_files:  # The copy has no variables, and misses relative paths.
+        contents = {file.dest: Path(file.path).read_bytes() for file in staged.files if file.changed}
+        program = sites.program(_files(resource, settings, contents, staged.removed))
+        result = rehearsing.check(program, staged, resource.check.timeout_s) or result
     if result.ok:
         return None
     reason = web_service.complaint(control.ALERT, result, command, resource.check.timeout_s)
@@ -227,7 +233,32 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 def agent_targets(resource: Resource, files: Mapping[str, bytes], snapshot: Snapshot) -> list[Target] | None:
     """Name the backends that the files give servers to, and with ``probe.compare`` their frontends."""
     settings = settings_of(resource)
-    return None if settings is None else list(targets_in(View(resource, snapshot), settings.conf, files))
+    if settings is None:
+        return None
+    active = _environment(resource, settings).active if resource.has_whole_files else str
+    return list(targets_in(View(resource, snapshot), settings.conf, files, active))
+
+
+@hookimpl
+def agent_sites(
+    resource: Resource, files: Mapping[str, bytes], removed: Collection[str]
+) -> rehearsing.Sites | None:
+    settings = settings_of(resource)
+    if settings is None:
+        return None
+    return sites.describe(_files(resource, settings, files, removed), can_start=not resource.reload.container)
+
+
+def _files(
+    resource: Resource, settings: Settings, contents: Mapping[str, bytes], removed: Collection[str]
+) -> sites.Files:
+    return sites.Files(settings.conf, contents, removed, _environment(resource, settings))
+
+
+def _environment(resource: Resource, settings: Settings) -> conditions.Environment:
+    return conditions.Environment(
+        settings.binary, lambda: None if resource.reload.container else control.master_pid(settings.pid)
+    )
 
 
 @hookimpl
@@ -341,8 +372,8 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | list[Problem
     """Check that the process has the files on disk and their servers, and that what worked still works."""
     settings = settings_of(resource)
     if settings is not None and resource.has_whole_files:
-        requests = whole_files.requests_of(whole_files.text_of(settings.conf))
-        of_sites = site_health.problems(resource, applied, requests)
+        described = sites.describe(_files(resource, settings, {}, ()), can_start=False)
+        of_sites = rehearsing.problems(resource, applied, described)
         return of_sites or traffic_health.problems(resource, settings.socket, applied) or None
     if settings is None or not (settings.socket or resource.is_confd):
         return None

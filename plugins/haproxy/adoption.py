@@ -15,7 +15,7 @@ from . import check, control, fields, whole_files
 _OF_WHOLE_FILES = (
     "HAProxy checks the files",
     "new servers are probed, and the reload is observed",
-    "no frontend for HTTP that answers on this host may answer worse afterwards",
+    "each change is rehearsed where this host can, and no frontend for HTTP may answer worse afterwards",
 )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import pairwise
 
@@ -23,10 +23,12 @@ _LINE = re.compile(
 )
 
 
-def targets_in(view: View, conf: Sequence[str], files: Mapping[str, bytes]) -> Iterator[Target]:
+def targets_in(
+    view: View, conf: Sequence[str], files: Mapping[str, bytes], active: Callable[[str], str] = str
+) -> Iterator[Target]:
     """Yield a target for each ``backend`` in ``files``, and for each ``listen`` that has servers.
 
-    With ``probe.compare``, each ``frontend`` is a target too.
+    With ``probe.compare``, each ``frontend`` is a target too. ``active`` returns the lines that count.
     """
     staged = {os.path.realpath(dest): content for dest, content in files.items()}
     texts = {
@@ -36,6 +38,7 @@ def targets_in(view: View, conf: Sequence[str], files: Mapping[str, bytes]) -> I
     }
     if staged.keys().isdisjoint(texts):  # HAProxy has them under other paths, as in a container.
         texts = {path: references.future_text(path, staged) for path in staged}
+    texts = {path: active(text) for path, text in texts.items()}
     chroots = (words[1] for text in texts.values() for words in _lines(text, "chroot"))
     chroot = next(chroots, "")
     known = registered.registrations(view, fields.PLUGIN)

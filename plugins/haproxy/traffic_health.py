@@ -56,7 +56,7 @@ def problems(resource: Resource, socket: str, applied: Applied) -> list[Problem]
     # The files of an interrupted change are still on trial, and must not excuse themselves.
     if not applied.changed and (before is None or before.failed_text != text):
         working = (name for name, found in _results(socket).items() if not _have_all_failed(found))
-        routes = () if resource.has_whole_files else _routes(parts)  # ``site_health`` asks those.
+        routes = () if resource.has_whole_files else _routes(parts)  # The health check of sites asks those.
         _baselines[resource.name] = _Baseline(
             {name: _check_settings(parts[name]) for name in working if name in parts},
             asking.ask([question for *_, question in routes], _BEFORE_S),

@@ -12,6 +12,7 @@ import os
 import signal
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from etcd_agent import (
@@ -35,6 +36,7 @@ from etcd_agent import (
     attached,
     hookimpl,
     idle,
+    rehearsing,
     surroundings,
     syntax,
     tables,
@@ -47,7 +49,6 @@ from ..common import (
     parts,
     processes,
     registered,
-    site_health,
     undefined,
     upstreams,
     web_service,
@@ -66,7 +67,8 @@ from . import (
     process,
     references,
     rejections,
-    site_slips,
+    site_checks,
+    sites,
     stream,
     upstream_health,
     whole_files,
@@ -200,9 +202,9 @@ def agent_adapt(
 
 def _unloaded_edits(settings: Settings, files: Mapping[str, bytes]) -> list[str]:
     """Warn of sites that nginx has not loaded. A reload could put an unfinished edit into force."""
-    sites = inclusion.including(settings.conf, files)
+    including = inclusion.including(settings.conf, files)
     try:
-        outdated = _nginx(settings).observe(sites).outdated if sites else ""
+        outdated = _nginx(settings).observe(including).outdated if including else ""
     except process.HiddenError:
         return []
     doubt = "so it may run without the include of the agent's file; reload nginx when your edit is finished"
@@ -222,10 +224,10 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
         if container := surroundings.container():
             in_container.check(container, settings.conf, resource, staged)
         elif not resource.reload.container:
-            invocation, timeout_s = _invocation(resource, settings), resource.check.timeout_s
-            check.check(settings.conf, invocation, staged, timeout_s, may_be_unread=resource.has_whole_files)
+            run = check.check_whole_files if resource.has_whole_files else check.check
+            run(settings.conf, _invocation(resource, settings), staged, resource.check.timeout_s)
         if resource.has_whole_files and (container or not resource.reload.container):
-            site_slips.check_sites(settings.conf, resource, staged)
+            site_checks.check_sites(settings.conf, staged)
     except CheckError as error:
         return Problem(str(error))
     return None
@@ -267,6 +269,17 @@ def agent_probe(
     trial = rejections.Trial(lambda: _invocation(resource, settings).binary, resource.probe.timeout_s)
     found = upstreams.probe(own, resource.probe.timeout_s, in_use, trial.review, planned)
     return list(map(trial.with_warning, found, own))
+
+
+@hookimpl
+def agent_sites(
+    resource: Resource, files: Mapping[str, bytes], removed: Collection[str]
+) -> rehearsing.Sites | None:
+    settings = settings_of(resource)
+    if settings is None:
+        return None
+    invocation = None if resource.reload.container else partial(_invocation, resource, settings)
+    return sites.describe(Configuration(settings.conf, files, removed), invocation)
 
 
 @hookimpl
@@ -357,10 +370,7 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | list[Problem
     if resource.has_whole_files:
         configuration = Configuration(settings.conf)
         closed = whole_files.unreadable_files(configuration, applied, workers[0]) if workers else ()
-        return [
-            *site_health.problems(resource, applied, whole_files.requests_of(configuration)),
-            *closed,
-        ] or None
+        return [*rehearsing.problems(resource, applied, sites.describe(configuration, None)), *closed] or None
     expected = _expected_marker(applied)
     timeout_s = resource.health.timeout_s
     if settings.marker and expected and (problem := _marker_problem(settings.marker, expected, timeout_s)):

@@ -191,7 +191,7 @@ def propose_for_whole_files(nginx: Nginx, resource: Resource) -> Adoption | None
             lines = (
                 "nginx checks the files, and no two sites may get the same name",
                 "new servers are probed, and the reload is observed",
-                "no site that answers on this host may answer worse afterwards",
+                "each change is rehearsed where this host can, and no site may answer worse afterwards",
             )
             return Adoption(settings=settings, moved=lines)
     return None

@@ -7,10 +7,11 @@ import re
 import tempfile
 from pathlib import Path
 
-from etcd_agent import CheckError, Staged, commands, labelling_new_files, procfs
+from etcd_agent import CheckError, Staged, commands, labelling_new_files, procfs, rehearsing
 
 from ..common import web_service
-from . import access, tree
+from . import access, sites, tree
+from .configuration import Configuration
 from .invocation import Invocation, has_error_log_option
 
 REASON = re.compile(r"\[(?:emerg|crit|error)\] (?:\d+#\d+: )?(.*)")
@@ -35,6 +36,24 @@ def check(
     if not may_be_unread and (unread := copy.unread(dump)):
         why = f"nothing includes it, and no directive names it, starting from {conf}"
         raise CheckError(f"nginx would not read {unread[0]}: {why}; include it, or enable its site again")
+
+
+def check_whole_files(conf: str, invocation: Invocation, staged: Staged, timeout_s: float) -> None:
+    """As ``check``, but the files at their real paths have the last word.
+
+    The copy needs no privileges, but it misses a file that only a module's own files name.
+    """
+    try:
+        check(conf, invocation, staged, timeout_s, may_be_unread=True)
+    except CheckError as error:
+        contents = {file.dest: Path(file.path).read_bytes() for file in staged.files if file.changed}
+        program = sites.program(Configuration(conf, contents, staged.removed), invocation)
+        result = rehearsing.check(program, staged, timeout_s)
+        if result is None:
+            raise
+        if not result.ok:
+            reason = web_service.complaint(REASON, result, tuple(program.check_command), timeout_s)
+            raise CheckError(f"nginx -t: {reason}") from error
 
 
 def _run(copy: tree.Tree, invocation: Invocation, user: procfs.ProcessUser | None, timeout_s: float) -> str:

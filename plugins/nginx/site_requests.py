@@ -15,7 +15,6 @@ from urllib.parse import quote, unquote, urlsplit
 
 from etcd_agent import UpstreamCheck
 
-from ..common import site_health
 from . import access, references
 from .configuration import Configuration, Directive
 
@@ -117,20 +116,36 @@ class SiteMap:
         around = (*listener.server.blocks, listener.server)
         return "ssl" in self._options[listener.host, listener.port] or self._words(around, "ssl") == ["on"]
 
-    def has_certificate(self, server: Directive) -> bool:
-        return bool(self._words((*server.blocks, server), "ssl_certificate"))
+    def options_of(self, listener: Listener) -> set[str]:
+        """Return the options of all ``listen`` lines on a listener's address."""
+        return self._options[listener.host, listener.port]
 
-    def origin(self, listener: Listener) -> str | None:
-        """Return the scheme, address and port that reach a listener from this host; None if none does."""
-        options, is_tls = self._options[listener.host, listener.port], self.has_tls(listener)
-        around = (*listener.server.blocks, listener.server)
-        if "proxy_protocol" in options or (is_tls and self._words(around, "ssl_verify_client") == ["on"]):
-            return None
+    def address_of(self, listener: Listener) -> str | None:
+        """Return the address that reaches a listener from this host; None if none does."""
         hosts = [listener.host]
         if loopbacks := {_ANY_IPV4: ("127.0.0.1", "127.0.0.2"), _ANY_IPV6: ("[::1]",)}.get(listener.host):
             # A server that names the address itself gets all its requests.
             hosts = [host for host in loopbacks if not self._sharing(host, listener.port)]
-        return f"{'https' if is_tls else 'http'}://{hosts[0]}:{listener.port}" if hosts else None
+        return next(iter(hosts), None)
+
+    def origin(self, listener: Listener) -> str | None:
+        """Return the scheme, address and port for a plain client on this host; None if it gets no answer."""
+        around, is_tls = (*listener.server.blocks, listener.server), self.has_tls(listener)
+        needs_certificate = is_tls and self._words(around, "ssl_verify_client") == ["on"]
+        address = self.address_of(listener)
+        if address is None or needs_certificate or "proxy_protocol" in self.options_of(listener):
+            return None
+        return f"{'https' if is_tls else 'http'}://{address}:{listener.port}"
+
+    def reached_at(self, address: str, port: int) -> list[Listener]:
+        """Return the listeners that get a connection to an address, which has no brackets."""
+        own, wildcard = (f"[{address}]", _ANY_IPV6) if ":" in address else (address, _ANY_IPV4)
+        return self._sharing(own, port) or self._sharing(wildcard, port)
+
+    def default_among(self, sharing: Sequence[Listener]) -> Directive:
+        """Return the server that gets the unknown names on the address of these listeners."""
+        defaults = (other for other in sharing if {"default_server", "default"} & set(other.options))
+        return next(defaults, sharing[0]).server
 
     def host_header(self, listener: Listener) -> str | None:
         """Return the Host header that selects the server; "" if it needs none, None if none is known."""
@@ -146,9 +161,8 @@ class SiteMap:
         wildcards = (f"www{name[1:]}" for name in names if name.startswith("*."))
         if found := list(filter(_HOST_NAME.fullmatch, (*plain, *wildcards))):
             return found
-        sharing = self._sharing(listener.host, listener.port)
-        defaults = (other for other in sharing if {"default_server", "default"} & set(other.options))
-        return [""] if next(defaults, sharing[0]).server is listener.server else []
+        is_default = self.default_among(self._sharing(listener.host, listener.port)) is listener.server
+        return [""] if is_default else []
 
     # The choice of the location.
 
@@ -216,23 +230,10 @@ class SiteMap:
             return False
         return has_login or ("all" in self._words(around, "deny") and not is_allowed)
 
-    def stated_statuses(self, server: Directive, path: str) -> set[int]:
-        """Return the statuses with which the files refuse a request on purpose, or may do so."""
+    def limits_at(self, server: Directive, path: str) -> tuple[int, ...]:
+        """Return the statuses from 500 with which nginx refuses too many requests for a path."""
         location = self._location_for(server, path) or server
-        around = (*location.blocks, location)
-        blocks = [*around, *(line for block in (server, location) for line in self._lines(block, "if"))]
-        returned = (
-            word for block in blocks for line in self._lines(block, "return") for word in line.arguments[:1]
-        )
-        stated = site_health.stated_statuses(returned)
-        stated |= (
-            {site_health.CLOSED}
-            if 444 in stated or "on" in self._words(around, "ssl_reject_handshake")
-            else set()
-        )
-        stated |= {401, 403} if self._refuses(location) or self._words(around, "deny") else set()
-        stated |= {404} if self._lines(location, "internal") else set()
-        return stated.union(self._statuses_of_limits(around))
+        return self._statuses_of_limits((*location.blocks, location))
 
     def passed_on(self, check: UpstreamCheck) -> UpstreamCheck | None:
         """Return the request that ``proxy_pass`` makes of a check; None if no such line gets the check."""

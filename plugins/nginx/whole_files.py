@@ -8,21 +8,14 @@ import shlex
 import stat
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
-from functools import partial
 from pathlib import PurePath
 
 from etcd_agent import Applied, Problem, Resource, Target, procfs
 
 from ..common import upstreams
-from ..common.answers import Question, Request
 from ..common.registered import Registrations
-from ..common.site_health import SiteRequest
 from . import fields, references
 from .configuration import Configuration, Directive
-from .site_requests import SiteMap
-
-_MOST_NAMES = 3
-_MOST_PATHS = 24
 
 
 def is_read(configuration: Configuration, resource: Resource) -> bool:
@@ -41,23 +34,6 @@ def is_read(configuration: Configuration, resource: Resource) -> bool:
         for top in (os.path.realpath(template.top) for template in resource.templates)
         for place in places
     )
-
-
-def requests_of(configuration: Configuration) -> dict[Question, SiteRequest]:
-    """Return a request for the first names and locations of each site, on each of its addresses."""
-    sites, found = SiteMap(configuration), dict[Question, SiteRequest]()
-    for listener in sites.listeners:
-        if (origin := sites.origin(listener)) is None:
-            continue
-        (scheme, _, address), server = origin.partition("://"), listener.server
-        paths = sorted({"/", *sites.sample_paths(server)}, key=lambda path: (len(path), path))[:_MOST_PATHS]
-        stated = {path: partial(sites.stated_statuses, server, path) for path in paths}
-        for host in sites.host_headers(listener)[:_MOST_NAMES]:
-            for path in paths:
-                request, is_tls = Request(path, host or Request().host), scheme == "https"
-                site = SiteRequest(f"site {host or address}", server.file.real, stated[path])
-                found.setdefault(Question(address, request, is_tls, host * is_tls), site)
-    return found
 
 
 def unreadable_files(configuration: Configuration, applied: Applied, worker: int) -> Iterator[Problem]:
@@ -96,26 +72,31 @@ def _is_closed(path: str, uid: int, groups: Collection[int]) -> bool:
 
 
 def direct_targets(directives: Sequence[Directive], own: Collection[str]) -> Iterator[Target]:
-    """Yield a target for each location in the ``own`` files that passes to an address, not to an upstream."""
-    named = {each.arguments[0].lower() for each in directives if each.is_upstream}
-    first_names = {
-        each.blocks[-1]: each.arguments[0]
+    """Yield a target for each location or stream in the ``own`` files that passes to a plain address."""
+    named = {(each.context, each.arguments[0].lower()) for each in directives if each.is_upstream}
+    first_words = {
+        (each.blocks[-1], each.name): each.arguments
         for each in reversed(directives)
-        if each.name == "server_name" and each.blocks and each.arguments
+        if each.name in ("server_name", "listen") and each.blocks and each.arguments
     }
     servers: dict[str, dict[str, list[str]]] = defaultdict(dict)
     for line in (each for each in directives if each.name in references.PASSES and each.file.real in own):
-        address = _address_of(line.arguments[0]) if line.arguments and line.context == "http" else ""
-        if address and line.blocks[1:] and address.partition(":")[0].lower() not in named:
+        address = address_of(line.arguments[0]) if line.arguments and line.blocks[1:] else ""
+        if not address or (line.context, address.partition(":")[0].lower()) in named:
+            continue
+        if line.context == "http":
             place = (word for block in line.blocks if block.name == "location" for word in block.arguments)
-            servers[" ".join(("site", first_names.get(line.blocks[1], "_"), *place))][address] = [address]
+            site = first_words.get((line.blocks[1], "server_name"), ["_"])[0]
+            servers[" ".join(("site", site, *place))][address] = [address]
+        elif "udp" not in (listen := first_words.get((line.blocks[1], "listen"), ["_"])):
+            servers[f"stream {listen[0]}"][address] = [address]
     for name, addresses in servers.items():
         yield upstreams.target_of(
-            fields.PLUGIN, name, addresses, Registrations({}, frozenset()), is_http=True
+            fields.PLUGIN, name, addresses, Registrations({}, frozenset()), is_http=name.startswith("site")
         )
 
 
-def _address_of(target: str) -> str:
+def address_of(target: str) -> str:
     """Return the address in an argument of ``proxy_pass`` and its like; "" if variables make it."""
     if socket := re.match(r"(?:\w+://)?(unix:[^:$]+)(?::|\Z)", target):
         return socket[1]

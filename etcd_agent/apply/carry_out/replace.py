@@ -15,7 +15,7 @@ from etcd_agent.apply.new_rules import refusal_warning
 from etcd_agent.apply.rules import transitions
 from etcd_agent.apply.rules.seen import Seen
 from etcd_agent.apply.rules.steps import Replace
-from etcd_agent.apply.service import certificate_guard
+from etcd_agent.apply.service import certificate_guard, rehearser
 from etcd_agent.apply.service.evidence import Evidence
 from etcd_agent.apply.service.prober import Comparison
 from etcd_agent.disk.manifest import Content, Manifest, Phase
@@ -51,6 +51,10 @@ def replace_files(
     is_repair = (
         plan.target.hash == work.state.manifest().current.hash and work.state.manifest().target is None
     )
+    if work.resource.has_whole_files:
+        is_exempt = bool(by_programs) or seen.override is not Override.NONE
+        is_waived = is_exempt or rehearser.is_first_or_return(work.state, plan)
+        rehearser.note_change(work.resource, plan, is_waived=is_waived)
     evidence = comparison = None
     if by_programs:
         waiting = _admit_urgent(work, seen, plan, snapshot, by_programs)

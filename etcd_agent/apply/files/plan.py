@@ -24,6 +24,7 @@ from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.history import ACCEPT, replaced
 from etcd_agent.store.permits import UNREADABLE
 from etcd_client._discovery import drain
+from etcd_common.expected_answers import Expectation
 from etcd_common.textfiles.differences import unified_diff
 from etcd_fleet.protocol.entries import tops_of
 from etcd_fleet.protocol.subtrees import is_urgent, split_urgent
@@ -60,6 +61,8 @@ class Plan:
     refusals: tuple[str, ...] = ()
     inherited: Inherited | None = None
     next_change: NextChange | None = None
+    expected: tuple[Expectation, ...] = ()
+    """The answers that the author of whole files has declared."""
 
     @property
     def removed(self) -> tuple[str, ...]:

@@ -33,6 +33,8 @@ class ProbeMemory:
         """The old targets that still worked when their successors were last rejected."""
         self.failures: dict[str, Probe] = {}
         """The latest answers about the targets that have not wholly worked."""
+        self.rehearsed: object = None
+        """The latest change that has passed its rehearsal. It may then wait for its turn for many passes."""
         self._evidence: dict[str, tuple[str, Probe]] = {}
         self._losses: dict[str, tuple[float, str]] = {}
         self._ordered: set[str] | None = None  # the logins that have used a person's order

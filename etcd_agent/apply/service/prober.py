@@ -10,7 +10,7 @@ from functools import partial
 from etcd_agent.apply.files.plan import Plan, sha256
 from etcd_agent.apply.modes import Override
 from etcd_agent.apply.rules import parts
-from etcd_agent.apply.service import impatient, probe_command, probes
+from etcd_agent.apply.service import impatient, probe_command, probes, rehearser
 from etcd_agent.apply.service.lockout import LockoutGuard, Occasion, can_lock
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.disk.files import FileSystem
@@ -21,7 +21,7 @@ from etcd_agent.errors import ProbeError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.gate import Gate
-from etcd_agent.model.probe import NO_CONTAINER, Probe, ProbeResult, SavedTarget, Target
+from etcd_agent.model.probe import NO_CONTAINER, REHEARSAL, Probe, ProbeResult, SavedTarget, Target
 from etcd_agent.model.results import NO_KEYS, ActionKind, FileState, Snapshot
 from etcd_agent.model.settings import Resource
 
@@ -46,6 +46,11 @@ class Comparison:
     changed: tuple[str, ...]
     """Those that the plan must prove."""
     loss_of_keys: Probe | None
+
+    @property
+    def identity(self) -> object:
+        """Differs whenever a rehearsal would compare something else."""
+        return self.standing.hash, self.plan.target.hash, self.plan.expected
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -143,9 +148,12 @@ class Prober:
             comparison = replace(comparison, loss_of_keys=None)
         decision = _decide(comparison, probed, is_forced=override is Override.ALL)
         if decision.obstacles:
-            error = self._wait(comparison, decision.obstacles)
-            if self.gate is None or not self.gate.is_forced(self.resource, error.targets):
-                raise error
+            self._wait_unless_forced(comparison, decision.obstacles)
+        elif override is Override.NONE and self.memory.rehearsed != comparison.identity:
+            if obstacles := self._rehearse(comparison.plan).obstacles:
+                self._wait_unless_forced(comparison, obstacles)
+            else:
+                self.memory.rehearsed = comparison.identity
         losses = {
             name: self.memory.recent_loss(each.digest, probed.losses.get(name), self.clock())
             for name, each in comparison.new.items()
@@ -154,6 +162,27 @@ class Prober:
         new = {name: _with_probe(each, probed.found.get(name)) for name, each in comparison.new.items()}
         self.saved.save(comparison.plan.target.hash, new, keep=comparison.standing.hash)
         return decision.warnings_for(self.resource)
+
+    def _wait_unless_forced(self, comparison: Comparison, obstacles: Sequence[Probe]) -> None:
+        """Raise ProbeError, unless an operator has forced the change on the host's group."""
+        error = self._wait(comparison, obstacles)
+        if self.gate is None or not self.gate.is_forced(self.resource, error.targets):
+            raise error
+        rehearser.note_change(self.resource, comparison.plan, is_waived=True)
+
+    def _rehearse(self, plan: Plan) -> probes.Decision:
+        """Return a loss of visitors as an obstacle, and the report as warnings."""
+        if not self._compares:
+            return probes.Decision((), ())
+        report = rehearser.Rehearser(
+            resource=self.resource,
+            plugins=self.plugins,
+            files=self.files,
+            state=self.state,
+            is_unreviewed=self.is_asked_through_store,
+        ).report(plan)
+        obstacles = (Probe(REHEARSAL, ProbeResult.FAILS, cause=report.refusal),) if report.refusal else ()
+        return probes.Decision(obstacles, tuple(f"{REHEARSAL}: {line}" for line in report.lines))
 
     def admit_urgent(
         self, comparison: Comparison, keys: Sequence[str], snapshot: Snapshot
@@ -184,7 +213,10 @@ class Prober:
         probed = self._probe(comparison, comparison.changed)
         changed = {name: probed.found[name] for name in comparison.changed}
         decision = _decide(comparison, replace(probed, found=changed), is_forced=False)
-        if not (decision.obstacles and self.is_asked_through_store and (old := self.replaced(comparison))):
+        if not decision.obstacles:
+            rehearsed = self._rehearse(comparison.plan)
+            return probes.Decision(rehearsed.obstacles, decision.warnings + rehearsed.warnings)
+        if not (self.is_asked_through_store and (old := self.replaced(comparison))):
             return decision
         dead = self.unreachable(old, math.inf)
         failures = {(parts.name_of(name), cause) for name, cause in dead.items()}

@@ -7,18 +7,17 @@ import re
 import shutil
 import signal
 import subprocess
-from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
-from etcd_agent_plugins.nginx.site_slips import check_sites
 
-from etcd_agent import CheckError, Resource, Staged, StagedFile
+from etcd_agent.rehearsal import launch
 from etcd_client import Client
 from etcd_client.sealing import PrivateKey
 from tests.ctl import run_ctl
 from tests.plugin_load import NGINX, TEMPORARY
 from tests.plugin_support import AgentProcess, ended
+from tests.rehearsals import obstacle, require_rehearsals
 from tests.servers import free_ports, start_server
 from tests.unit.agent.command import run
 from tests.unit.agent.support import write_tree
@@ -27,6 +26,11 @@ from tests.waiting import WAIT_S, wait_until
 HAPROXY = "/usr/sbin/haproxy"
 PREFIX = "/demo/edge/"
 SECRET = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0c2VjcmV0c2VjcmV0\n-----END PRIVATE KEY-----\n"
+
+
+def status_of_loss():
+    """A rehearsal refuses a loss. Without one, the host rolls it back."""
+    return 5 if obstacle() else 3
 
 
 class Host:
@@ -111,6 +115,20 @@ def host(tmp_path, url, client):
     ended(made.processes)
 
 
+@pytest.fixture(params=["rehearsed", "reloaded"])
+def lost(request, monkeypatch):
+    """The exit status of a loss, on a host that rehearses if it can, and on one that cannot."""
+    if request.param == "rehearsed":
+        return status_of_loss()
+
+    def refuse(*arguments, **options):
+        raise launch.NoRehearsalError("the test says so")
+
+    obstacle()  # It must not remember this.
+    monkeypatch.setattr(launch, "answers", refuse)
+    return 5
+
+
 @pytest.fixture
 def nginx(host):
     """Debian's layout, with a static site and a proxy."""
@@ -123,6 +141,7 @@ def nginx(host):
         {
             "nginx.conf": f"daemon off; user root; pid {host.folder}/pid; error_log {host.folder}/log;\n"
             f"events {{}} http {{ access_log off; {temporary}\n"
+            f"server {{ listen 127.0.0.1:{host.port}; return 204; }}\n"
             "include sites-enabled/*; include conf.d/*.conf;\n"
             f"server {{ listen 127.0.0.1:{host.backend}; return 200; }} }}\n",
             "sites-available/shop": host.site(f"root {host.folder}/www;"),
@@ -142,7 +161,7 @@ def nginx(host):
     return host
 
 
-def test_mistakes_in_the_files_of_nginx_are_stopped(nginx):
+def test_mistakes_in_the_files_of_nginx_are_stopped(nginx, lost):
     good = {
         name: (nginx.git / name).read_text()
         for name in ("sites-available/shop", "conf.d/api.conf", "nginx.conf")
@@ -152,12 +171,13 @@ def test_mistakes_in_the_files_of_nginx_are_stopped(nginx):
         (shop, nginx.site("retrun 200;"), 3, 'unknown directive "retrun"'),
         (shop, nginx.site("", "shop.test API.test"), 3, "the server name api.test"),
         (api, good[api].replace(str(nginx.backend), str(nginx.dead)), 3, "connection refused"),
-        ("nginx.conf", good["nginx.conf"].replace("sites-enabled/", "sites-enable/"), 3, "matches no file"),
-        (shop, "\n", 3, "would become empty"),
+        ("nginx.conf", good["nginx.conf"].replace("sites-enabled/", "sites-enable/"), lost, "shop.test"),
+        (shop, "\n", lost, "by the default server"),
+        (shop, good[shop].replace("shop.test", "shpo.test"), lost, "by the default server"),
         ("nginx.conf", None, 3, "would be deleted"),
-        (shop, nginx.site("return 500;"), 5, "site shop.test: answers 500"),
-        (shop, nginx.site("root /nowhere;"), 5, "answers 404"),
-        (shop, nginx.site("return 301 /;"), 5, "to itself"),
+        (shop, nginx.site("return 500;"), lost, "/ 500` to .expected"),
+        (shop, nginx.site("root /nowhere;"), lost, "/ 404` to .expected"),
+        (shop, nginx.site("return 301 /;"), lost, "301 in a loop"),
     ):
         found, said = nginx.merge({name: text})
         assert (found, nginx.status_of(), nginx.status_of("api.test")) == (status, 200, 200), said
@@ -165,7 +185,7 @@ def test_mistakes_in_the_files_of_nginx_are_stopped(nginx):
         assert nginx.merge(good)[0] == 0
 
 
-def test_sites_come_and_go_on_purpose(nginx):
+def test_sites_come_and_go_on_purpose(nginx, lost):
     for body, status in (
         ("return 301 https://shop.test/;", 301),
         ("return 410;", 410),
@@ -174,7 +194,8 @@ def test_sites_come_and_go_on_purpose(nginx):
         ("add_header Retry-After 60 always; return 503;", 503),
         ("return 200;", 200),
     ):
-        found, said = nginx.merge({"sites-available/shop": nginx.site(body)})
+        declared = f"http://shop.test:{nginx.port}/ {status}\n" * (status in (410, 401))
+        found, said = nginx.merge({"sites-available/shop": nginx.site(body), ".expected": declared})
         assert (found, nginx.status_of()) == (0, status), said
     for denied in ("deny 10.0.0.1;", ""):
         assert nginx.merge({"conf.d/deny.conf": denied})[0] == 0
@@ -182,9 +203,31 @@ def test_sites_come_and_go_on_purpose(nginx):
     renamed = {"sites-available/blog": nginx.site("return 204;", "blog.test"), "sites-enabled/shop": None}
     assert (nginx.merge(renamed)[0], nginx.status_of("blog.test")) == (0, 204)
     assert sorted(os.listdir(nginx.files / "sites-enabled")) == [".keep", "blog"]
-    assert nginx.merge({"sites-available/blog": nginx.site("return 500;", "blog.test")})[0] == 5
+    assert nginx.merge({"sites-available/blog": nginx.site("return 500;", "blog.test")})[0] == lost
     nginx.merge({"conf.d/new.conf": nginx.site("return 201;", "new.test")})
     assert (nginx.status_of("new.test"), nginx.status_of("blog.test")) == (201, 204)
+
+
+def test_a_loss_arrives_with_its_declaration_or_by_force_and_a_revert_needs_neither(nginx, lost):
+    shop, url = "sites-available/shop", f"http://shop.test:{nginx.port}/"
+    good, closed = (nginx.git / shop).read_text(), nginx.site("auth_basic a; auth_basic_user_file /dev/null;")
+    assert (nginx.merge({shop: closed})[0], nginx.status_of()) == (lost, 200)
+    found, said = nginx.merge({shop: f"{closed}\n", ".expected": f"{url} 401\n"})
+    assert (found, nginx.status_of()) == (0, 401) and not (nginx.files / ".expected").exists(), said
+    found, said = nginx.merge({shop: good, ".expected": None})
+    assert (found, nginx.status_of()) == (0, 200), said
+    assert nginx.merge({shop: nginx.site("return 500;")})[0] == lost
+    found, said = nginx.command("apply", "--force", "edge")
+    assert (found, nginx.status_of()) == (0, 500), said
+
+
+def test_a_refused_commit_arrives_when_a_later_one_declares_its_loss(nginx):
+    require_rehearsals()
+    assert nginx.merge({"sites-available/shop": nginx.site("return 410;")})[0] == 3
+    write_tree(nginx.git, {".expected": "shop.test gone"})
+    assert ".expected:1: expected a URL" in nginx.apply("--yes").stderr
+    found, said = nginx.merge({".expected": f"http://shop.test:{nginx.port}/ 410"})
+    assert (found, nginx.status_of()) == (0, 410), said
 
 
 def test_good_commits_pass_beside_faults_that_are_there_already(nginx, client):
@@ -203,7 +246,7 @@ def test_good_commits_pass_beside_faults_that_are_there_already(nginx, client):
     assert nginx.command("once")[0] == 0
     found, said = nginx.merge({"conf.d/old.conf": faults + nginx.site("return 201;", "new.test")})
     assert (found, nginx.status_of("new.test")) == (0, 201), said
-    assert nginx.merge({"conf.d/api.conf": nginx.site("return 500;", "api.test")})[0] == 5
+    assert nginx.merge({"conf.d/api.conf": nginx.site("return 500;", "api.test")})[0] == status_of_loss()
     nginx.merge({"conf.d/old.conf": faults + nginx.site("return 202;", "new.test")})
     assert (nginx.status_of("new.test"), nginx.status_of("api.test")) == (202, 200)
 
@@ -259,29 +302,6 @@ def test_whole_files_of_nginx_count_as_tested_without_any_server(nginx):
         nginx.agent.close()
 
 
-@pytest.mark.parametrize(
-    ("before", "after", "is_refused"),
-    [
-        ("listen 443 ssl;", "listen 443; ssl_certificate a.pem;", True),
-        ("listen 443 ssl;", "listen 443;", False),
-        ("listen 443 ssl;", "listen 80;", False),
-        (
-            "listen 443 ssl;",
-            "listen 443; ssl_certificate a; } server { listen 443 ssl; server_name b;",
-            False,
-        ),
-        ("listen 8080 ssl;", "listen 8080; ssl_certificate a.pem;", False),
-        ("listen 443;", "listen 443; ssl_certificate a.pem;", False),
-    ],
-)
-def test_port_443_keeps_its_tls(tmp_path, before, after, is_refused):
-    text = "events {{}} http {{ server {{ {} }} }}"
-    write_tree(tmp_path, {"nginx.conf": text.format(before), "new": text.format(after)})
-    staged = Staged("", (StagedFile(conf := f"{tmp_path}/nginx.conf", f"{tmp_path}/new", True),))
-    with pytest.raises(CheckError, match="without ssl") if is_refused else nullcontext():
-        check_sites(conf, Resource("edge", "", "/", (), ()), staged)
-
-
 def test_undo_releases_the_files_and_restores_the_links(nginx):
     assert not (nginx.files / "sites-enabled/shop").is_symlink()
     resource = nginx.folder / "etc/conf.d/edge.toml"
@@ -307,14 +327,15 @@ def test_a_haproxy_cfg_that_answers_500_is_rolled_back(host, has_socket):
     wait_until(lambda: host.status_of() == 200, "HAProxy serves")
     assert "HAProxy checks the files" in host.begin()
     for files, status, answer in (
-        ({"haproxy.cfg": f"{good} http-request return status 500\n"}, 5, 200),
+        ({"haproxy.cfg": f"{good} http-request return status 500\n"}, status_of_loss(), 200),
         ({"haproxy.cfg": f"{good} nonsense\n"}, 3, 200),
         ({"haproxy.cfg": good.replace(f"a 127.0.0.1:{host.backend}", f"a 127.0.0.1:{host.dead}")}, 3, 200),
         ({"haproxy.cfg": f"{head} redirect location https://new.test/\n"}, 0, 302),
         (
             {
                 "haproxy.cfg": f"{good} http-request deny if {{ src -f {host.files}/new/list }}\n",
-                "new/list": "127.0.0.1\n",
+                "new/list": "0.0.0.0/0\n",
+                ".expected": f"http://127.0.0.1:{host.port}/ 403",
             },
             0,
             403,
@@ -323,6 +344,25 @@ def test_a_haproxy_cfg_that_answers_500_is_rolled_back(host, has_socket):
         found, said = host.merge(files)
         assert found == status, said
         wait_until(lambda answer=answer: host.status_of() == answer, said)
+
+
+@pytest.mark.skipif(not os.path.exists(HAPROXY), reason="HAProxy is not installed")
+def test_haproxy_is_checked_and_rehearsed_with_its_variables_and_conditions(host):
+    require_rehearsals()
+    good = (
+        "defaults\n mode http\n timeout client 5s\n timeout server 5s\n timeout connect 5s\n"
+        f"frontend app\n bind 127.0.0.1:{host.backend}\n http-request return status 200\n"
+        'listen web\n bind "127.0.0.1:${PORT}"\n.if !defined(PORT)\n server a 127.0.0.1:1\n.else\n'
+        f" server a 127.0.0.1:{host.backend}\n.endif\n"
+    )
+    (host.files / "haproxy.cfg").write_text(good)
+    words = ["-W", "-db", "-f", f"{host.files}/haproxy.cfg", "-p", f"{host.folder}/pid"]
+    host.processes.append(subprocess.Popen([HAPROXY, *words], env={"PORT": str(host.port)}))
+    wait_until(lambda: host.status_of() == 200, "HAProxy serves")
+    host.begin()
+    for text, status in ((good.replace(":1\n", f":{host.dead}\n"), 0), (f"{good} http-request deny\n", 3)):
+        found, said = host.merge({"haproxy.cfg": text})
+        assert (found, host.status_of()) == (status, 200), said
 
 
 def test_a_further_host_changes_nothing_unless_it_is_told_to(host, tmp_path, url, client):
@@ -506,6 +546,10 @@ def test_a_refused_check_beside_a_private_key_names_its_place(nginx):
             refused = nginx.apply("--check", "--dry-run")
             said = refused.stdout + refused.stderr
             assert error in said and SECRET.split()[3] not in said
+        write_tree(nginx.git, {"conf.d/new.conf": "", "sites-available/shop": nginx.site("return 500;")})
+        checked = nginx.apply("--check", "--dry-run")
+        said = "rehearsal: none, because" if obstacle() else f"! http://shop.test:{nginx.port}/: 200 -> 500"
+        assert said in checked.stderr and bool(checked.returncode) != bool(obstacle())
         assert "conf.d/new.conf:1" in nginx.agent.log and SECRET.split()[3] not in nginx.agent.log
     finally:
         nginx.agent.close()
@@ -528,6 +572,10 @@ def test_the_plan_is_a_diff_and_a_commit_is_one_transaction(host, client):
 
 def test_an_include_can_be_added_before_its_files_and_removed_on_purpose(nginx):
     text = (nginx.git / "nginx.conf").read_text()
-    for new in ("include later/*; include sites-enabled/*;", "include later/*;"):
-        status, said = nginx.merge({"nginx.conf": text.replace("include sites-enabled/*;", new)})
+    for new, declared in (
+        ("include later/*; include sites-enabled/*;", ""),
+        ("include later/*;", f"http://shop.test:{nginx.port}/* 204 other-site"),
+    ):
+        files = {"nginx.conf": text.replace("include sites-enabled/*;", new), ".expected": declared}
+        status, said = nginx.merge(files)
         assert status == 0, said

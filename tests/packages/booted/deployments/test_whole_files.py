@@ -15,9 +15,12 @@ from tests.renewals import MIDDLE, pem
 from tests.waiting import SCENARIO_S
 
 PAGE = markdown.read("docs/how-to/whole-files.md")
-GRANT, ADOPT, EXPORT, ADOPT_OTHERS, PULL_REQUEST, MERGE = (block.text for block in markdown.blocks(PAGE))
+GRANT, ADOPT, EXPORT, ADOPT_OTHERS, PULL_REQUEST, MERGE = (it.text for it in markdown.blocks(PAGE)[:6])
 SERVICES = ("nginx", "haproxy", "shop")
-UPSTREAM = "upstream app { server 127.0.0.1:8008; }\nserver { listen 127.0.0.1:8008; return 200; }\n"
+UPSTREAM = (
+    "upstream app { server 127.0.0.1:8008; }\n"
+    "server { listen 127.0.0.1:8008; location / { return 200; } location /gone { return 404; } }\n"
+)
 SITE = "server {\n\tlisten 80;\n\tserver_name example.com;\n\troot /var/www/html;\n}\n"
 HAPROXY = "\nfrontend web\n\tbind :81\n\tdefault_backend app\nbackend app\n\tserver a 127.0.0.1:8008 check\n"
 PROCESSES = "pgrep -f '^nginx: worker'; pgrep haproxy"
@@ -121,6 +124,10 @@ def test_the_pull_request_fails_and_no_host_changes(deployment, pipeline):
             ("edge", "sed -i '1s/8008/8090/' edge/conf.d/app.conf", "connection refused"),
             ("edge", "cp edge/sites-available/shop edge/conf.d/copy.conf", "the server name example.com"),
             ("edge", f"echo '{TLS}' >edge/conf.d/tls.conf", "refused by m3;"),
+            ("edge", "sed -i 's/root .*/return 500;/' edge/sites-available/shop", "200 -> 500"),
+            ("edge", "sed -i s,www/html,www/hmtl, edge/sites-available/shop", "200 -> 404"),
+            ("edge", "sed -i s/example/exmaple/ edge/sites-available/shop", "by the default server"),
+            ("lb", "sed -i 's/bind :81/&\\n\\thttp-request return status 500/' lb/haproxy.cfg", "-> 500"),
             ("lb", "sed -i s/8008/8090/ lb/haproxy.cfg", "connection refused"),
             ("lb", "echo nonsense >>lb/haproxy.cfg", "nonsense"),
             ("shop", "echo two >shop/shop.conf", "ValueError"),
@@ -134,12 +141,10 @@ def test_the_pull_request_fails_and_no_host_changes(deployment, pipeline):
 @pytest.mark.parametrize(
     ("name", "script", "service"),
     [
-        ("edge", "sed -i 's/root .*/return 500;/' edge/sites-available/shop", "nginx"),
-        ("edge", "sed -i s,www/html,www/hmtl, edge/sites-available/shop", "nginx"),
-        ("lb", "sed -i 's/bind :81/&\\n\\thttp-request return status 500/' lb/haproxy.cfg", "haproxy"),
+        ("lb", "sed -i 's,bind :81,&\\n\\thttp-request set-path /gone,' lb/haproxy.cfg", "haproxy"),
         ("shop", "echo 500 >shop/shop.conf", "shop"),
     ],
-    ids=["500", "root", "haproxy", "unknown"],
+    ids=["backend", "unknown"],
 )
 def test_only_the_canary_gets_a_harmful_commit(deployment, pipeline, name, script, service):
     with deployment.event(SERVICES, most_failed_s=10):
@@ -158,11 +163,12 @@ def test_sites_come_and_go_and_a_host_that_was_off_catches_up(deployment, pipeli
         return {deployment.site[host].shell(script) for host in hosts}
 
     blog = "server { listen 80; server_name blog.test; return 204; }"
+    declare = "echo 'http://blog.test/ 200 other-site' >edge/.expected"
     link = "ln -s ../sites-available/blog edge/sites-enabled/"
     with deployment.event(SERVICES, most_failed_s=0):
         for script, name, status in (
             (f"echo '{blog}' >edge/sites-available/blog && {link}", "blog.test", "204"),
-            ("sed -i s/blog.test/news.test/ edge/sites-available/blog", "news.test", "204"),
+            (f"sed -i s/blog.test/news.test/ edge/sites-available/blog && {declare}", "news.test", "204"),
             ("sed -i 's,204,301 https://example.com/,' edge/sites-available/blog", "news.test", "301"),
         ):
             pipeline.commit(script)

@@ -1,6 +1,6 @@
-"""Compares nginx's sites before and after a change of whole files, for slips that `nginx -t` accepts.
+"""Checks a change of whole files for faults that neither `nginx -t` nor a rehearsal can show.
 
-Each slip has a deliberate form that passes, and a fault that the present files have too is no slip.
+A rehearsal has no login, and asks a name only once. A fault that the present files have too does not count.
 """
 
 from __future__ import annotations
@@ -11,30 +11,27 @@ from collections.abc import Iterator
 from functools import cached_property
 from pathlib import Path
 
-from etcd_agent import CheckError, Resource, Staged
+from etcd_agent import CheckError, Staged
 
-from ..common import site_health
 from .configuration import Configuration, Directive
 from .site_requests import SiteMap
 from .whole_files import password_files
 
-_HTTPS = 443
 _NO_NAMES = ("_", "")
 
 
-def check_sites(conf: str, resource: Resource, staged: Staged) -> None:
-    """Raise CheckError for the first slip in the staged files."""
+def check_sites(conf: str, staged: Staged) -> None:
+    """Raise CheckError for the first fault in the staged files."""
     change = _Change(conf, staged)
-    site_health.note_change(resource, set(change.changed))
     if change.future.main.real in change.removed:
         raise CheckError(f"nginx's main file {conf} would be deleted")
-    for slips in (_unread_sites, _emptied_files, _missing_password_files, _lost_tls, _shared_names):
+    for faults in (_emptied_password_files, _missing_password_files, _shared_names):
         try:
-            slip = next(slips(change), "")
+            fault = next(faults(change), "")
         except CheckError:  # The present files cannot be read, so the change may be the repair.
             return
-        if slip:
-            raise CheckError(slip)
+        if fault:
+            raise CheckError(fault)
 
 
 class _Change:
@@ -57,34 +54,8 @@ class _Change:
         return SiteMap(self.present)
 
 
-def _unread_sites(change: _Change) -> Iterator[str]:
-    """Name a new ``include`` that matches nothing, while a site that is kept is no longer read."""
-    for pattern, (file, where) in _empty_includes(change.future).items():
-        if file in change.changed and pattern not in _empty_includes(change.present):
-            unread = change.present.files.keys() - change.future.files.keys() - change.removed
-            yield from (
-                f"the include of {pattern} in {where} matches no file, and nginx would no longer read the "
-                f"site in {each.server.where}; to switch that site off, delete its file or its include"
-                for each in change.old_sites.listeners
-                if each.server.file.real in unread
-            )
-
-
-def _empty_includes(configuration: Configuration) -> dict[str, tuple[str, str]]:
-    """Return the real path and the place of each pattern of ``include`` that matches no file."""
-    return {
-        statement.arguments[0]: (file.real, f"{file.path}:{statement.line}")
-        for file in configuration.files.values()
-        for statement, included in file.includes.items()
-        if not included
-    }
-
-
-def _emptied_files(change: _Change) -> Iterator[str]:
+def _emptied_password_files(change: _Change) -> Iterator[str]:
     for path in sorted(path for path, content in change.changed.items() if not content.strip()):
-        for file in (each.server.file for each in change.old_sites.listeners):
-            if file.real == path:
-                yield f"{file.path} would become empty; to switch its site off, delete the file"
         has_logins = os.path.exists(path) and os.path.getsize(path)
         if has_logins and path in password_files(change.future) and path in password_files(change.present):
             yield f"the password file {path} would become empty; to let nobody in, keep a comment"
@@ -97,20 +68,6 @@ def _missing_password_files(change: _Change) -> Iterator[str]:
         is_new = is_absent and path not in change.changed and path not in password_files(change.present)
         if is_new or path in change.removed:
             yield f"the password file {path} in {line.where} would be missing"
-
-
-def _lost_tls(change: _Change) -> Iterator[str]:
-    sites = change.new_sites
-    for new in sites.listeners:
-        if new.port == _HTTPS and sites.has_certificate(new.server) and not sites.has_tls(new):
-            old = (
-                each for each in change.old_sites.listeners if (each.host, each.port) == (new.host, _HTTPS)
-            )
-            if any(map(change.old_sites.has_tls, old)):
-                yield (
-                    f"the site in {new.server.where} would listen on port {_HTTPS} without ssl; "
-                    "to serve plain HTTP there, remove its ssl_certificate too"
-                )
 
 
 def _shared_names(change: _Change) -> Iterator[str]:

@@ -1,0 +1,123 @@
+"""Decides whether a plan of whole files is rehearsed, and with which files. ``rehearsal/`` does the work."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+from functools import partial
+from urllib.parse import unquote_to_bytes
+
+from etcd_agent.apply.files.plan import Plan
+from etcd_agent.disk.files import FileSystem
+from etcd_agent.disk.state_folder import StateFolder
+from etcd_agent.errors import CheckError, FilesError
+from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.results import FileState
+from etcd_agent.model.settings import Resource
+from etcd_agent.rehearsal import live
+from etcd_agent.rehearsal.comparison import Report, rehearse
+from etcd_agent.rehearsal.launch import Files, NoRehearsalError
+from etcd_agent.rehearsal.sites import Request, Sites
+from etcd_agent.rehearsal.verdict import Change
+from etcd_common.whole_files import has_pem_private_key
+
+logger = logging.getLogger(__name__)
+
+
+def note_change(resource: Resource, plan: Plan, *, is_waived: bool) -> None:
+    """Tell the health check of whole files about the plan that is applied next."""
+    if resource.has_whole_files:
+        changed, removed = (set(map(os.path.realpath, each)) for each in (plan.changed, plan.removed))
+        live.note_change(resource, live.Intent(changed, removed, plan.expected, is_waived))
+
+
+def is_first_or_return(state: StateFolder, plan: Plan) -> bool:
+    """Whether the plan brings the host's first files, or files that it has accepted before."""
+    if state.manifest().current.hash in ("", plan.target.hash):
+        return True
+    for number in state.generations.numbers():
+        with contextlib.suppress(FilesError):  # A damaged generation proves nothing.
+            if state.generations.read(number).content.hash == plan.target.hash:
+                return True
+    return False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rehearser:
+    """``is_unreviewed``: someone has asked through the store, so stand-ins replace the secrets."""
+
+    resource: Resource
+    plugins: PluginSet
+    files: FileSystem
+    state: StateFolder
+    is_unreviewed: bool
+
+    def report(self, plan: Plan) -> Report:
+        """Rehearse the plan, if it changes the files of a web server."""
+        if not (self.resource.has_whole_files and plan.actions):
+            return Report()
+        # A return with plain text in the place of a sealed file would confirm a guess of that file.
+        closed = {file.dest for file in plan.files if file.sensitive}
+        opens = any(each.sensitive and each.after and each.dest not in closed for each in plan.actions)
+        if not (opens and self.is_unreviewed) and is_first_or_return(self.state, plan):
+            return Report()
+        try:
+            return self._rehearse(plan, closed | {each.dest for each in plan.actions if each.sensitive})
+        except NoRehearsalError as error:
+            line = f"none, because {error}; the answers are only compared after the reload"
+            logger.info("%s: rehearsal: %s", self.resource.name, line)
+            return Report(lines=(line,))
+
+    def _rehearse(self, plan: Plan, secret: Collection[str]) -> Report:
+        old: Files = {}
+        new: Files = {each.dest: each.after for each in plan.actions}
+        if secret and self.is_unreviewed:
+            present = {dest: self.files.read(dest) for dest in (*plan.target.files, *plan.removed)}
+            old, new = _with_stand_ins(present, {}, secret), _with_stand_ins(present, new, secret)
+            if _contents(old) == _contents(new) and old.keys() == new.keys():
+                return Report()  # Any word would tell whether the proposed text differs from a secret.
+        try:
+            before, after = self._sites(old), self._sites(new)
+        except CheckError as error:
+            raise NoRehearsalError("the old files cannot be read") from error
+        if before is None or after is None:
+            return Report()
+        added = (each.after for each in plan.actions if each.dest in secret and each.before is None)
+        if self.is_unreviewed and any(each and not has_pem_private_key(each.content) for each in added):
+            return Report(lines=("not before the merge, because the change adds a file with a secret",))
+        removed = set(map(os.path.realpath, plan.removed))
+        change = Change(old=before, new=after, removed=removed, expected=plan.expected)
+        public = [file.content for file in plan.files if file.dest not in secret]
+        public += (each.before.content for each in plan.actions if each.before and each.dest not in secret)
+        url_of = partial(_public_url, b"\n".join(public) if secret and not self.is_unreviewed else None)
+        return rehearse(change, old, new, self.resource.check.timeout_s, url_of)
+
+    def _sites(self, files: Files) -> Sites | None:
+        removed = [dest for dest, state in files.items() if state is None]
+        found: Sites | None = self.plugins.provide(
+            "agent_sites", resource=self.resource, files=_contents(files), removed=removed
+        )
+        return found
+
+
+def _contents(files: Files) -> dict[str, bytes]:
+    return {dest: state.content for dest, state in files.items() if state is not None}
+
+
+def _with_stand_ins(present: Files, changes: Files, secret: Collection[str]) -> Files:
+    """Return what differs from the ``present`` files after the changes, and without the secrets."""
+    from etcd_agent.rehearsal.stand_ins import without_secrets  # `cryptography` takes 9 MiB.
+
+    files: Mapping[str, FileState | None] = {**present, **changes}
+    contents = without_secrets(_contents(files), secret)
+    states = {dest: state and replace(state, content=contents[dest]) for dest, state in files.items()}
+    return {dest: state for dest, state in states.items() if dest in secret or state != present[dest]}
+
+
+def _public_url(public: bytes | None, request: Request) -> str:
+    """Return the URL, with a pattern in the place of a path that may come from a secret file."""
+    is_public = public is None or request.path == "/" or unquote_to_bytes(request.path) in public
+    return request.url if is_public else f"{request.origin}/*"

@@ -1,0 +1,107 @@
+"""Decides which answers visitors would lose by a change, and puts that into words. Pure.
+
+The same rule judges a rehearsal, and the real server after its reload.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from etcd_agent.rehearsal.sites import LOOP, NO_ANSWER, REFUSALS, Answer, Fitness, Match, Request, Site, Sites
+from etcd_common.expected_answers import CERTIFICATE, OTHER_SITE, Expectation
+
+
+class Loss(enum.Enum):
+    """The value is the word that a declaration needs beside the status."""
+
+    OF_STATUS = ""
+    OF_SITE = OTHER_SITE
+    OF_CERTIFICATE = CERTIFICATE
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Change:
+    """A web server before and after a change. ``removed`` has the real paths of the deleted files."""
+
+    old: Sites
+    new: Sites
+    removed: Collection[str] = ()
+    expected: Sequence[Expectation] = ()
+    has_real_backends: bool = False
+
+    def undeclared_loss(self, request: Request, before: Answer, after: Answer) -> Loss | None:
+        """Return what visitors lose with this request, unless the author has declared it."""
+        loss = self._loss(request, before, after)
+        lines = (each for each in self.expected if loss and each.covers(request.url))
+        is_declared = any(self._is(each, after.end) and Loss(each.word) is loss for each in lines)
+        return None if is_declared else loss
+
+    def meets(self, line: Expectation, answer: Answer) -> bool:
+        """Whether an answer has the declared status, at once or after its redirects."""
+        return self._is(line, answer.status) or self._is(line, answer.end)
+
+    def _is(self, line: Expectation, status: int) -> bool:
+        # A stub can only tell that a backend was asked, for the page or for a permission.
+        if self.has_real_backends and line.answer == "200":
+            return 200 <= status < 400
+        return line.answer == word_for(status) or (status in REFUSALS and line.answer in map(str, REFUSALS))
+
+    def _loss(self, request: Request, before: Answer, after: Answer) -> Loss | None:
+        if not (before.is_served or before.is_refused) or after.is_maintenance or after.end == 429:
+            return None
+        old, new = self.old.site_of(request), self.new.site_of(request)
+        if old and new and new.match > old.match:  # It is a new site.
+            return None
+        if old and (new is None or new.match < old.match or new.match is Match.DEFAULT):
+            if old.file in self.removed:
+                return None
+            is_sent_on = bool(after.end_origin) and not after.leaves_host  # as by a default server to https
+            if new and after.status and not is_sent_on and self._is_other_site(old, new, before, after):
+                return Loss.OF_SITE
+        is_broken = after.end in (NO_ANSWER, LOOP) or after.end >= 500
+        if before.is_refused:
+            is_lost = 200 <= after.end < 300 or (is_broken and before.end == 401)
+        elif request in self.old.requests or any(each.url == request.url for each in self.expected):
+            is_lost = not after.is_served
+        else:  # A backend, or a page for all paths, does not prove that a new location has had visitors.
+            is_lost = is_broken and after.end != NO_ANSWER
+        if is_lost:
+            return Loss.OF_STATUS
+        least = Fitness.UNTRUSTED if before.certificate is None else before.certificate
+        return Loss.OF_CERTIFICATE if after.certificate is not None and after.certificate < least else None
+
+    def _is_other_site(self, old: Site, new: Site, before: Answer, after: Answer) -> bool:
+        if old.marks:
+            return old.marks.isdisjoint(new.marks)
+        backends = (self.old.backends.get(before.backend), self.new.backends.get(after.backend))
+        return new.match < old.match and before.backend != after.backend and backends[0] != backends[1]
+
+
+def word_for(status: int) -> str:
+    """Return a status as a declaration has it."""
+    return {NO_ANSWER: "none", LOOP: "loop"}.get(status, str(status))
+
+
+def declaration(url: str, answer: Answer, loss: Loss) -> str:
+    """Return the line that declares a loss."""
+    return f"{url} {word_for(answer.end)} {loss.value}".rstrip()
+
+
+def described(sites: Sites, request: Request, answer: Answer, loss: Loss | None = None) -> str:
+    """Return an answer in words. They have nothing that the server has sent, except for statuses."""
+    if answer.status == NO_ANSWER:
+        return "no answer"
+    text = str(answer.status)
+    if answer.end == LOOP:
+        return f"{text} in a loop"
+    if answer.end_origin:
+        text += f" to {answer.end_origin}, then {answer.end or 'no answer'}"
+    if answer.backend:
+        text += f" from {sites.backends.get(answer.backend, 'a backend')}"
+    if loss is Loss.OF_SITE and (site := sites.site_of(request)):
+        text += " by the default server" if site.match is Match.DEFAULT else " by another site"
+    if loss is Loss.OF_CERTIFICATE:
+        text += f" with {'a wrong' if answer.certificate == Fitness.WRONG else 'an untrusted'} certificate"
+    return text

@@ -1,0 +1,193 @@
+"""Visits a web server as a browser would, and keeps only the kind of each answer.
+
+It runs in the agent and inside a rehearsal, so it imports only the standard library. OpenSSL judges the
+certificates.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import socket
+import ssl
+import struct
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from functools import cache
+from urllib.parse import quote, urljoin, urlsplit
+
+from etcd_agent.rehearsal.sites import LOOP, NO_ANSWER, Answer, Fitness, Listener, Request, request_for
+
+_MOST_REDIRECTS = 20  # as in browsers
+_STATUS = re.compile(rb"HTTP/1\.[01] ([1-9][0-9][0-9])\b")
+_ADDRESS = re.compile(r"[0-9.]+|.*:.*")
+_URL_CHARACTERS = "/?&=%:@+,;[]*!$'()"
+_NO_FILE = "etcd-py-agent-rehearsal"
+
+
+@dataclass(frozen=True, slots=True)
+class Response:
+    """The head of one response. The names of the headers are in lower case."""
+
+    status: int = NO_ANSWER
+    headers: Mapping[str, str] = field(default_factory=dict)
+    backend: str = ""
+
+
+class Visitor:
+    """``listeners`` is as from ``listeners_by_name``. Redirects are followed to these ``hosts`` only."""
+
+    def __init__(
+        self,
+        new_socket: Callable[[socket.AddressFamily], socket.socket],
+        listeners: Mapping[str, Listener],
+        hosts: Collection[str],
+        timeout_s: float,
+    ) -> None:
+        self._new_socket = new_socket
+        self._listeners = listeners
+        self._hosts = hosts
+        self._timeout_s = timeout_s
+        self._certificates: dict[tuple[Listener, str], bytes] = {}
+        self._fitness: dict[tuple[bytes, str], Fitness] = {}
+
+    async def visit(self, first: Request) -> Answer:
+        """Send a request, and follow its redirects."""
+        request, statuses, fitness = first, list[int](), list[int]()
+        visited, has_cookie, loops = {first.url}, False, False
+        while True:
+            response = await self.send(request)
+            statuses.append(response.status)
+            if certificate := self._certificates.pop((request.listener, request.host), None):
+                fitness.append(await self._fitness_of(certificate, request))
+            has_cookie |= "set-cookie" in response.headers
+            following = self._redirected(request, response)
+            if following is None or (loops := following.url in visited or len(visited) > _MOST_REDIRECTS):
+                break
+            request = following
+            visited.add(request.url)
+        is_folder = response.status == 403 and request.path.endswith("/")
+        if is_folder:  # A rule would refuse the files in it too.
+            is_folder = (await self.send(request._replace(path=request.path + _NO_FILE))).status != 403
+        return Answer(
+            status=statuses[0],
+            end=LOOP if loops and not has_cookie else response.status,
+            end_origin=request.origin if statuses[1:] else "",
+            leaves_host=request.host != first.host or (300 <= response.status < 400 and not loops),
+            backend=response.backend,
+            certificate=min(fitness, default=None),
+            is_folder=is_folder,
+            is_maintenance=response.status == 503 and "retry-after" in response.headers,
+        )
+
+    async def send(self, request: Request, further_headers: str = "") -> Response:
+        """Send one request. Any failure is a response without a status."""
+        host = f"[{request.host}]" if ":" in request.host else request.host
+        head = f"GET {request.path} HTTP/1.1\r\nHost: {host}\r\n{further_headers}"
+        try:
+            async with self._connected(request, _trusting_all()) as (reader, writer):
+                if (tls := writer.get_extra_info("ssl_object")) and tls.server_hostname:
+                    self._certificates[request.listener, request.host] = tls.getpeercert(binary_form=True)
+                writer.write(f"{head}User-Agent: etcd-py-agent\r\nConnection: close\r\n\r\n".encode())
+                while (response := await _read_head(reader)).status < 200:
+                    continue  # such as Early Hints
+                return response
+        except (OSError, ValueError):
+            return Response()
+
+    def _redirected(self, request: Request, response: Response) -> Request | None:
+        """Return the request to which a response leads; None unless that goes to this server."""
+        if not 300 <= response.status < 400 or "location" not in response.headers:
+            return None
+        try:
+            url = urlsplit(urljoin(request.url, quote(response.headers["location"], _URL_CHARACTERS + "#")))
+            path = url.path + (f"?{url.query}" if url.query else "")
+            following = request_for(self._listeners, url.scheme, url.hostname or "", url.port or 0, path)
+        except ValueError:
+            return None
+        if following.origin == request.origin:
+            return following._replace(listener=request.listener)
+        is_here = following.host in self._hosts and f":{following.listener.port}" in self._listeners
+        return following if is_here and url.scheme in ("http", "https") else None
+
+    async def _fitness_of(self, certificate: bytes, request: Request) -> Fitness:
+        """Shake hands as a client that trusts the host's CAs, and then as one that trusts the certificate."""
+
+        async def is_accepted(context: ssl.SSLContext) -> bool:
+            try:
+                async with self._connected(request, context):
+                    return True
+            except OSError as error:
+                return not isinstance(error, ssl.SSLCertVerificationError)
+
+        key = (certificate, request.host)
+        if key not in self._fitness:
+            if await is_accepted(_trusting_host()):
+                self._fitness[key] = Fitness.TRUSTED
+            else:
+                fits = await is_accepted(_trusting_only(certificate))
+                self._fitness[key] = Fitness.UNTRUSTED if fits else Fitness.WRONG
+        return self._fitness[key]
+
+    @contextlib.asynccontextmanager
+    async def _connected(
+        self, request: Request, context: ssl.SSLContext
+    ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+        """Yield a connection that is ready for the request, within the time limit. Raises OSError."""
+        listener, loop = request.listener, asyncio.get_running_loop()
+        is_ipv6 = ":" in listener.host
+        with self._new_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET) as connection:
+            connection.setblocking(False)
+            # After a reset, a proxy gives up the request that a stub leaves unanswered.
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            async with asyncio.timeout(self._timeout_s):
+                await loop.sock_connect(connection, (listener.host, listener.port))
+                if listener.has_proxy_protocol:
+                    own, other = connection.getsockname(), connection.getpeername()
+                    line = f"PROXY TCP{6 if is_ipv6 else 4} {own[0]} {other[0]} {own[1]} {other[1]}\r\n"
+                    await loop.sock_sendall(connection, line.encode())
+                name = "" if _ADDRESS.fullmatch(request.host) else request.host
+                reader, writer = await asyncio.open_connection(
+                    sock=connection.dup(),
+                    ssl=context if listener.is_tls else None,
+                    server_hostname=name if listener.is_tls else None,
+                )
+                try:
+                    yield reader, writer
+                finally:
+                    writer.transport.abort()
+
+
+async def _read_head(reader: asyncio.StreamReader) -> Response:
+    """Raises ValueError if no HTTP comes."""
+    found = _STATUS.match(await reader.readline())
+    if found is None:
+        raise ValueError("no HTTP")
+    headers = {}
+    while line := (await reader.readline()).decode(errors="replace").strip():
+        name, _, value = line.partition(":")
+        headers[name.lower()] = value.strip()
+    return Response(int(found[1]), headers)
+
+
+@cache
+def _trusting_all() -> ssl.SSLContext:
+    """Return a context that verifies nothing: the requests have no secret."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
+@cache
+def _trusting_host() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.set_default_verify_paths()
+    return context
+
+
+def _trusting_only(certificate: bytes) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.load_verify_locations(cadata=certificate)
+    return context

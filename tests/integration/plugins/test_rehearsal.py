@@ -1,0 +1,262 @@
+"""Rehearsals with the real nginx and HAProxy: mistakes are refused, good changes pass, and nothing leaves."""
+
+import os
+import socket
+import subprocess
+
+import pytest
+from etcd_agent_plugins.haproxy import conditions
+from etcd_agent_plugins.haproxy import sites as haproxy_sites
+from etcd_agent_plugins.nginx import sites as nginx_sites
+from etcd_agent_plugins.nginx.configuration import Configuration
+from etcd_agent_plugins.nginx.invocation import Invocation
+
+from etcd_agent import Staged, StagedFile
+from etcd_agent.model.results import FileState
+from etcd_agent.rehearsal import launch
+from etcd_agent.rehearsal.comparison import rehearse
+from etcd_agent.rehearsal.sites import Program
+from etcd_agent.rehearsal.stand_ins import without_secrets
+from etcd_agent.rehearsal.verdict import Change
+from etcd_common.expected_answers import parse
+from tests.plugin_load import NGINX, TEMPORARY
+from tests.rehearsals import require_rehearsals
+from tests.servers import free_ports
+from tests.unit.agent.support import write_tree
+from tests.waiting import WAIT_S
+
+HAPROXY = "/usr/sbin/haproxy"
+MAIN = """user root; pid TOP/pid; error_log TOP/log; events {}
+http { access_log TOP/access.log; TEMPORARY limit_req_zone $binary_remote_addr zone=each:1m rate=1r/m;
+  upstream app { server 10.0.0.5; server app.internal:8080; }
+  server { listen 80 default_server; return 200; }
+  include sites/*; }
+""".replace("TEMPORARY", " ".join(f"{name}_temp_path TOP/temp;" for name in TEMPORARY))
+SHOP = """server { listen 80; server_name shop.test www.shop.test; return 301 https://shop.test$request_uri; }
+server { listen 443 ssl; server_name shop.test; ssl_certificate shop.pem; ssl_certificate_key shop.pem;
+  location / { proxy_pass http://app; }
+  location /static/ { alias TOP/www/; }
+  location /admin/ { auth_basic staff; auth_basic_user_file /dev/null; proxy_pass http://unix:TOP/app; }
+  location /staff/ { auth_request /login; fastcgi_pass 127.0.0.1:9000; }
+  location = /login { internal; proxy_pass http://127.0.0.1:9091; }
+  location /private/ { allow 127.0.0.1; deny all; proxy_pass https://10.0.0.6; } }
+"""
+BLOG = """server { listen 80; server_name blog.test; root TOP/www/blog; }
+server { listen 8080 proxy_protocol; server_name api.test; location /v1/ { proxy_pass https://10.0.0.7; } }
+"""
+BALANCER = """defaults
+  mode http
+  timeout client 5s
+  timeout server 5s
+  timeout connect 5s
+userlist staff
+frontend web
+  bind :80
+  use_backend api if { path_beg /api/ }
+  http-request auth if { path_beg /admin/ } !{ http_auth(staff) }
+  use_backend %[req.hdr(host),lower,map(TOP/routes.map)]
+  default_backend other
+backend shop
+  option httpchk
+  http-check expect string healthy
+  server a 10.0.0.5:80 check inter 1ms fall 1
+backend api
+  server a 10.0.0.6:443 ssl verify none check
+backend other
+  server a 127.0.0.1:8000
+"""
+
+
+@pytest.fixture(scope="module")
+def pems():
+    require_rehearsals()
+
+    def pem(name):
+        words = f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - -subj /CN={name}"
+        command = ["openssl", *words.split(), "-addext", f"subjectAltName=DNS:{name}"]
+        return subprocess.run(command, capture_output=True, text=True, check=True, timeout=WAIT_S).stdout
+
+    return {"shop.pem": pem("shop.test"), "renewed.pem": pem("shop.test"), "staging.pem": pem("staging.test")}
+
+
+class Server:
+    """The files of a server that is not running. TOP in a text stands for their folder."""
+
+    def __init__(self, folder, program, files):
+        if not os.path.exists(program):
+            pytest.skip(f"{program} is not installed")
+        self.folder, self.program, self.files = folder, program, files
+        write_tree(folder, {name: text.replace("TOP", str(folder)) for name, text in files.items()})
+
+    def sites(self, contents, removed):
+        if self.program == NGINX:
+            configuration = Configuration(f"{self.folder}/nginx.conf", contents, removed)
+            return nginx_sites.describe(configuration, lambda: Invocation(NGINX))
+        environment = conditions.Environment(HAPROXY, lambda: None)
+        files = haproxy_sites.Files([f"{self.folder}/haproxy.cfg"], contents, removed, environment)
+        return haproxy_sites.describe(files, can_start=True)
+
+    def rehearse(self, name, old, new, expected=""):
+        """Replace a part of a file. With None as the new text, delete the file."""
+        assert old in self.files.get(name, "")
+        path, text = f"{self.folder}/{name}", self.files.get(name, "").replace(old, new or "", 1)
+        contents = {} if new is None else {path: text.replace("TOP", str(self.folder)).encode()}
+        removed = [path] if new is None else []
+        sides = {"old": self.sites({}, ()), "new": self.sites(contents, removed)}
+        change = Change(**sides, removed=removed, expected=parse(expected.encode()))
+        files = {path: None if new is None else FileState(contents[path], 0o644, 0, 0)}
+        return rehearse(change, {}, files, WAIT_S, lambda request: request.url)
+
+
+@pytest.fixture
+def nginx(tmp_path, pems):
+    files = {"nginx.conf": MAIN, "sites/shop": SHOP, "sites/blog": BLOG, "www/blog/index.html": "", **pems}
+    return Server(tmp_path, NGINX, files)
+
+
+@pytest.fixture
+def haproxy(tmp_path):
+    require_rehearsals()
+    return Server(tmp_path, HAPROXY, {"haproxy.cfg": BALANCER, "routes.map": "shop.test shop\n"})
+
+
+def declarations_in(report):
+    at = next(at for at, line in enumerate(report.lines) if line.startswith("if the lines with !"))
+    return "\n".join(report.lines[at + 1 :])
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new", "loss"),
+    [
+        ("sites/blog", "blog.test", "blgo.test", "http://blog.test/: 200 -> 200 by the default server"),
+        ("sites/blog", "www/blog", "www/blgo", "http://blog.test/: 200 -> 404"),
+        ("sites/blog", "8080", "8008", "http://api.test:8080/v1/: 200 from 10.0.0.7:443 -> no answer"),
+        ("sites/blog", "root", "return 301 /; root", "301 in a loop"),
+        ("sites/blog", "listen 80;", "listen 80 proxy_protocol;", "http://shop.test/: 301 to"),
+        ("sites/shop", "443 ssl", "443", "https://shop.test/: 200 from upstream app -> no answer"),
+        ("sites/shop", "proxy_pass http://app;", "return 500;", "200 from upstream app -> 500"),
+        ("sites/shop", "proxy_pass http://app;", "return 302 http://www.shop.test/;", "302 in a loop"),
+        (
+            "sites/shop",
+            "shop.pem; ssl_certificate_key shop",
+            "staging.pem; ssl_certificate_key staging",
+            "wrong",
+        ),
+        ("sites/shop", "auth_basic staff;", "", "https://shop.test/admin/: 401 -> 200 from unix:"),
+        ("sites/shop", "auth_request /login;", "", "/staff/: 401 -> 200 from 127.0.0.1:9000"),
+        ("sites/shop", "deny all;", "", "/private/: 403 -> 200 from 10.0.0.6:443"),
+        ("nginx.conf", "sites/*", "site/*", "by the default server"),
+    ],
+)
+def test_a_loss_in_nginx_is_refused_until_it_is_declared(nginx, name, old, new, loss):
+    report = nginx.rehearse(name, old, new)
+    assert report.refusal and any(line.startswith("!") and loss in line for line in report.lines), report
+    assert not nginx.rehearse(name, old, new, declarations_in(report)).refusal
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new"),
+    [
+        ("sites/new", "", "server { listen 80; server_name new.test; return 404; }"),
+        ("sites/blog", "", None),
+        ("sites/blog", "root", "return 301 https://elsewhere.test/; root"),
+        ("sites/blog", "root", "add_header Retry-After 60 always; return 503; root"),
+        ("sites/shop", "http://app", "http://[2001:db8:5::1]:81"),
+        ("sites/shop", "proxy_pass http://app", "resolver 10.0.0.53; set $to b.test; proxy_pass http://$to"),
+        ("sites/shop", "location / {", "limit_req zone=each; location / {"),
+        ("sites/shop", "location / {", "location /files/ { alias TOP/www/; } location / {"),
+        ("sites/shop", "location /static/ { alias TOP/www/; }", ""),
+        ("sites/shop", "auth_basic staff;", "auth_request /login;"),
+        ("sites/shop", "shop.pem; ssl_certificate_key shop", "renewed.pem; ssl_certificate_key renewed"),
+    ],
+)
+def test_a_good_change_of_nginx_needs_no_declaration(nginx, name, old, new):
+    if "2001:" in (new or "") and not os.path.exists("/proc/net/if_inet6"):
+        new = "http://10.0.0.9:81"
+    report = nginx.rehearse(name, old, new)
+    assert not report.refusal and "requests get another answer" in report.lines[0], report
+
+
+def test_a_declared_url_is_asked_and_must_give_its_answer(nginx):
+    change = ("sites/blog", "root", "location = /feed { return 204; } root")
+    assert not nginx.rehearse(*change, "http://blog.test/index.html 200\nhttp://shop.test/ 301").refusal
+    report = nginx.rehearse(*change, "# The archive\nhttp://blog.test/2020/ 200")
+    assert report.refusal == "http://blog.test/2020/: 404, but .expected:2 expects 200"
+
+
+def test_a_declared_status_hides_no_other_site(nginx):
+    assert nginx.rehearse("sites/blog", "blog.test", "blgo.test", "http://blog.test/ 200").refusal
+
+
+def test_what_cannot_be_asked_is_named(nginx):
+    report = nginx.rehearse("sites/new", "", "server { listen 80; server_name ~^[0-9]+$; }")
+    assert f"could not be asked: the site in {nginx.folder}/sites/new:1" in report.lines
+
+
+def test_files_that_do_not_start_are_no_rehearsal(nginx):
+    with pytest.raises(launch.NoRehearsalError, match="the new files do not start"):
+        nginx.rehearse("sites/blog", "root", "rot")
+
+
+def test_nothing_reaches_a_backend_or_a_file_of_the_host(nginx):
+    (port,), log = free_ports(1), nginx.folder / "access.log"
+    with log.open("wb") as file:
+        file.truncate(1 << 30)  # A copy would not fit.
+    with (
+        socket.create_server(("127.0.0.1", port)) as by_port,
+        socket.create_server(f"{nginx.folder}/app", family=socket.AF_UNIX) as by_path,
+    ):
+        before = sorted(nginx.folder.rglob("*"))
+        new = f"proxy_pass http://127.0.0.1:{port}; }} location /a/ {{ proxy_pass http://unix:TOP/app;"
+        report = nginx.rehearse("sites/shop", "proxy_pass http://app;", new)
+        assert f"-> 200 from 127.0.0.1:{port}" in str(report) and "-> 200 from unix:" in str(report)
+        for backend in (by_port, by_path):
+            backend.setblocking(False)
+            with pytest.raises(BlockingIOError):
+                backend.accept()
+    assert (sorted(nginx.folder.rglob("*")), log.stat().st_size) == (before, 1 << 30)
+    assert (nginx.folder / "sites/shop").read_text().count("proxy_pass http://app;") == 1
+
+
+def test_the_server_has_the_new_files_and_neither_privileges_nor_the_agents_files(tmp_path):
+    require_rehearsals()
+    write_tree(tmp_path, {"state/a": "secret", "password": "secret", "file": "old", "staged": "new\n"})
+    launch.hide([f"{tmp_path}/state", f"{tmp_path}/password"])
+    script = f"cd {tmp_path}; cat file state/a password; grep CapEff /proc/self/status; echo $$; rm staged"
+    program = Program(command=[], check_command=["sh", "-c", script])
+    staged = Staged("", (StagedFile(f"{tmp_path}/file", f"{tmp_path}/staged", True),))
+    output = launch.check(program, staged, WAIT_S).output
+    assert output.startswith("new\n") and "secret" not in output and output.endswith("\n2\n")
+    assert not int(output.split()[-2], 16) & ~0x404EB and (tmp_path / "staged").exists()
+
+
+def test_stand_ins_keep_the_names_of_certificates(nginx, pems):
+    contents = {name: text.encode() for name, text in {**pems, "users": "ann:secret"}.items()}
+    replaced = without_secrets(contents, contents)
+    assert replaced["users"] == b"" and pems["shop.pem"].split()[3].encode() not in replaced["shop.pem"]
+    write_tree(nginx.folder, {name: content.decode() for name, content in replaced.items()})
+    for name, is_refused in (("renewed", False), ("staging", True)):
+        old, new = (f"{each}.pem; ssl_certificate_key {each}" for each in ("shop", name))
+        assert ("wrong certificate" in nginx.rehearse("sites/shop", old, new).refusal) is is_refused
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new", "loss"),
+    [
+        (
+            "routes.map",
+            "shop.test",
+            "shpo.test",
+            "200 from backend shop -> 200 from backend other by the default",
+        ),
+        ("haproxy.cfg", "bind :80", "bind :80 accept-proxy", "-> no answer"),
+        ("haproxy.cfg", "path_beg /admin/", "path_beg /admni/", "/admin/: 401 -> 200"),
+        ("haproxy.cfg", "backend api\n", "backend api\n  http-request deny\n", "200 from backend api -> 403"),
+        ("routes.map", "shop.test shop", "shop.test shop\nblog.test api", ""),
+        ("haproxy.cfg", "10.0.0.5:80", "10.0.0.8:81", ""),
+    ],
+)
+def test_haproxy_is_rehearsed_with_its_maps_and_without_its_checks(haproxy, name, old, new, loss):
+    report = haproxy.rehearse(name, old, new)
+    assert bool(report.refusal) == bool(loss) and loss in str(report), report
+    assert not any("could not be asked" in line for line in report.lines)
