@@ -5,12 +5,14 @@ It changes no destination. The caller masks secrets in its errors.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, lru_cache, partial
 
+from etcd_agent.apply import stray_files
 from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.files.plan import Permitted, Plan, guard_no_keys, make_plan, record_of
 from etcd_agent.apply.files.shared import with_lines_of_others
@@ -25,7 +27,7 @@ from etcd_agent.containers import service as containers
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.record import Hold
-from etcd_agent.errors import RenderError, printable, reworded
+from etcd_agent.errors import FilesError, RenderError, printable, reworded
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
 from etcd_agent.masking.sealed_resources import SealedResources, without_old_secrets
@@ -224,6 +226,9 @@ class Planner:
             warnings += tuple(
                 certificate_guard.warnings(resource, plan, manifest.on_disk, self._context.clock())
             ) + containers.warnings(resource)
+            warnings += stray_files.warnings(resource, plan, self._plugins, self._files_of_resources)
+        edited_hash, of_edits = self._context.memory(resource).overwritten_edits
+        warnings += of_edits if edited_hash == plan.target.hash and override is not Override.ALL else ()
         of_backend = apis.warnings(self._config.backend, snapshot)
         warnings = (*of_backend, *plan.warnings, *warnings)
         is_pending = state.record().is_reload_pending
@@ -237,6 +242,13 @@ class Planner:
             refusals=refusals,
             expected=copies.expectations(resource, snapshot),
         )
+
+    def _files_of_resources(self) -> set[str]:
+        found: set[str] = set()
+        for resource in self._config.resources:
+            with contextlib.suppress(FilesError):  # That resource's own pass reports it.
+                found.update(self._context.state(resource).stored_manifest().owned)
+        return found
 
     def _adapted(
         self,

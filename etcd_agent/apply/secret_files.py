@@ -9,15 +9,15 @@ from __future__ import annotations
 import os
 import stat
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cache, partial
 
 from etcd_agent.apply import service_users
 from etcd_agent.apply.files.closed_files import SecretFile
 from etcd_agent.apply.files.plan import owner_of_new
 from etcd_agent.disk.manifest import FileRecord, Manifest
-from etcd_agent.errors import StoreError
+from etcd_agent.errors import CheckError, ReloadError, StoreError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.file_secrets import SecretFinder
 from etcd_agent.model.omissions import Refusal
@@ -69,6 +69,7 @@ class SecretFiles:
         contents = {file.dest: file.content if file.own_part is None else file.own_part for file in files}
         found = finder.search(snapshot.entries, contents)
         closed, lines, reload = [], [], resource.reload
+        password_files = cache(partial(self._password_files, resource, contents))
         for file in files:
             secrets, on_disk = found[file.dest], disk[file.dest]
             if not (secrets or file.sensitive):
@@ -85,7 +86,7 @@ class SecretFiles:
                 has_plain_secret=bool(secrets),
                 is_secret_new=is_changed and not secrets <= finder.secrets_in(old),
                 has_no_reader=not (manifest.current.hash or reload.cmd or reload.unit or reload.container),
-                readers=partial(self._readers, resource, known, file),
+                readers=partial(self._readers, resource, known, file, password_files),
             ).closed()
             closed.append(result)
             lines += [line] if line else []
@@ -108,7 +109,12 @@ class SecretFiles:
         return known
 
     def _readers(
-        self, resource: Resource, known: _Known, file: RenderedFile, asks_processes: bool
+        self,
+        resource: Resource,
+        known: _Known,
+        file: RenderedFile,
+        password_files: Callable[[], Collection[str]],
+        asks_processes: bool,
     ) -> Sequence[Reader]:
         is_key = asks_processes and has_private_key(file.dest, file.content)
         if (asks_processes, is_key) not in known.readers:
@@ -117,7 +123,20 @@ class SecretFiles:
                 if asks_processes
                 else service_users.of_units(resource)
             )
-        return known.readers[asks_processes, is_key]
+        readers = known.readers[asks_processes, is_key]
+        if asks_processes and not is_key and os.path.realpath(file.dest) in password_files():
+            return [*readers, *service_users.of_workers(resource, self._plugins)]
+        return readers
+
+    def _password_files(self, resource: Resource, contents: Mapping[str, bytes]) -> Collection[str]:
+        """Return the real paths of the whole files that a web server's workers must be able to read."""
+        if not resource.has_whole_files:
+            return ()
+        try:
+            sites = self._plugins.provide("agent_sites", resource=resource, files=contents, removed=())
+        except (CheckError, ReloadError):  # The check reports it.
+            return ()
+        return sites.password_files() if sites else ()
 
 
 def _as_left(on_disk: FileState | None, record: FileRecord | None) -> FileState | None:

@@ -47,6 +47,17 @@ def of_processes(resource: Resource, plugins: PluginSet, *, has_private_key: boo
     return list(map(_usable, found))
 
 
+def of_workers(resource: Resource, plugins: PluginSet) -> list[Reader]:
+    """Return the users to which the service's main process has handed its children."""
+    is_own = unit_users.is_own_group
+    children = (child for each in _observed(resource, plugins) for child in procfs.children(each.pid))
+    return [
+        _usable(Reader(it.uid, frozenset({it.gid, *it.groups}), it.gid if is_own(it.uid, it.gid) else None))
+        for it in set(map(procfs.credentials, children))
+        if it and it.uid
+    ]
+
+
 def _observed(resource: Resource, plugins: PluginSet) -> list[Reader]:
     """Return the users of the units that plugins observe. Any other process stands as one of root."""
     if not resource.reload.observe:

@@ -288,8 +288,9 @@ class AgentSpecs:
         """Say what the service would connect to, bind, read and write. *Observation.* Since 1.1.
 
         ``files`` are future contents by destination, and ``removed`` are destinations that would be gone; all
-        other files of the service count as they are on disk. Only the commands that preview a change call
-        it. The agent concludes what SELinux would deny, and which drop-in its own unit needs.
+        other files of the service count as they are on disk. The commands that preview a change call it,
+        and each pass over whole files. The agent concludes what SELinux would deny, which drop-in its own
+        unit needs, and which stray files the service loads.
 
         If the service's check creates missing logs or folders, run it inside ``with
         etcd_agent.labelling_new_files(function):``, so that they get labels that the service can use.

@@ -13,6 +13,7 @@ import itertools
 import json
 import os
 import socket
+import struct
 import subprocess
 import sys
 import time
@@ -60,7 +61,7 @@ def main() -> None:
         else:
             result = asyncio.new_event_loop().run_until_complete(_rehearse(program, networks, job))
     except OSError as error:
-        result = {"obstacle": error.strerror or str(error)}
+        result = {"obstacle": error.strerror or type(error).__name__, "output": str(error)}
     print(json.dumps(result), flush=True)
     os._exit(0)
 
@@ -173,6 +174,8 @@ class _VisitorOfStubs(Visitor):
 
     def _from_new_address(self, family: socket.AddressFamily) -> socket.socket:
         connection = socket.socket(family)
+        # After a reset, a proxy gives up the request that a stub leaves unanswered.
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         connection.bind((str(network.VISITORS[family][next(self._numbers)]), 0))
         return connection
 

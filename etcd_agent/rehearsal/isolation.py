@@ -41,6 +41,7 @@ def enter(limit_s: int) -> None:
         os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
     kernel.set_option(kernel.SIGNAL_AT_PARENTS_DEATH, signal.SIGKILL)
     kernel.mount("", "/", flags=kernel.RECURSIVE | kernel.PRIVATE)
+    kernel.mount("proc", "/proc", "proc")  # In a container, the settings of a network would be read-only.
     os.umask(0o022)
 
 

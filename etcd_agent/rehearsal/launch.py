@@ -151,5 +151,6 @@ def _run(program: Program, files: Files, job: Mapping[str, Any], limit_s: float)
         raise NoRehearsalError(f"its process has failed; {SEE_THE_LOG}")
     result: dict[str, Any] = json.loads(line)
     if "obstacle" in result:
+        logger.info("rehearsal: %s", result["output"])
         raise NoRehearsalError(f"this host cannot isolate it: {result['obstacle']}")
     return result

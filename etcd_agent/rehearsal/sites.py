@@ -129,6 +129,8 @@ class Sites:
     """The name of each backend's address in reports, such as that of its upstream."""
     limits_of: Callable[[Request], Collection[int]] = lambda request: ()
     """The statuses with which a rate limit may answer, when all requests come from this host."""
+    password_files: Callable[[], Collection[str]] = tuple
+    """Returns the real paths of the files that the server's workers open for a login."""
     unasked: Sequence[str] = ()
     """The sites for which no request is known."""
 

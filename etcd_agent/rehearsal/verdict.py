@@ -46,7 +46,9 @@ class Change:
         # A stub can only tell that a backend was asked, for the page or for a permission.
         if self.has_real_backends and line.answer == "200":
             return 200 <= status < 400
-        return line.answer == word_for(status) or (status in REFUSALS and line.answer in map(str, REFUSALS))
+        if self.has_real_backends and line.answer == "401":
+            return status in REFUSALS
+        return line.answer == word_for(status)
 
     def _loss(self, request: Request, before: Answer, after: Answer) -> Loss | None:
         if not (before.is_served or before.is_refused) or after.is_maintenance or after.end == 429:
@@ -62,7 +64,9 @@ class Change:
                 return Loss.OF_SITE
         is_broken = after.end in (NO_ANSWER, LOOP) or after.end >= 500
         if before.is_refused:
-            is_lost = 200 <= after.end < 300 or (is_broken and before.end == 401)
+            is_open = 200 <= after.end < 300 or after.is_folder
+            # Behind a login there were visitors, and a missing index page protects nothing.
+            is_lost = is_open or (before.end == 401 and not (after.is_refused or after.is_served))
         elif request in self.old.requests or any(each.url == request.url for each in self.expected):
             is_lost = not after.is_served
         else:  # A backend, or a page for all paths, does not prove that a new location has had visitors.
@@ -98,6 +102,8 @@ def described(sites: Sites, request: Request, answer: Answer, loss: Loss | None 
         return f"{text} in a loop"
     if answer.end_origin:
         text += f" to {answer.end_origin}, then {answer.end or 'no answer'}"
+    if answer.is_folder:
+        text += " for a folder without an index"
     if answer.backend:
         text += f" from {sites.backends.get(answer.backend, 'a backend')}"
     if loss is Loss.OF_SITE and (site := sites.site_of(request)):

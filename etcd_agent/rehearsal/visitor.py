@@ -11,10 +11,9 @@ import contextlib
 import re
 import socket
 import ssl
-import struct
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, lru_cache
 from urllib.parse import quote, urljoin, urlsplit
 
 from etcd_agent.rehearsal.sites import LOOP, NO_ANSWER, Answer, Fitness, Listener, Request, request_for
@@ -139,8 +138,7 @@ class Visitor:
         is_ipv6 = ":" in listener.host
         with self._new_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET) as connection:
             connection.setblocking(False)
-            # After a reset, a proxy gives up the request that a stub leaves unanswered.
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             async with asyncio.timeout(self._timeout_s):
                 await loop.sock_connect(connection, (listener.host, listener.port))
                 if listener.has_proxy_protocol:
@@ -186,6 +184,7 @@ def _trusting_host() -> ssl.SSLContext:
     return context
 
 
+@lru_cache(maxsize=16)
 def _trusting_only(certificate: bytes) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

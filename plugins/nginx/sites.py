@@ -16,7 +16,7 @@ from . import access, references
 from .configuration import Configuration, Directive
 from .invocation import Invocation, has_error_log_option
 from .site_requests import Listener, SiteMap
-from .whole_files import address_of
+from .whole_files import address_of, password_files
 
 _MOST_PATHS = 48
 _NAME = re.compile(r"[\w-]{1,63}(\.[\w-]{1,63})*", re.ASCII)
@@ -44,6 +44,7 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
         site_of=choice.site_of,
         limits_of=choice.limits_of,
         program=invocation and (lambda: program(configuration, invocation())),
+        password_files=partial(password_files, configuration),
         backends=dict(_backends(configuration)),
         unasked=list(dict.fromkeys(unasked)),
     )

@@ -20,7 +20,7 @@ from etcd_agent.apply.service.evidence import Evidence
 from etcd_agent.apply.service.prober import Comparison
 from etcd_agent.disk.manifest import Content, Manifest, Phase
 from etcd_agent.disk.record import ServiceRecord
-from etcd_agent.errors import CheckError, FilesError, ProbeError
+from etcd_agent.errors import CheckError, FilesError, ProbeError, fit_for_all, printable
 from etcd_agent.model.probe import NO_CONTAINER
 from etcd_agent.model.protection import NextChange
 from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, ActionKind, PassOutcome, Snapshot
@@ -87,6 +87,7 @@ def replace_files(
         swap(work, plan, record, is_delayed=True)
         return PassOutcome(WRITTEN, revision, plan.changed, hash=plan.target.hash)
     swap(work, plan, record)
+    seen.warnings += tuple(each for each in work.memory.overwritten_edits[1] if each not in plan.warnings)
     if seen.override is Override.BAKE and not plan.actions:
         work.state.save_record(transitions.reloaded(work.state.record()))
     seen.plan, seen.has_slot, seen.has_replaced = None, True, True
@@ -226,10 +227,7 @@ def swap(work: Work, plan: Plan, record: ServiceRecord, *, is_delayed: bool = Fa
     generation = work.swap.save_generation(before, plan)
     if work.urgent and not work.never_goes_back(before.current, plan.target):
         work.urgent.saved.keep(before.current)
-    for dest in _overwritten_edits(plan, before.on_disk):
-        text = "%s: %s was edited outside the agent; the edit is saved, and `%s` restores it"
-        name = work.resource.name
-        logger.warning(text, name, dest, f"etcd-py-agent rollback {name} --to {generation}")
+    _report_overwritten_edits(work, plan, before.on_disk, generation)
     changed = plan.changed
     if record.owed is Owed.RELOAD_AFTER_START:
         # This reload must also cover the files that the start may have missed.
@@ -253,14 +251,20 @@ def swap(work: Work, plan: Plan, record: ServiceRecord, *, is_delayed: bool = Fa
     state.save(*transitions.swap_ended(swapping, owing, owed, is_delayed=is_delayed))
 
 
-def _overwritten_edits(plan: Plan, written: Content) -> list[str]:
-    """Return the files that the plan replaces, and that have other bytes than the agent has given them."""
-    return [
-        each.dest
+def _report_overwritten_edits(work: Work, plan: Plan, written: Content, generation: int) -> None:
+    """Name the saved copy of each file that has other bytes than the agent has given it."""
+    name = work.resource.name
+    cure = f"the edit is saved, and `etcd-py-agent rollback {name} --to {generation}` restores it"
+    lines = tuple(
+        fit_for_all(f"{printable(each.dest)} was edited outside the agent, and is overwritten; {cure}")
         for each in plan.actions
         if each.before and each.dest in written.files and each.kind is not ActionKind.ATTRIBUTES
         if sha256(each.before.content) != written.files[each.dest].sha256
-    ]
+    )
+    for line in lines:
+        logger.warning("%s: %s", name, line)
+    if work.resource.has_whole_files:
+        work.memory.overwritten_edits = plan.target.hash, lines
 
 
 def put_back(work: Work, destinations: tuple[str, ...]) -> None:

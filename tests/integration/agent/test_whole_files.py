@@ -263,7 +263,7 @@ def test_a_program_registers_sites_with_a_lease(nginx, client):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="nginx's workers must be another user")
-def test_a_password_file_that_the_workers_cannot_read_is_rolled_back(nginx):
+def test_a_password_file_stays_readable_for_the_workers(nginx):
     private, users = PrivateKey(), nginx.files / "users"
     write_tree(nginx.folder, {"etc/agent.keys/edge.key": private.file_text()})
     login = nginx.site(f"auth_basic a; auth_basic_user_file {users};", "login.test")
@@ -282,13 +282,27 @@ def test_a_password_file_that_the_workers_cannot_read_is_rolled_back(nginx):
         found, said = nginx.merge(mistake)
         assert found == 3 and "the password file" in said
         assert nginx.merge(plain)[0] == 0
-    for group, status, mode in (("root", 5, 0o644), ("daemon", 0, 0o640)):
-        shutil.chown(users, group=group)
-        (nginx.git / "users").write_bytes(private.public.seal(f"{PREFIX}users", f"a:{{PLAIN}}{group}"))
+    for password, status, group in (("first", 0, "daemon"), ("second", 6, "root")):
+        (nginx.git / "users").write_bytes(private.public.seal(f"{PREFIX}users", f"a:{{PLAIN}}{password}"))
         assert nginx.apply("--yes", "--force").returncode == 0
         found, said = nginx.command("once")
-        assert (found, users.stat().st_mode & 0o777) == (status, mode), said
+        assert (found, users.stat().st_mode & 0o777, users.group()) == (status, 0o640, group), said
         assert ("workers may not read it" in said) == bool(status)
+        shutil.chown(users, group="root")
+
+
+def test_the_status_names_a_stray_file_and_an_overwritten_edit(nginx):
+    write_tree(nginx.files, {"conf.d/stray.conf": "", "conf.d/unread": "", "conf.d/api.conf": "# by hand"})
+    nginx.agent.start()
+    try:
+        nginx.agent.wait_status("edge", state="APPLIED")
+        wait_until(lambda: "api.conf was edited" in nginx.command("status")[1], "the status names the edit")
+        assert f"the service loads {nginx.files}/conf.d/stray.conf, which" in nginx.command("status")[1]
+        (nginx.files / "conf.d/stray.conf").unlink()
+        wait_until(lambda: "stray.conf" not in nginx.command("status")[1], "the warning ends")
+        assert "api.conf was edited" in nginx.command("status")[1]
+    finally:
+        nginx.agent.close()
 
 
 def test_whole_files_of_nginx_count_as_tested_without_any_server(nginx):

@@ -144,6 +144,7 @@ def declarations_in(report):
         ),
         ("sites/shop", "auth_basic staff;", "", "https://shop.test/admin/: 401 -> 200 from unix:"),
         ("sites/shop", "auth_request /login;", "", "/staff/: 401 -> 200 from 127.0.0.1:9000"),
+        ("sites/shop", "auth_basic staff;", "alias TOP/www/; } location /b/ {", "401 -> 403 for a folder"),
         ("sites/shop", "deny all;", "", "/private/: 403 -> 200 from 10.0.0.6:443"),
         ("nginx.conf", "sites/*", "site/*", "by the default server"),
     ],

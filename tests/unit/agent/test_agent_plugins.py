@@ -384,6 +384,13 @@ def test_agent_attach_is_answered_by_the_plugin_whose_service_reads_the_file(tmp
     assert load(tmp_path).provide("agent_attach", resource=RESOURCE) == "web"
 
 
+def test_agent_sites_is_answered_by_the_plugin_of_the_web_server(tmp_path: Path) -> None:
+    source = GOOD.replace("agent_event(event)", "agent_sites(removed)")
+    (tmp_path / "able.py").write_text(source.replace("pass", "return removed"))
+    (tmp_path / "other.py").write_text(source)
+    assert load(tmp_path).provide("agent_sites", resource=RESOURCE, files={}, removed=["/a"]) == ["/a"]
+
+
 def test_agent_conflicts_takes_an_exception_for_a_refusal(tmp_path: Path) -> None:
     source = GOOD.replace("agent_event(event)", "agent_conflicts(dest)")
     for name, body in (("a", "pass"), ("b", "return [dest]"), ("c", "raise ValueError")):
