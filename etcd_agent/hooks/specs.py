@@ -27,6 +27,7 @@ from etcd_agent.model.probe import Probe, Target
 from etcd_agent.model.results import NO_KEYS, Applied, Event, Problem, Snapshot, Staged
 from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Resource
+from etcd_agent.rehearsal.sites import Sites
 from etcd_agent.store.keyspace import View
 from etcd_fleet.protocol.records import PartPattern
 
@@ -188,6 +189,16 @@ class AgentSpecs:
         name, and ``planned`` those of the new files. Otherwise both are empty.
         """
 
+    @hookspec(firstresult=True)
+    def agent_sites(
+        self, resource: Resource, files: Mapping[str, bytes], removed: Collection[str]
+    ) -> Sites | None:
+        """Describe a web server, so that a change of whole files can be rehearsed. *Provider.*
+
+        It is for the plugins nginx and haproxy, and its answer may still change. ``files`` and ``removed``
+        are as for ``agent_access``. It is called once for the old files, and once for the new files.
+        """
+
     @hookspec
     def agent_observe(self, resource: Resource, applied: Applied) -> ServiceState | list[ServiceState] | None:
         """Say whether the service runs, and what shows which files it has loaded. *Observation.* Since 1.1.
@@ -277,8 +288,9 @@ class AgentSpecs:
         """Say what the service would connect to, bind, read and write. *Observation.* Since 1.1.
 
         ``files`` are future contents by destination, and ``removed`` are destinations that would be gone; all
-        other files of the service count as they are on disk. Only the commands that preview a change call
-        it. The agent concludes what SELinux would deny, and which drop-in its own unit needs.
+        other files of the service count as they are on disk. The commands that preview a change call it,
+        and each pass over whole files. The agent concludes what SELinux would deny, which drop-in its own
+        unit needs, and which stray files the service loads.
 
         If the service's check creates missing logs or folders, run it inside ``with
         etcd_agent.labelling_new_files(function):``, so that they get labels that the service can use.

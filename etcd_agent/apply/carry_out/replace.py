@@ -9,21 +9,21 @@ from functools import partial
 
 from etcd_agent.apply.carry_out import urgent
 from etcd_agent.apply.carry_out.work import Work
-from etcd_agent.apply.files.plan import Plan
+from etcd_agent.apply.files.plan import Plan, sha256
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.new_rules import refusal_warning
 from etcd_agent.apply.rules import transitions
 from etcd_agent.apply.rules.seen import Seen
 from etcd_agent.apply.rules.steps import Replace
-from etcd_agent.apply.service import certificate_guard
+from etcd_agent.apply.service import certificate_guard, rehearser
 from etcd_agent.apply.service.evidence import Evidence
 from etcd_agent.apply.service.prober import Comparison
 from etcd_agent.disk.manifest import Content, Manifest, Phase
 from etcd_agent.disk.record import ServiceRecord
-from etcd_agent.errors import CheckError, FilesError, ProbeError
+from etcd_agent.errors import CheckError, FilesError, ProbeError, fit_for_all, printable
 from etcd_agent.model.probe import NO_CONTAINER
 from etcd_agent.model.protection import NextChange
-from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, PassOutcome, Snapshot
+from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, ActionKind, PassOutcome, Snapshot
 from etcd_agent.model.service import Owed
 from etcd_agent.process import workers
 
@@ -51,6 +51,10 @@ def replace_files(
     is_repair = (
         plan.target.hash == work.state.manifest().current.hash and work.state.manifest().target is None
     )
+    if work.resource.has_whole_files:
+        is_exempt = bool(by_programs) or seen.override is not Override.NONE
+        is_waived = is_exempt or rehearser.is_first_or_return(work.state, plan)
+        rehearser.note_change(work.resource, plan, is_waived=is_waived)
     evidence = comparison = None
     if by_programs:
         waiting = _admit_urgent(work, seen, plan, snapshot, by_programs)
@@ -83,6 +87,7 @@ def replace_files(
         swap(work, plan, record, is_delayed=True)
         return PassOutcome(WRITTEN, revision, plan.changed, hash=plan.target.hash)
     swap(work, plan, record)
+    seen.warnings += tuple(each for each in work.memory.overwritten_edits[1] if each not in plan.warnings)
     if seen.override is Override.BAKE and not plan.actions:
         work.state.save_record(transitions.reloaded(work.state.record()))
     seen.plan, seen.has_slot, seen.has_replaced = None, True, True
@@ -222,6 +227,7 @@ def swap(work: Work, plan: Plan, record: ServiceRecord, *, is_delayed: bool = Fa
     generation = work.swap.save_generation(before, plan)
     if work.urgent and not work.never_goes_back(before.current, plan.target):
         work.urgent.saved.keep(before.current)
+    _report_overwritten_edits(work, plan, before.on_disk, generation)
     changed = plan.changed
     if record.owed is Owed.RELOAD_AFTER_START:
         # This reload must also cover the files that the start may have missed.
@@ -243,6 +249,22 @@ def swap(work: Work, plan: Plan, record: ServiceRecord, *, is_delayed: bool = Fa
             state.generations.remove(generation)
         raise
     state.save(*transitions.swap_ended(swapping, owing, owed, is_delayed=is_delayed))
+
+
+def _report_overwritten_edits(work: Work, plan: Plan, written: Content, generation: int) -> None:
+    """Name the saved copy of each file that has other bytes than the agent has given it."""
+    name = work.resource.name
+    cure = f"the edit is saved, and `etcd-py-agent rollback {name} --to {generation}` restores it"
+    lines = tuple(
+        fit_for_all(f"{printable(each.dest)} was edited outside the agent, and is overwritten; {cure}")
+        for each in plan.actions
+        if each.before and each.dest in written.files and each.kind is not ActionKind.ATTRIBUTES
+        if sha256(each.before.content) != written.files[each.dest].sha256
+    )
+    for line in lines:
+        logger.warning("%s: %s", name, line)
+    if work.resource.has_whole_files:
+        work.memory.overwritten_edits = plan.target.hash, lines
 
 
 def put_back(work: Work, destinations: tuple[str, ...]) -> None:

@@ -3,21 +3,21 @@
 import http.client
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
-from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
-from etcd_agent_plugins.nginx.site_slips import check_sites
 
-from etcd_agent import CheckError, Resource, Staged, StagedFile
+from etcd_agent.rehearsal import launch
 from etcd_client import Client
 from etcd_client.sealing import PrivateKey
 from tests.ctl import run_ctl
 from tests.plugin_load import NGINX, TEMPORARY
 from tests.plugin_support import AgentProcess, ended
+from tests.rehearsals import obstacle, require_rehearsals
 from tests.servers import free_ports, start_server
 from tests.unit.agent.command import run
 from tests.unit.agent.support import write_tree
@@ -26,6 +26,11 @@ from tests.waiting import WAIT_S, wait_until
 HAPROXY = "/usr/sbin/haproxy"
 PREFIX = "/demo/edge/"
 SECRET = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0c2VjcmV0c2VjcmV0\n-----END PRIVATE KEY-----\n"
+
+
+def status_of_loss():
+    """A rehearsal refuses a loss. Without one, the host rolls it back."""
+    return 5 if obstacle() else 3
 
 
 class Host:
@@ -110,6 +115,20 @@ def host(tmp_path, url, client):
     ended(made.processes)
 
 
+@pytest.fixture(params=["rehearsed", "reloaded"])
+def lost(request, monkeypatch):
+    """The exit status of a loss, on a host that rehearses if it can, and on one that cannot."""
+    if request.param == "rehearsed":
+        return status_of_loss()
+
+    def refuse(*arguments, **options):
+        raise launch.NoRehearsalError("the test says so")
+
+    obstacle()  # It must not remember this.
+    monkeypatch.setattr(launch, "answers", refuse)
+    return 5
+
+
 @pytest.fixture
 def nginx(host):
     """Debian's layout, with a static site and a proxy."""
@@ -122,6 +141,7 @@ def nginx(host):
         {
             "nginx.conf": f"daemon off; user root; pid {host.folder}/pid; error_log {host.folder}/log;\n"
             f"events {{}} http {{ access_log off; {temporary}\n"
+            f"server {{ listen 127.0.0.1:{host.port}; return 204; }}\n"
             "include sites-enabled/*; include conf.d/*.conf;\n"
             f"server {{ listen 127.0.0.1:{host.backend}; return 200; }} }}\n",
             "sites-available/shop": host.site(f"root {host.folder}/www;"),
@@ -141,7 +161,7 @@ def nginx(host):
     return host
 
 
-def test_mistakes_in_the_files_of_nginx_are_stopped(nginx):
+def test_mistakes_in_the_files_of_nginx_are_stopped(nginx, lost):
     good = {
         name: (nginx.git / name).read_text()
         for name in ("sites-available/shop", "conf.d/api.conf", "nginx.conf")
@@ -151,12 +171,13 @@ def test_mistakes_in_the_files_of_nginx_are_stopped(nginx):
         (shop, nginx.site("retrun 200;"), 3, 'unknown directive "retrun"'),
         (shop, nginx.site("", "shop.test API.test"), 3, "the server name api.test"),
         (api, good[api].replace(str(nginx.backend), str(nginx.dead)), 3, "connection refused"),
-        ("nginx.conf", good["nginx.conf"].replace("sites-enabled/", "sites-enable/"), 3, "matches no file"),
-        (shop, "\n", 3, "would become empty"),
+        ("nginx.conf", good["nginx.conf"].replace("sites-enabled/", "sites-enable/"), lost, "shop.test"),
+        (shop, "\n", lost, "by the default server"),
+        (shop, good[shop].replace("shop.test", "shpo.test"), lost, "by the default server"),
         ("nginx.conf", None, 3, "would be deleted"),
-        (shop, nginx.site("return 500;"), 5, "site shop.test: answers 500"),
-        (shop, nginx.site("root /nowhere;"), 5, "answers 404"),
-        (shop, nginx.site("return 301 /;"), 5, "to itself"),
+        (shop, nginx.site("return 500;"), lost, "/ 500` to .expected"),
+        (shop, nginx.site("root /nowhere;"), lost, "/ 404` to .expected"),
+        (shop, nginx.site("return 301 /;"), lost, "301 in a loop"),
     ):
         found, said = nginx.merge({name: text})
         assert (found, nginx.status_of(), nginx.status_of("api.test")) == (status, 200, 200), said
@@ -164,7 +185,7 @@ def test_mistakes_in_the_files_of_nginx_are_stopped(nginx):
         assert nginx.merge(good)[0] == 0
 
 
-def test_sites_come_and_go_on_purpose(nginx):
+def test_sites_come_and_go_on_purpose(nginx, lost):
     for body, status in (
         ("return 301 https://shop.test/;", 301),
         ("return 410;", 410),
@@ -173,7 +194,8 @@ def test_sites_come_and_go_on_purpose(nginx):
         ("add_header Retry-After 60 always; return 503;", 503),
         ("return 200;", 200),
     ):
-        found, said = nginx.merge({"sites-available/shop": nginx.site(body)})
+        declared = f"http://shop.test:{nginx.port}/ {status}\n" * (status in (410, 401))
+        found, said = nginx.merge({"sites-available/shop": nginx.site(body), ".expected": declared})
         assert (found, nginx.status_of()) == (0, status), said
     for denied in ("deny 10.0.0.1;", ""):
         assert nginx.merge({"conf.d/deny.conf": denied})[0] == 0
@@ -181,9 +203,31 @@ def test_sites_come_and_go_on_purpose(nginx):
     renamed = {"sites-available/blog": nginx.site("return 204;", "blog.test"), "sites-enabled/shop": None}
     assert (nginx.merge(renamed)[0], nginx.status_of("blog.test")) == (0, 204)
     assert sorted(os.listdir(nginx.files / "sites-enabled")) == [".keep", "blog"]
-    assert nginx.merge({"sites-available/blog": nginx.site("return 500;", "blog.test")})[0] == 5
+    assert nginx.merge({"sites-available/blog": nginx.site("return 500;", "blog.test")})[0] == lost
     nginx.merge({"conf.d/new.conf": nginx.site("return 201;", "new.test")})
     assert (nginx.status_of("new.test"), nginx.status_of("blog.test")) == (201, 204)
+
+
+def test_a_loss_arrives_with_its_declaration_or_by_force_and_a_revert_needs_neither(nginx, lost):
+    shop, url = "sites-available/shop", f"http://shop.test:{nginx.port}/"
+    good, closed = (nginx.git / shop).read_text(), nginx.site("auth_basic a; auth_basic_user_file /dev/null;")
+    assert (nginx.merge({shop: closed})[0], nginx.status_of()) == (lost, 200)
+    found, said = nginx.merge({shop: f"{closed}\n", ".expected": f"{url} 401\n"})
+    assert (found, nginx.status_of()) == (0, 401) and not (nginx.files / ".expected").exists(), said
+    found, said = nginx.merge({shop: good, ".expected": None})
+    assert (found, nginx.status_of()) == (0, 200), said
+    assert nginx.merge({shop: nginx.site("return 500;")})[0] == lost
+    found, said = nginx.command("apply", "--force", "edge")
+    assert (found, nginx.status_of()) == (0, 500), said
+
+
+def test_a_refused_commit_arrives_when_a_later_one_declares_its_loss(nginx):
+    require_rehearsals()
+    assert nginx.merge({"sites-available/shop": nginx.site("return 410;")})[0] == 3
+    write_tree(nginx.git, {".expected": "shop.test gone"})
+    assert ".expected:1: expected a URL" in nginx.apply("--yes").stderr
+    found, said = nginx.merge({".expected": f"http://shop.test:{nginx.port}/ 410"})
+    assert (found, nginx.status_of()) == (0, 410), said
 
 
 def test_good_commits_pass_beside_faults_that_are_there_already(nginx, client):
@@ -202,7 +246,7 @@ def test_good_commits_pass_beside_faults_that_are_there_already(nginx, client):
     assert nginx.command("once")[0] == 0
     found, said = nginx.merge({"conf.d/old.conf": faults + nginx.site("return 201;", "new.test")})
     assert (found, nginx.status_of("new.test")) == (0, 201), said
-    assert nginx.merge({"conf.d/api.conf": nginx.site("return 500;", "api.test")})[0] == 5
+    assert nginx.merge({"conf.d/api.conf": nginx.site("return 500;", "api.test")})[0] == status_of_loss()
     nginx.merge({"conf.d/old.conf": faults + nginx.site("return 202;", "new.test")})
     assert (nginx.status_of("new.test"), nginx.status_of("api.test")) == (202, 200)
 
@@ -219,7 +263,7 @@ def test_a_program_registers_sites_with_a_lease(nginx, client):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="nginx's workers must be another user")
-def test_a_password_file_that_the_workers_cannot_read_is_rolled_back(nginx):
+def test_a_password_file_stays_readable_for_the_workers(nginx):
     private, users = PrivateKey(), nginx.files / "users"
     write_tree(nginx.folder, {"etc/agent.keys/edge.key": private.file_text()})
     login = nginx.site(f"auth_basic a; auth_basic_user_file {users};", "login.test")
@@ -238,13 +282,27 @@ def test_a_password_file_that_the_workers_cannot_read_is_rolled_back(nginx):
         found, said = nginx.merge(mistake)
         assert found == 3 and "the password file" in said
         assert nginx.merge(plain)[0] == 0
-    for group, status, mode in (("root", 5, 0o644), ("daemon", 0, 0o640)):
-        shutil.chown(users, group=group)
-        (nginx.git / "users").write_bytes(private.public.seal(f"{PREFIX}users", f"a:{{PLAIN}}{group}"))
+    for password, status, group in (("first", 0, "daemon"), ("second", 6, "root")):
+        (nginx.git / "users").write_bytes(private.public.seal(f"{PREFIX}users", f"a:{{PLAIN}}{password}"))
         assert nginx.apply("--yes", "--force").returncode == 0
         found, said = nginx.command("once")
-        assert (found, users.stat().st_mode & 0o777) == (status, mode), said
+        assert (found, users.stat().st_mode & 0o777, users.group()) == (status, 0o640, group), said
         assert ("workers may not read it" in said) == bool(status)
+        shutil.chown(users, group="root")
+
+
+def test_the_status_names_a_stray_file_and_an_overwritten_edit(nginx):
+    write_tree(nginx.files, {"conf.d/stray.conf": "", "conf.d/unread": "", "conf.d/api.conf": "# by hand"})
+    nginx.agent.start()
+    try:
+        nginx.agent.wait_status("edge", state="APPLIED")
+        wait_until(lambda: "api.conf was edited" in nginx.command("status")[1], "the status names the edit")
+        assert f"the service loads {nginx.files}/conf.d/stray.conf, which" in nginx.command("status")[1]
+        (nginx.files / "conf.d/stray.conf").unlink()
+        wait_until(lambda: "stray.conf" not in nginx.command("status")[1], "the warning ends")
+        assert "api.conf was edited" in nginx.command("status")[1]
+    finally:
+        nginx.agent.close()
 
 
 def test_whole_files_of_nginx_count_as_tested_without_any_server(nginx):
@@ -256,29 +314,6 @@ def test_whole_files_of_nginx_count_as_tested_without_any_server(nginx):
         assert "neither" not in nginx.command("status")[1]
     finally:
         nginx.agent.close()
-
-
-@pytest.mark.parametrize(
-    ("before", "after", "is_refused"),
-    [
-        ("listen 443 ssl;", "listen 443; ssl_certificate a.pem;", True),
-        ("listen 443 ssl;", "listen 443;", False),
-        ("listen 443 ssl;", "listen 80;", False),
-        (
-            "listen 443 ssl;",
-            "listen 443; ssl_certificate a; } server { listen 443 ssl; server_name b;",
-            False,
-        ),
-        ("listen 8080 ssl;", "listen 8080; ssl_certificate a.pem;", False),
-        ("listen 443;", "listen 443; ssl_certificate a.pem;", False),
-    ],
-)
-def test_port_443_keeps_its_tls(tmp_path, before, after, is_refused):
-    text = "events {{}} http {{ server {{ {} }} }}"
-    write_tree(tmp_path, {"nginx.conf": text.format(before), "new": text.format(after)})
-    staged = Staged("", (StagedFile(conf := f"{tmp_path}/nginx.conf", f"{tmp_path}/new", True),))
-    with pytest.raises(CheckError, match="without ssl") if is_refused else nullcontext():
-        check_sites(conf, Resource("edge", "", "/", (), ()), staged)
 
 
 def test_undo_releases_the_files_and_restores_the_links(nginx):
@@ -306,14 +341,15 @@ def test_a_haproxy_cfg_that_answers_500_is_rolled_back(host, has_socket):
     wait_until(lambda: host.status_of() == 200, "HAProxy serves")
     assert "HAProxy checks the files" in host.begin()
     for files, status, answer in (
-        ({"haproxy.cfg": f"{good} http-request return status 500\n"}, 5, 200),
+        ({"haproxy.cfg": f"{good} http-request return status 500\n"}, status_of_loss(), 200),
         ({"haproxy.cfg": f"{good} nonsense\n"}, 3, 200),
         ({"haproxy.cfg": good.replace(f"a 127.0.0.1:{host.backend}", f"a 127.0.0.1:{host.dead}")}, 3, 200),
         ({"haproxy.cfg": f"{head} redirect location https://new.test/\n"}, 0, 302),
         (
             {
                 "haproxy.cfg": f"{good} http-request deny if {{ src -f {host.files}/new/list }}\n",
-                "new/list": "127.0.0.1\n",
+                "new/list": "0.0.0.0/0\n",
+                ".expected": f"http://127.0.0.1:{host.port}/ 403",
             },
             0,
             403,
@@ -322,6 +358,25 @@ def test_a_haproxy_cfg_that_answers_500_is_rolled_back(host, has_socket):
         found, said = host.merge(files)
         assert found == status, said
         wait_until(lambda answer=answer: host.status_of() == answer, said)
+
+
+@pytest.mark.skipif(not os.path.exists(HAPROXY), reason="HAProxy is not installed")
+def test_haproxy_is_checked_and_rehearsed_with_its_variables_and_conditions(host):
+    require_rehearsals()
+    good = (
+        "defaults\n mode http\n timeout client 5s\n timeout server 5s\n timeout connect 5s\n"
+        f"frontend app\n bind 127.0.0.1:{host.backend}\n http-request return status 200\n"
+        'listen web\n bind "127.0.0.1:${PORT}"\n.if !defined(PORT)\n server a 127.0.0.1:1\n.else\n'
+        f" server a 127.0.0.1:{host.backend}\n.endif\n"
+    )
+    (host.files / "haproxy.cfg").write_text(good)
+    words = ["-W", "-db", "-f", f"{host.files}/haproxy.cfg", "-p", f"{host.folder}/pid"]
+    host.processes.append(subprocess.Popen([HAPROXY, *words], env={"PORT": str(host.port)}))
+    wait_until(lambda: host.status_of() == 200, "HAProxy serves")
+    host.begin()
+    for text, status in ((good.replace(":1\n", f":{host.dead}\n"), 0), (f"{good} http-request deny\n", 3)):
+        found, said = host.merge({"haproxy.cfg": text})
+        assert (found, host.status_of()) == (status, 200), said
 
 
 def test_a_further_host_changes_nothing_unless_it_is_told_to(host, tmp_path, url, client):
@@ -357,7 +412,7 @@ def test_any_file_arrives_from_an_empty_folder_and_is_checked(host):
     assert (host.files / "empty").read_text() == (host.files / "quoted").read_text() == ""
 
 
-@pytest.mark.parametrize("name", ["../outside", "link/outside", "file", ".hidden", "a//b", "a/"])
+@pytest.mark.parametrize("name", ["../outside", "link/outside", "file", ".git/config", "a//b", "a/"])
 def test_no_key_chooses_a_path_outside_of_the_folder(host, client, name):
     (host.folder / "outside").write_text("root's")
     (host.files / "link").symlink_to(host.folder)
@@ -368,6 +423,60 @@ def test_no_key_chooses_a_path_outside_of_the_folder(host, client, name):
         status, said = host.command(command)
         assert status and name in said and "root's" not in said
     assert (host.folder / "outside").read_text() == "root's"
+
+
+def modes_in(folder):
+    return {
+        str(it.relative_to(folder)): it.stat().st_mode & 0o777 for it in folder.rglob("*") if it.is_file()
+    }
+
+
+def test_hidden_files_arrive_except_those_of_tools(host):
+    write_tree(host.files, {".htpasswd": "ann\nbob\n"})
+    host.begin()
+    tools = (".gitignore", ".gitlab-ci.yml", ".github/workflows/a.yml", "a/.b.swp", ".editorconfig")
+    assert host.merge({".htpasswd": "ann\n", ".well-known/a.txt": "a", **dict.fromkeys(tools, "")})[0] == 0
+    assert modes_in(host.files).keys() == {".htpasswd", ".well-known/a.txt"}
+    assert (host.files / ".htpasswd").read_text() == "ann\n"
+
+
+def test_a_file_is_executable_if_git_says_so(host):
+    write_tree(host.files, {"old.sh": "", "a": ""})
+    (host.files / "old.sh").chmod(0o755)
+    host.begin()
+    assert modes_in(host.git) == {"old.sh": 0o755, "a": 0o644}
+    write_tree(host.git, {"new one.sh": ""})
+    for old, new in ((0o755, 0o755), (0o644, 0o755), (0o644, 0o644)):
+        (host.git / "old.sh").chmod(old)
+        (host.git / "new one.sh").chmod(new)
+        assert host.merge({})[0] == 0
+        assert modes_in(host.files) == {"old.sh": old, "new one.sh": new, "a": 0o644}
+
+
+@pytest.mark.parametrize("has_key_pair", [False, True])
+def test_a_private_file_is_private_on_each_host(host, tmp_path, url, client, has_key_pair):
+    other = Host(tmp_path / "b", url)
+    write_tree(host.files, {"database.env": "hunter2", "a": "a"})
+    (host.files / "database.env").chmod(0o600)
+    if has_key_pair:
+        pair = run_ctl(url, "secret", "keygen", PREFIX).stdout
+        for each in (host, other):
+            write_tree(each.folder, {"etc/agent.keys/edge.key": pair})
+    assert ("plain in the store" in host.begin()) is not has_key_pair
+    assert (b"hunter2" in client.get(f"{PREFIX}database.env").value) is not has_key_pair
+    assert host.merge({"a": "b"})[0] == other.adopt("--use-keys")[0] == other.command("once")[0] == 0
+    assert modes_in(host.files) == modes_in(other.files) == {"database.env": 0o600, "a": 0o644}
+    assert (other.files / "database.env").read_text() == "hunter2"
+
+
+def test_an_overwritten_edit_is_named_with_its_saved_copy(host, caplog):
+    write_tree(host.files, {"a": "one"})
+    host.begin()
+    write_tree(host.files, {"a": "by hand"})
+    said = host.command("once")[1] + caplog.text
+    assert (host.files / "a").read_text() == "one"
+    command = re.search(r"/a was edited outside the agent.*`etcd-py-agent (.*)`", said)[1]
+    assert host.command(*command.split())[0] == 0 and (host.files / "a").read_text() == "by hand"
 
 
 def name_the_owner(host):
@@ -451,13 +560,17 @@ def test_a_refused_check_beside_a_private_key_names_its_place(nginx):
             refused = nginx.apply("--check", "--dry-run")
             said = refused.stdout + refused.stderr
             assert error in said and SECRET.split()[3] not in said
+        write_tree(nginx.git, {"conf.d/new.conf": "", "sites-available/shop": nginx.site("return 500;")})
+        checked = nginx.apply("--check", "--dry-run")
+        said = "rehearsal: none, because" if obstacle() else f"! http://shop.test:{nginx.port}/: 200 -> 500"
+        assert said in checked.stderr and bool(checked.returncode) != bool(obstacle())
         assert "conf.d/new.conf:1" in nginx.agent.log and SECRET.split()[3] not in nginx.agent.log
     finally:
         nginx.agent.close()
 
 
 def test_the_plan_is_a_diff_and_a_commit_is_one_transaction(host, client):
-    write_tree(host.git, {"a": "\tone\n", "b": "", "local/c": "", ".env": "", "README": ""})
+    write_tree(host.git, {"a": "\tone\n", "b": "", "local/c": "", ".gitignore": "", "README": ""})
     done = host.apply("--dry-run", "--exit-code")
     assert done.returncode == 11 and "+\tone\n" in done.stdout and "README is not read" in done.stderr
     assert host.apply("--yes").returncode == host.apply("--dry-run", "--exit-code").returncode == 0
@@ -473,6 +586,10 @@ def test_the_plan_is_a_diff_and_a_commit_is_one_transaction(host, client):
 
 def test_an_include_can_be_added_before_its_files_and_removed_on_purpose(nginx):
     text = (nginx.git / "nginx.conf").read_text()
-    for new in ("include later/*; include sites-enabled/*;", "include later/*;"):
-        status, said = nginx.merge({"nginx.conf": text.replace("include sites-enabled/*;", new)})
+    for new, declared in (
+        ("include later/*; include sites-enabled/*;", ""),
+        ("include later/*;", f"http://shop.test:{nginx.port}/* 204 other-site"),
+    ):
+        files = {"nginx.conf": text.replace("include sites-enabled/*;", new), ".expected": declared}
+        status, said = nginx.merge(files)
         assert status == 0, said
