@@ -497,15 +497,17 @@ class ResourceApplier:
         return False
 
     def _refuse_stopped_generation(self, resource: Resource) -> None:
-        """Raise ConfigError if the previous files have a write that a rollback or an undo has stopped."""
+        """Raise ConfigError if the previous files are in place again, or have a write that is stopped."""
         held = (*self._held_file(resource).log.holds, *self._context.memory(resource).held_parts)
-        generations, present = self._context.state(resource).generations, self.manifest(resource).current.keys
+        generations, manifest = self._context.state(resource).generations, self.manifest(resource)
         for number in generations.numbers()[-1:]:
-            saved = generations.read(number).content.keys
-            if self.record(resource).is_held_by_hand or has_stopped_write(saved, present, held):
+            saved = generations.read(number)
+            is_stopped = has_stopped_write(saved.content.keys, manifest.current.keys, held)
+            is_restored = manifest.phase is Phase.IDLE and saved.has_files_of(manifest.current)
+            if self.record(resource).is_held_by_hand or is_stopped or is_restored:
                 raise ConfigError(
-                    f"{resource.name} is rolled back already, and its previous files are stopped. To restore "
-                    f"any files, give --to with a generation of `etcd-py-agent history {resource.name}`"
+                    f"{resource.name} is rolled back already. To restore other files, "
+                    f"give --to with a generation of `etcd-py-agent history {resource.name}`"
                 )
 
     def _announced(self, one_pass: Pass, run: Callable[[Pass, Manifest], PassOutcome]) -> PassResult:

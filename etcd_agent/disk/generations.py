@@ -17,6 +17,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
+from hashlib import sha256
 from json.encoder import encode_basestring_ascii as quoted
 from typing import Any
 
@@ -40,6 +41,12 @@ class Generation:
     applied_at: float
     states: Mapping[str, FileState | None]
     written: Mapping[str, bytes] = field(default_factory=dict)
+
+    def has_files_of(self, content: Content) -> bool:
+        """Whether the saved files are those that the agent has written for `content`, without any edit."""
+        saved = {dest: sha256(state.content).hexdigest() for dest, state in self.states.items() if state}
+        written = {dest: record.sha256 for dest, record in content.files.items()}
+        return self.content.hash == content.hash and saved == written
 
 
 class Generations:

@@ -38,22 +38,31 @@ def for_commit(
 ) -> Delivery:
     """Retry the stopped writes that a commit fixes. `staying`: the keys whose values are not the files'.
 
+    A commit that changes a stopped write also fixes the writes that have failed together with it.
     Without the option, the files may have no other stopped value in a part that the commit changes.
     """
     changed, others = ({key_text(each.key) for each in some} for some in (changes, staying))
     stopped = stopped_writes(delivery.held_beside(client, changed)) if changed else []
+
+    def is_in_files(write: StoppedWrite) -> bool:
+        keys = write.keys - others - {TEMPLATES}
+        return any(in_subtree(key, top) for key in keys for top in delivery.scope)
+
     if Override.RETRY not in delivery.overrides:
-        for each in (each for each in stopped if changed.isdisjoint(each.keys)):
-            if any(
-                in_subtree(key, top) for key in each.keys - others - {TEMPLATES} for top in delivery.scope
-            ):
+        failures = {each.failure for each in stopped if not changed.isdisjoint(each.keys)}
+        for each in (each for each in stopped if each.failure not in failures):
+            if is_in_files(each):
                 raise Failure(
                     f"the files still have a stopped value in a part that they change; nothing was written. "
                     f"{each.problem}. Correct or revert it. To send it out again with this change, give "
                     f"{Override.RETRY}, or commit with the line `{TRAILER}: {Override.RETRY}` in the message",
                     REJECTED,
                 )
-        stopped = [each for each in stopped if not changed.isdisjoint(each.keys)]
+        stopped = [
+            each
+            for each in stopped
+            if not changed.isdisjoint(each.keys) or (each.failure in failures and is_in_files(each))
+        ]
     return _retrying(delivery, [each for each in stopped if not each.keys <= changed])
 
 

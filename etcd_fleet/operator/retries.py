@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Iterable, Sequence, Set
+from collections.abc import Collection, Hashable, Iterable, Sequence, Set
 from typing import NamedTuple
 
 from etcd_client import Client, changeset
@@ -23,6 +23,12 @@ class StoppedWrite(NamedTuple):
 
     keys: frozenset[str]
     problem: Problem
+
+    @property
+    def failure(self) -> Hashable:
+        """What the writes that have failed together have in common."""
+        part = self.problem.part
+        return (self.problem.place, part.cause) if part.is_among_others else self.keys
 
 
 def stopped_writes(problems: Iterable[Problem]) -> list[StoppedWrite]:
@@ -46,11 +52,15 @@ def requests_for(client: Client, stopped: Sequence[Set[str]], written: Collectio
             sorted(keys), key=lambda key: len(set(tops_of(key)).intersection(tops_of(first))), default=first
         )
 
-    names = sorted({RETRIES + nearest(keys - {TEMPLATES}) for keys in stopped})
-    requests = [KeyChange(to_bytes(name), b"") for name in names]
-    for name, request in zip(names, requests, strict=True):
+    # The new write takes its keys away from the stopped one, so they no longer name it.
+    names = sorted(
+        {RETRIES + nearest(keys - {TEMPLATES, *written} or keys - {TEMPLATES}) for keys in stopped}
+    )
+    requests = []
+    for name in names:
         try:
-            changeset.check(client, [request])
+            requests.append(KeyChange.of(to_bytes(name), b"", client.get(name)))
+            changeset.check(client, requests[-1:])
         except PermissionDenied:
             folder = f"{name.rpartition('/')[0]}/"
             grant = shlex.join(

@@ -27,7 +27,7 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
@@ -50,17 +50,19 @@ class HeldReport:
     authors: tuple[str, ...] = ()
     cause: str = ""
     patterns: tuple[PartPattern, ...] = ()
+    is_among_others: bool = False
 
     @classmethod
     def of(cls, part: HeldPart) -> HeldReport:
         """Return the report of a held part."""
         keys, authors = tuple(part.keys), tuple(part.authors)
-        return cls(part.name, str(part.state), keys, authors, part.cause, part.patterns)
+        return cls(part.name, str(part.state), keys, authors, part.cause, part.patterns, part.is_among_others)
 
     def as_part(self) -> HeldPart:
         """Return the held part, without the revisions of its writes."""
         changes = tuple(Change(keys=self.keys, author=author) for author in self.authors or ("",))
-        return HeldPart(self.name, self.state, self.cause, changes, patterns=self.patterns)
+        part = HeldPart(self.name, self.state, self.cause, changes, patterns=self.patterns)
+        return replace(part, is_among_others=self.is_among_others)
 
     def __str__(self) -> str:
         return str(self.as_part())

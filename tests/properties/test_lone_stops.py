@@ -136,6 +136,15 @@ def test_a_second_rollback_restores_nothing():
     assert host.running[A1] == kept and loads_of(host, wrong) == 1
 
 
+def test_a_rollback_after_the_agents_own_is_refused():
+    host = LoneHost()
+    kept = host.write({A1: "good"})[A1]
+    host.write({A1: "bad"})
+    with pytest.raises(ConfigError, match="is rolled back already"):
+        host.applier.roll_back(host.resource, None, host.snapshot)
+    assert host.running[A1] == kept
+
+
 def test_the_expiry_of_a_stopped_write_removes_no_setting():
     host = LoneHost()
     old = host.running[A1]

@@ -175,10 +175,14 @@ def test_a_failed_change_of_many_keys_is_listed_with_each_note_and_put_back(shop
     notes = [change["note"] for change in rollout["changes"]]
     assert (len(rollout["keys"]), notes) == (62, ["oldest", *[""] * 60, "newest"])
     warning = shop.ctl("put /shop/00 1")
-    assert "/shop/09 and 52 more): " in warning and "takes it along" in warning
+    assert "/shop/09 and 52 more): " in warning and "go on without it" in warning
     shop.ctl("put /shop/more 2 --wait")
-    command = re.search(r"next +etcd-pyctl (rollout undo .* --keys)", shop.ctl("rollout status web"))
-    assert "60 keys put back" in shop.ctl(command[1])
+    status = shop.ctl("rollout status web")
+    assert re.search(r"next +etcd-pyctl put --retry ", status)
+    number = re.search(r"app #(\d+): .* held", status)[1]
+    assert "60 keys put back" in shop.ctl(f"rollout undo web --resource app --rollout {number} --keys"), (
+        status
+    )
 
 
 def test_a_renamed_resource_does_not_try_the_failed_value_again_although_its_file_is_lost(shop, tmp_path):
@@ -197,7 +201,7 @@ def test_a_renamed_resource_does_not_try_the_failed_value_again_although_its_fil
 
 
 @pytest.mark.parametrize(
-    "repair", ["put /shop/value first", "put /shop/value other", "rollout undo web --keys"]
+    "repair", ["put /shop/value first --retry", "put /shop/value other --retry", "rollout undo web --keys"]
 )
 def test_a_failed_value_is_remembered_after_its_key_has_been_repaired(shop, repair):
     shop.ctl("put /other/more 1")

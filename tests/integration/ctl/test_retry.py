@@ -75,6 +75,20 @@ def test_a_commit_is_refused_beside_a_stopped_value_unless_it_is_the_fix(shop):
     assert shop.loads() == ["old:1 red", "typo:2 red", "old:1 red", "new:2 red"]
 
 
+def test_each_fix_of_a_commit_goes_out(shop):
+    for color in ("green", "blue"):
+        assert shop.commit(host="typo", color=color)[0] != 0
+        status, said = shop.commit(color=color)
+        assert status == 0 and shop.loads()[-1] == f"old:1 {color}", said
+
+
+def test_a_commit_fixes_the_commits_that_have_failed_together(shop):
+    assert shop.commit(host="typo", color="green")[0] != 0
+    assert shop.commit(host="typo", color="blue")[0] != 0
+    status, said = shop.commit(color="blue")
+    assert status == 0 and shop.loads()[-1] == "old:1 blue", said
+
+
 def test_a_commit_with_the_option_takes_the_stopped_value_along(shop):
     assert shop.commit(host="new")[0] != 0
     status, said = shop.commit("--retry", host="new", port=2)

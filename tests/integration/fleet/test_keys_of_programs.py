@@ -498,7 +498,7 @@ def test_a_wait_ends_at_once_beside_a_stopped_write(deploy, in_group):
     world.show("is held (/app/password)")
     leased = put("/app/leader", "pg2", "--lease", f"{world.lease:x}")
     assert leased.returncode == 0 and world.lines()[-1] == "pg2 one", leased.stdout
-    assert leased.stderr.count("Warning") == 1 and "unless that write is urgent" in leased.stderr
+    assert leased.stderr.count("Warning") == 1 and "go on without it" in leased.stderr
     again = put("/app/password", "typo")
     assert again.returncode == 8 and "is held (/app/password)" in again.stdout, again.stdout
     assert "\nnext: etcd-pyctl " in again.stdout and world.lines().count("pg2 typo") == 0
@@ -527,14 +527,14 @@ def test_a_rolled_back_value_outlasts_a_resume_between_failovers(deploy, is_down
     assert [line for line in world.lines() if "two" in line] == ["pg1 two"]
 
 
-@pytest.mark.parametrize("write", [("/app/more", " more"), ("/app/password", "two")])
+@pytest.mark.parametrize("write", [("/app/more", " more", "--retry"), ("/app/password", "two")])
 def test_no_status_says_that_the_last_good_value_runs_while_a_host_tries_another(deploy, write):
     world = deploy(size=1, in_group=False, retries=0)
     world.fail("down", "bad")
     world.client.put("/app/password", "bad")
     world.show("ROLLED_BACK")
     (world.fleet.hold / "h00").touch()
-    world.client.put(*write)
+    assert world.ctl("put", *write).returncode == 0
     world.show("APPLYING")
     assert "stays in use" not in world.fleet.run("h00", "status").stdout
     (world.fleet.hold / "h00").unlink()

@@ -195,7 +195,7 @@ def _show_halted(decision: Decision, cause: str, stuck: Set[str]) -> None:
             f"{own_holds[0]} has rolled back more" if own_holds else "all hosts are in the last good state"
         )
         text = f"{cause}; {state}"
-    do_keys_differ = any(status.keys for status in observed.statuses.values())
+    do_keys_differ = any(set(each.keys) & set(decision.progress.keys) for each in observed.statuses.values())
     if decision.progress.templates and not do_keys_differ:
         advice = "deploy the old or corrected templates"
     else:
