@@ -129,10 +129,12 @@ class Sites:
     """The name of each backend's address in reports, such as that of its upstream."""
     limits_of: Callable[[Request], Collection[int]] = lambda request: ()
     """The statuses with which a rate limit may answer, when all requests come from this host."""
+    looks_for_file: Callable[[Request], bool] = lambda request: False
+    """Whether anyone would get the file at the request's path, if it existed."""
     password_files: Callable[[], Collection[str]] = tuple
     """Returns the real paths of the files that the server's workers open for a login."""
     unasked: Sequence[str] = ()
-    """The sites for which no request is known."""
+    """The sites and locations for which no request is known."""
 
 
 def listeners_by_name(requests: Collection[Request]) -> dict[str, Listener]:

@@ -30,10 +30,12 @@ class Change:
     removed: Collection[str] = ()
     expected: Sequence[Expectation] = ()
     has_real_backends: bool = False
+    is_return: bool = False
+    """The new files were in use before. Nothing is then a loss, but the declared URLs are still tested."""
 
     def undeclared_loss(self, request: Request, before: Answer, after: Answer) -> Loss | None:
         """Return what visitors lose with this request, unless the author has declared it."""
-        loss = self._loss(request, before, after)
+        loss = None if self.is_return else self._loss(request, before, after)
         lines = (each for each in self.expected if loss and each.covers(request.url))
         is_declared = any(self._is(each, after.end) and Loss(each.word) is loss for each in lines)
         return None if is_declared else loss
@@ -64,7 +66,9 @@ class Change:
                 return Loss.OF_SITE
         is_broken = after.end in (NO_ANSWER, LOOP) or after.end >= 500
         if before.is_refused:
-            is_open = 200 <= after.end < 300 or after.is_folder
+            # The path is only a sample of what was refused, so a missing file protects no other.
+            is_missing = after.status == 404 and self.new.looks_for_file(request)
+            is_open = 200 <= after.end < 300 or after.is_folder or is_missing
             # Behind a login there were visitors, and a missing index page protects nothing.
             is_lost = is_open or (before.end == 401 and not (after.is_refused or after.is_served))
         elif request in self.old.requests or any(each.url == request.url for each in self.expected):

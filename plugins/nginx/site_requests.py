@@ -26,6 +26,7 @@ _LOCATION = re.compile(r"(=|\^~|~\*|~|) ?(.*)", re.DOTALL)
 _PROXIED = re.compile(r"(?P<scheme>https?)://(?P<upstream>[^/$]+)(?P<path>/.*)?")
 _HOST_NAME = re.compile(r"[A-Za-z0-9][\w.-]*", re.ASCII)
 _FIXED_START = re.compile(r"\^(/[\w/-]*)")
+_PLAIN_PATH = re.compile(r"(/\.?\w[\w.~-]*)+/?")
 _ANY_IPV4, _ANY_IPV6 = "0.0.0.0", "[::]"
 _REDIRECTS = ("redirect", "permanent")
 _MOST_JUMPS = 10  # nginx's limit of internal redirects
@@ -178,6 +179,21 @@ class SiteMap:
                     yield f"{pattern.rstrip('/')}/{_NO_FILE}"
             yield from self.sample_paths(location)
 
+    def refused_patterns(self, block: Directive) -> Iterator[tuple[Directive, list[str]]]:
+        """Yield each location that refuses a regular expression, with some paths that match it."""
+        for location in self._lines(block, "location"):
+            modifier, pattern = _pattern_of(location)
+            if modifier.startswith("~") and self._refuses(location):
+                yield location, _paths_matching(pattern)
+            yield from self.refused_patterns(location)
+
+    def looks_for_file(self, server: Directive, path: str) -> bool:
+        """Whether anyone would get the file at a path, if it existed."""
+        location = self._location_for(server, path) or server
+        is_answered = self._redirects(server, path) or self._redirects(location, path)
+        is_answered = is_answered or self.pass_for(server, path) is not None
+        return not (is_answered or self._refuses(location) or self._lines(location, "internal"))
+
     def pass_for(self, server: Directive, path: str) -> Directive | None:
         """Return the ``proxy_pass`` or its like that gets a request; None if nginx answers it itself."""
         location = None if self._redirects(server, path) else self._location_for(server, path)
@@ -277,6 +293,17 @@ def _pattern_of(location: Directive) -> tuple[str, str]:
     found = _LOCATION.fullmatch(" ".join(location.arguments))
     assert found is not None
     return found[1], found[2]
+
+
+def _paths_matching(pattern: str) -> list[str]:
+    """Try paths that are made of the words in a regular expression. Returns one for each word that fits."""
+    forms = ("/file.{}", "/.{}", "/{}", "/{}/")
+    choices = [[re.sub(r"[\\^$]", "", pattern), "/.env", "/file~"]]
+    choices += ([form.format(word) for form in forms] for word in re.findall(r"[\w-]+", pattern))
+    fitting = (
+        [it for it in paths if _PLAIN_PATH.fullmatch(it) and _matches(pattern, it)] for paths in choices
+    )
+    return [paths[0] for paths in fitting if paths]
 
 
 def _matches(pattern: str, path: str, *, ignores_case: bool = False) -> bool:

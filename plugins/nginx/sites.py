@@ -7,6 +7,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from urllib.parse import quote, unquote
 
 from etcd_agent import Use, rehearsing
@@ -35,7 +36,10 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
             continue
         has_header = "proxy_protocol" in sites.options_of(listener)
         asked = rehearsing.Listener(address.strip("[]"), listener.port, sites.has_tls(listener), has_header)
-        paths = sorted({"/", *sites.sample_paths(server)}, key=lambda path: (len(path), path))[:_MOST_PATHS]
+        refused = dict(sites.refused_patterns(server))
+        unasked += (f"the location in {location.where}" for location, paths in refused.items() if not paths)
+        samples = {"/", *sites.sample_paths(server), *chain(*refused.values())}
+        paths = sorted(samples, key=lambda path: (len(path), path))[:_MOST_PATHS]
         for host, path in (*((host, "/") for host in hosts), *((hosts[0], path) for path in paths)):
             request = rehearsing.Request(asked, host or asked.host, quote(path, errors="surrogateescape"))
             requests.setdefault(request, server.file.real)
@@ -43,6 +47,7 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
         requests=requests,
         site_of=choice.site_of,
         limits_of=choice.limits_of,
+        looks_for_file=choice.looks_for_file,
         program=invocation and (lambda: program(configuration, invocation())),
         password_files=partial(password_files, configuration),
         backends=dict(_backends(configuration)),
@@ -119,6 +124,12 @@ class _Choice:
         if not listeners:
             return ()
         return self._sites.limits_at(self._server_for(listeners, request.host)[0], unquote(request.path))
+
+    def looks_for_file(self, request: rehearsing.Request) -> bool:
+        listeners = self._sites.reached_at(request.listener.host, request.listener.port)
+        if not listeners:
+            return False
+        return self._sites.looks_for_file(self._server_for(listeners, request.host)[0], unquote(request.path))
 
     def _server_for(self, listeners: Sequence[Listener], name: str) -> tuple[Directive, rehearsing.Match]:
         host, port, labels = listeners[0].host, listeners[0].port, name.split(".")

@@ -62,16 +62,20 @@ class Rehearser:
         # A return with plain text in the place of a sealed file would confirm a guess of that file.
         closed = {file.dest for file in plan.files if file.sensitive}
         opens = any(each.sensitive and each.after and each.dest not in closed for each in plan.actions)
-        if not (opens and self.is_unreviewed) and is_first_or_return(self.state, plan):
+        is_return = not (opens and self.is_unreviewed) and is_first_or_return(self.state, plan)
+        if is_return and not (
+            plan.expected and self.state.manifest().current.hash not in ("", plan.target.hash)
+        ):
             return Report()
+        secret = closed | {each.dest for each in plan.actions if each.sensitive}
         try:
-            return self._rehearse(plan, closed | {each.dest for each in plan.actions if each.sensitive})
+            return self._rehearse(plan, secret, is_return=is_return)
         except NoRehearsalError as error:
             line = f"none, because {error}; the answers are only compared after the reload"
             logger.info("%s: rehearsal: %s", self.resource.name, line)
             return Report(lines=(line,))
 
-    def _rehearse(self, plan: Plan, secret: Collection[str]) -> Report:
+    def _rehearse(self, plan: Plan, secret: Collection[str], *, is_return: bool) -> Report:
         old: Files = {}
         new: Files = {each.dest: each.after for each in plan.actions}
         if secret and self.is_unreviewed:
@@ -89,7 +93,7 @@ class Rehearser:
         if self.is_unreviewed and any(each and not has_pem_private_key(each.content) for each in added):
             return Report(lines=("not before the merge, because the change adds a file with a secret",))
         removed = set(map(os.path.realpath, plan.removed))
-        change = Change(old=before, new=after, removed=removed, expected=plan.expected)
+        change = Change(old=before, new=after, removed=removed, expected=plan.expected, is_return=is_return)
         public = [file.content for file in plan.files if file.dest not in secret]
         public += (each.before.content for each in plan.actions if each.before and each.dest not in secret)
         url_of = partial(_public_url, b"\n".join(public) if secret and not self.is_unreviewed else None)

@@ -214,6 +214,8 @@ def test_a_loss_arrives_with_its_declaration_or_by_force_and_a_revert_needs_neit
     assert (nginx.merge({shop: closed})[0], nginx.status_of()) == (lost, 200)
     found, said = nginx.merge({shop: f"{closed}\n", ".expected": f"{url} 401\n"})
     assert (found, nginx.status_of()) == (0, 401) and not (nginx.files / ".expected").exists(), said
+    if lost == 3:  # A rehearsal tests the declaration, which still holds.
+        assert (nginx.merge({shop: good})[0], nginx.status_of()) == (lost, 401)
     found, said = nginx.merge({shop: good, ".expected": None})
     assert (found, nginx.status_of()) == (0, 200), said
     assert nginx.merge({shop: nginx.site("return 500;")})[0] == lost

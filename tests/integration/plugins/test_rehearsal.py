@@ -41,7 +41,9 @@ server { listen 443 ssl; server_name shop.test; ssl_certificate shop.pem; ssl_ce
   location = /login { internal; proxy_pass http://127.0.0.1:9091; }
   location /private/ { allow 127.0.0.1; deny all; proxy_pass https://10.0.0.6; } }
 """
-BLOG = """server { listen 80; server_name blog.test; root TOP/www/blog; }
+BLOG = """server { listen 80; server_name blog.test; root TOP/www/blog;
+  location ~ /\\.(?!well-known) { deny all; }
+  location ~* \\.(sql|bak)$ { deny all; } }
 server { listen 8080 proxy_protocol; server_name api.test; location /v1/ { proxy_pass https://10.0.0.7; } }
 """
 BALANCER = """defaults
@@ -146,6 +148,8 @@ def declarations_in(report):
         ("sites/shop", "auth_request /login;", "", "/staff/: 401 -> 200 from 127.0.0.1:9000"),
         ("sites/shop", "auth_basic staff;", "alias TOP/www/; } location /b/ {", "401 -> 403 for a folder"),
         ("sites/shop", "deny all;", "", "/private/: 403 -> 200 from 10.0.0.6:443"),
+        ("sites/blog", "known) { deny all;", "known) {", "http://blog.test/.env: 403 -> 404"),
+        ("sites/blog", "sql|", "", "http://blog.test/file.sql: 403 -> 404"),
         ("nginx.conf", "sites/*", "site/*", "by the default server"),
     ],
 )
@@ -160,6 +164,8 @@ def test_a_loss_in_nginx_is_refused_until_it_is_declared(nginx, name, old, new, 
     [
         ("sites/new", "", "server { listen 80; server_name new.test; return 404; }"),
         ("sites/blog", "", None),
+        ("sites/blog", "deny all;", "return 404;"),
+        ("sites/blog", "sql|", "log|sql|"),
         ("sites/blog", "root", "return 301 https://elsewhere.test/; root"),
         ("sites/blog", "root", "add_header Retry-After 60 always; return 503; root"),
         ("sites/shop", "http://app", "http://[2001:db8:5::1]:81"),
