@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from etcd_fleet.operator.held import advice_about, command_for
 from etcd_fleet.operator.status import all_held
-from etcd_fleet.protocol.advice import advice_for
+from etcd_fleet.protocol.advice import advice_for, retry_alone
 from etcd_fleet.protocol.codes import Reason, State
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import TEMPLATES, HeldPart
@@ -100,6 +100,9 @@ def reported_problems(resource: str, place: str, parts: Iterable[HeldPart]) -> I
     for part in _each_write_once(parts):
         log = shlex.join(["etcd-pyctl", "log", *(part.keys[:1] or ["KEY"]), "--patch"])
         advice = f"{log}  # shows its earlier values; write a value that works"
+        if len(part.keys) > 1:
+            advice = f"{log}  # and so for the other keys; correct the wrong value with `put --retry`"
+        advice = retry_alone(part) or advice
         if part.keys == [TEMPLATES]:
             advice = "correct the templates or the resource file, and reload the agent"
         yield Problem(

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from etcd_fleet.protocol.entries import Entries, keys_with_other_values
-from etcd_fleet.protocol.holds import Holds, Patterns, keys_of, linked, without_keys
+from etcd_fleet.protocol.holds import Holds, Patterns, independent, keys_of, linked, without_keys
 from etcd_fleet.protocol.parts import SINGLE_PART, keys_by_part, writes_of
 from etcd_fleet.protocol.records import TEMPLATES, Change, HeldPart
 
@@ -160,6 +160,7 @@ def stops_of(log: Log, keys: Keys, suspected: Set[str], common: HeldPart) -> Ite
     """Yield a hold for each write with suspected values, so that each can be corrected or retried alone."""
     last = {key: write for write in log.writes for key in write.keys if key in suspected}
     writes = dict.fromkeys(last.values())
+    are_several = len(independent(linked(log.writes, suspected))) > 1
     for write in writes:
         own = tuple(key for key in write.keys if last.get(key) is write)
         yield replace(
@@ -169,7 +170,7 @@ def stops_of(log: Log, keys: Keys, suspected: Set[str], common: HeldPart) -> Ite
             deleted=tuple(key for key in own if key not in keys.stored),
             revision=keys.revision,
             patterns=keys.patterns,
-            is_among_others=common.is_among_others and len(writes) > 1,
+            is_among_others=common.is_among_others and are_several,
         )
 
 

@@ -84,9 +84,22 @@ def test_each_fix_of_a_commit_goes_out(shop):
 
 def test_a_commit_fixes_the_commits_that_have_failed_together(shop):
     assert shop.commit(host="typo", color="green")[0] != 0
-    assert shop.commit(host="typo", color="blue")[0] != 0
+    status, said = shop.commit(host="typo", color="blue")
+    assert status != 0 and "revert --change" not in said
     status, said = shop.commit(color="blue")
     assert status == 0 and shop.loads()[-1] == "old:1 blue", said
+
+
+def test_the_advice_after_two_bad_commits_ends_the_stop(shop):
+    assert shop.commit(host="typo", color="green")[0] != 0
+    status, said = shop.commit(host="typo2", color="green")
+    advice = re.search("(?m)^next: etcd-pyctl (.*)", said)[1]
+    assert status != 0 and not advice.startswith("revert"), said
+    if advice.startswith("put --retry"):
+        shop.ctl(advice)
+        wait_until(lambda: shop.loads()[-1] == "old:1 green", "the good value")
+    assert shop.ctl("put /shop/host old --retry --wait")[0] == 0 and shop.loads()[-1] == "old:1 green"
+    assert shop.loads().count("typo2:1 green") == 1
 
 
 def test_a_commit_with_the_option_takes_the_stopped_value_along(shop):

@@ -300,7 +300,7 @@ def test_undo_returns_the_hosts_and_then_the_keys(is_completed):
     undone = world.operator.rollout().number
     world.put("/hosts/h1/app/a", "own")
     world.same_value()
-    world.run(5)
+    world.run(20)
     world.put("/app/unread", "any")
     world.run(20)
     assert (len(having(world, "good")), having(world, "own")) == (3, ["h1"]), "only the other writes go on"

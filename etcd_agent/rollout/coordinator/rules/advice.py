@@ -36,7 +36,7 @@ def _instead_of_undo(decision: Decision) -> tuple[str, tuple[int, ...]]:
         return _way_back(decision, ()), ()
     if earlier := late_failures.still_in_doubt(decision):
         return f"wait, and look again: if the crashes go on, their cause is rollout #{earlier}", ()
-    suspects = () if progress.templates else _suspects(progress, _refused_writes(decision))
+    suspects = () if progress.templates else _suspects(decision)
     return _way_back(decision, suspects), suspects
 
 
@@ -71,16 +71,17 @@ def _refused_writes(decision: Decision) -> set[int]:
     return {status.refused_write for status in decision.observed.statuses.values() if status.error} - {0}
 
 
-def _suspects(progress: Progress, refused: set[int]) -> tuple[int, ...]:
+def _suspects(decision: Decision) -> tuple[int, ...]:
     """Return the revisions at fault, if the rollout has other changes too, and a revert would mend it.
 
-    Those are the writes that hosts have found to be ``refused``, or else those to keys that have stopped a
-    rollout before.
+    Those are the writes that hosts have found to be refused, or else those of a late failure. A write that
+    a person has retried is no more suspect than the one that was to complete it.
     """
+    progress, undo = decision.progress, decision.stored.undo
     changes = [change for change in progress.changes if not set(change.keys).isdisjoint(progress.keys)]
     last_writes = {key: change.revision for change in changes for key in change.keys}
     in_force = set(last_writes.values())
-    at_fault = in_force & refused or in_force.intersection(progress.stopped_changes)
+    at_fault = in_force & _refused_writes(decision) or in_force.intersection(undo.suspects if undo else ())
     keys = {key for key, revision in last_writes.items() if revision in at_fault}
     writes = {change.revision for change in changes if not keys.isdisjoint(change.keys)}
     is_useful = in_force - writes and len(writes) <= MOST_NAMES and not _restores_held_value(progress, keys)
