@@ -109,7 +109,8 @@ def of_undo(decision: Decision) -> Holds:
         key for each in progress.changes if each.revision not in request.suspects for key in each.keys
     )
     at_fault = {key for each in progress.changes if each.revision in request.suspects for key in each.keys}
-    return without_keys(_all_writes(decision), set(innocent) - at_fault if at_fault else ())
+    spared = set(innocent) - at_fault if at_fault else ()
+    return _noting_others(decision, without_keys(_all_writes(decision), spared))
 
 
 def in_way_of_repair(decision: Decision) -> Holds:
@@ -207,10 +208,15 @@ def _completed(decision: Decision, parts: Sequence[HeldPart]) -> Holds:
         )
         for name, part in sorted(by_name.items())
     )
+    return _noting_others(decision, completed)
+
+
+def _noting_others(decision: Decision, parts: Holds) -> Holds:
+    """Note in each part whether independent writes have failed together."""
     request = decision.stored.undo
-    stopped = [change for part in completed if part.is_stopped for change in part.changes]
+    stopped = [change for part in parts if part.is_stopped for change in part.changes]
     is_among_others = len(independent(stopped)) > 1 and not (request and request.is_by_person)
-    return tuple(replace(part, is_among_others=is_among_others) for part in completed)
+    return tuple(replace(part, is_among_others=is_among_others) for part in parts)
 
 
 def _whole_writes(decision: Decision) -> list[Change]:
