@@ -187,7 +187,13 @@ class World:
     def went_back(self, host, resource, files, checks=()):
         self.tell_writes()
         unwell = {f"/app/{name}" for name in checks}
-        self.stops[resource].rolled_back(host.label, self.values_in(resource, files or {}), unwell)
+        rollout = self.operator.look()[0].resources[resource].progress
+        self.stops[resource].rolled_back(
+            host.label,
+            self.values_in(resource, files or {}),
+            unwell,
+            has_new_templates=rollout.is_open and bool(rollout.templates),
+        )
         self.has_undone |= self.policy.on_failure == "undo"
         self.rolled_back(host, resource)
 
