@@ -327,7 +327,8 @@ def _status_of(said: AgentStatus) -> int:
     if said.store_error:
         return StoreError.exit_status
     well = (
-        each.state is State.APPLIED and not each.reload_pending and not each.drift for each in said.resources
+        each.state is State.APPLIED and not (each.reload_pending or each.drift or each.held)
+        for each in said.resources
     )
     return 0 if all(well) and not said.reload_error else CHANGES
 

@@ -644,11 +644,14 @@ class Scheduler:
 
 
 def _with_held_parts(status: ResourceStatus) -> ResourceStatus:
-    """Return the status as it is shown: a resource with a held part is never APPLIED."""
+    """Return the status as it is shown. Writes that were stopped elsewhere leave a resource APPLIED."""
     if not status.held:
         return status
+    own = [part for part in status.held if not part.is_stopped_elsewhere]
+    if not own and status.state in (State.APPLIED, State.WAITING_SLOT):
+        return replace(status, state=State.APPLIED, waiting="", other_parts=status.state)
     if status.state is State.APPLIED:
-        state = State.__members__.get(status.held[0].state, State.FAILED)
+        state = State.__members__.get(own[0].state, State.FAILED)
         return replace(status, state=state, error=status.held_text, other_parts=State.APPLIED)
     return (
         status if status.other_parts and status.state in _KNOWN else replace(status, other_parts=status.state)

@@ -16,7 +16,7 @@ from typing import Any
 
 from etcd_agent.model.fields import fields_of
 from etcd_agent.model.settings import Resource, Template
-from etcd_fleet.protocol.subtrees import LEASED, KeySubtree, subtree_at
+from etcd_fleet.protocol.subtrees import LEASED, KeySubtree, staged_despite_lease, subtree_at
 
 Definition = dict[str, Any]
 _SETTINGS = ("prefix", "keys", "trigger", "is_confd", "outside_keys", "layers", "layer_patterns")
@@ -88,7 +88,9 @@ def urgent_patterns(resource: Resource) -> tuple[str, ...]:
 
 def automatic_patterns(resource: Resource) -> tuple[str, ...]:
     """Return the patterns of the keys that programs keep up to date. With a trigger, all keys wait for it."""
-    return (*resource.urgent_keys, LEASED) if resource.rollout.auto_urgent and not resource.trigger else ()
+    if resource.trigger or not resource.rollout.auto_urgent:
+        return ()
+    return (*resource.urgent_keys, LEASED, *map(staged_despite_lease, resource.leased_settings))
 
 
 def listed_patterns(resource: Resource) -> tuple[str, ...]:
@@ -104,7 +106,7 @@ def listed_patterns(resource: Resource) -> tuple[str, ...]:
 
 def subtrees_of(resource: Resource) -> list[KeySubtree]:
     """Return the subtrees of keys that the resource follows, without regard to leases."""
-    patterns = tuple(pattern for pattern in urgent_patterns(resource) if pattern != LEASED)
+    patterns = tuple(pattern for pattern in urgent_patterns(resource) if pattern.startswith("/"))
     return [subtree_at(root, patterns, trigger_key(resource)) for root in resource.ranges]
 
 

@@ -228,6 +228,7 @@ class Resource:
     ``allow_no_keys``: without any key, it may still replace a file that the agent has not written.
     ``probe``: None if its changes are not tried first. ``urgent_keys``: the absolute patterns that plugins
     have named for the running pass. ``parts``: likewise; without any, the resource is one part.
+    ``leased_settings``: the keys with a lease that are settings in the group's last good state.
     ``held_parts``: the parts that have their group's last good keys in the running step.
     ``has_full_bake``: even a reload of nginx, HAProxy or pgbouncer gets the bake time of a restart.
     """
@@ -256,6 +257,7 @@ class Resource:
     allow_no_keys: bool = False
     probe: ProbeSettings | None = None
     urgent_keys: tuple[str, ...] = ()
+    leased_settings: tuple[str, ...] = ()
     parts: tuple[PartPattern, ...] = ()
     held_parts: tuple[str, ...] = ()
     has_full_bake: bool = False

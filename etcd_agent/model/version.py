@@ -23,7 +23,15 @@ from etcd_fleet.protocol.entries import (
 from etcd_fleet.protocol.parts import single_part
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import PartPattern, Version
-from etcd_fleet.protocol.subtrees import LEASED, KeySubtree, by_root, is_urgent, split_urgent, within
+from etcd_fleet.protocol.subtrees import (
+    LEASED,
+    KeySubtree,
+    by_root,
+    is_urgent,
+    split_urgent,
+    staged_despite_lease,
+    within,
+)
 from etcd_fleet.state.urgent import KeysAt, with_urgent_changes
 
 ReadSubtrees = Callable[[tuple[str, ...], int], Entries | None]
@@ -73,10 +81,11 @@ class HostVersion:
         }
 
     def _with_leases(self, subtree: KeySubtree) -> KeySubtree:
-        """Add LEASED to a subtree's patterns only if that matters: earlier releases do not know it."""
+        """Add the patterns about leases to a subtree that has keys with a lease."""
         keys = self.entries_for(subtree) if self.has_urgent_keys else ()
         if any(key not in self.staged and not is_urgent(key, subtree.urgent) for key in keys):
-            return replace(subtree, urgent=(*subtree.urgent, LEASED))
+            settings = (staged_despite_lease(key) for key in self.resource.leased_settings if key in keys)
+            return replace(subtree, urgent=(*subtree.urgent, LEASED, *settings))
         return subtree
 
     def entries_for(self, subtree: KeySubtree) -> Entries:
@@ -101,8 +110,8 @@ class HostVersion:
 
     @property
     def patterns(self) -> tuple[PartPattern, ...]:
-        """The patterns of its parts; none if no write can be held, because a trigger releases them all."""
-        return () if self.resource.trigger else self.resource.parts or single_part(self.resource.ranges)
+        """The patterns of its parts."""
+        return self.resource.parts or single_part(self.resource.ranges)
 
     @property
     def has_urgent_keys(self) -> bool:
@@ -117,7 +126,7 @@ class HostVersion:
     def overrides(self, earlier: HostVersion) -> set[str]:
         """Return the keys that have a lease here, and had a value without a lease in an earlier version.
 
-        Such a write is urgent, but may be a person's mistake, unless a plugin knows the key as a program's.
+        Such a write may be a person's mistake, unless a plugin knows the key as a program's.
         """
         leased = (key for key, entry in self.entries.items() if entry.leased and key in earlier.entries)
         return {
@@ -142,9 +151,10 @@ class HostVersion:
         if automatic_patterns(resource) == automatic_patterns(self.resource):
             return self
         rollout = replace(self.resource.rollout, auto_urgent=resource.rollout.auto_urgent)
-        return replace(
-            self, resource=replace(self.resource, rollout=rollout, urgent_keys=resource.urgent_keys)
+        own = replace(
+            self.resource, urgent_keys=resource.urgent_keys, leased_settings=resource.leased_settings
         )
+        return replace(self, resource=replace(own, rollout=rollout))
 
     def with_urgent_keys_of(
         self,

@@ -67,7 +67,7 @@ _number = click.option(
     "number",
     type=click.IntRange(1),
     metavar="N",
-    help="with --resource: the latest rollout, or an earlier rollout whose parts are held",
+    help="with --resource: the number of the rollout that is meant",
 )
 
 
@@ -496,6 +496,8 @@ def rollout_undo(
     Without --rollout or --to it asks first, unless the newest change is stopped, waits, or is a single write
     of yours; a script then needs --yes. An undone write stays stopped until its keys get other values, or
     until `rollout resume --retry`; other writes go on.
+    With --rollout, a completed rollout that others have followed goes back alone: its keys are put back,
+    and the files follow, canary first.
     --resource without --rollout or --to leaves the other resources as they are.
 
     \b

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Collection, Sequence
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 
 from etcd_client import Client, PermissionDenied
@@ -23,28 +23,23 @@ from etcd_fleet.operator.guarding import NotPermitted, Refused, guard, permits
 from etcd_fleet.operator.held import (
     held_by,
     latest_stops,
-    plan_deferred_restore,
     plan_held_restore,
-    plan_override_restore,
 )
 from etcd_fleet.operator.queries import read_group
-from etcd_fleet.operator.restore_keys import plan_restore, restore_keys
+from etcd_fleet.operator.restore_keys import plan_earlier_restore, plan_restore, restore_keys
 from etcd_fleet.operator.review import (
     changes_of,
-    is_own_write,
     is_plainly_meant,
     may_revert,
     objection_to_undo,
     undone_rollouts,
 )
-from etcd_fleet.operator.undo import await_first_host, plan_undo, request_undo, successor_of
-from etcd_fleet.protocol.entries import key_text
+from etcd_fleet.operator.undo import await_first_host, plan_undo, request_undo
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Change
-from etcd_fleet.state.authors import find_writes
 from etcd_fleet.state.group import Group
-from etcd_fleet.state.undo_scope import UndoTargets, rollouts_of_scripts, undoable_rollouts
+from etcd_fleet.state.undo_scope import UndoTargets, is_followed, undoable_rollouts
 from etcd_fleet.views.rollouts import (
     change_line,
 )
@@ -69,15 +64,17 @@ class Undo:
     is_forced: bool
 
     def run(self) -> None:
-        """Take back the named change, or else the latest: a rollout, a held write or a leased write."""
+        """Take back the named change, or else the latest: a rollout or a held write."""
         group = read_group(self.client, self.paths, None if self._is_whole else self.resource)
         resource, number = self.resource, self.number
         if resource and number and not self.to and held_by(group, resource, number):
             self._undo_held(group, resource, number)
-        elif number or self.to or not self._undo_without_rollout(group):
-            check_number(
-                group, resource, successor_of(group, resource, number) if resource and number else number
-            )
+        elif resource and number and not self.to and is_followed(group, resource, number):
+            self._undo_earlier(group, resource, number)
+        elif not (number or self.to) and (stopped := _latest_if_held(group)):
+            self._undo_held(group, stopped.resource, stopped.number)
+        else:
+            check_number(group, resource, number)
             self._undo_rollouts(group)
 
     @property
@@ -95,44 +92,10 @@ class Undo:
             words += [option, str(value)] if value else []
         return shlex.join([*words, *options])
 
-    def _undo_without_rollout(self, group: Group) -> bool:
-        """Take back the latest change if no rollout carries it, or it is stopped. Returns whether so."""
-        rollouts, stops = _changes_of_people(group), latest_stops(group)
-        latest = max((*rollouts, *stops.values()), key=lambda each: each.revision, default=Progress())
-        is_open = any(each.is_open for each in rollouts)
-        changes = plan_override_restore(self.client, group, latest.revision)
-        if changes and self._wants_keys:
-            self._confirm_leased_write(group, changes)
-        for rollout in (each for each in rollouts_of_scripts(group) if each.is_open and not is_open):
-            changes = changes or plan_deferred_restore(self.client, group, rollout)
-        if changes:
-            if not (self._wants_keys and self._put_back(group, {}, changes)):
-                raise NotApplicable(
-                    f"no rollout carries the latest change, so it goes back only with its key "
-                    f"{key_text(changes[0].key)}: {self._command(self.resource, None, '--keys')}"
-                )
-            return True
-        is_held = latest in stops.values() and not is_open
-        if is_held:
-            self._undo_held(group, latest.resource, latest.number)
-        return is_held
-
-    def _confirm_leased_write(self, group: Group, restored: Sequence[KeyChange]) -> None:
-        """Ask before a leased write goes back, unless hosts have stopped it or it is the caller's."""
-        keys = tuple(key_text(change.key) for change in restored)
-        statuses = (status for resource in group.resources for status in group.living(resource).values())
-        if self.yes or any(set(keys).intersection(status.left_out) for status in statuses):
-            return
-        written_at = restored[0].mod_revision
-        found = find_writes(self.client, [(keys[0], written_at)]).get((keys[0], written_at), Change())
-        write = replace(found, revision=written_at, keys=keys)
-        if not is_own_write([write], self.caller.user):
-            self._ask_what_is_meant(group, [write], undone=())
-
     def _ask_what_is_meant(self, group: Group, changes: Sequence[Change], undone: Sequence[Progress]) -> None:
         """List what would go back, and what else could be meant. Raises NotApplicable without a yes."""
         echo("this undo would take back:", *map(change_line, changes), err=True)
-        others = [each for each in _changes_of_people(group) if each not in undone]
+        others = [each for each in undoable_rollouts(group) if each not in undone]
         others = sorted(others, key=_recency)[-_EARLIER_ROLLOUTS:]
         if other_changes := changes_of(self.client, others):
             revert = "`etcd-pyctl revert PREFIX --change REVISION`"
@@ -171,6 +134,21 @@ class Undo:
             f"the hosts hold this change back, but its keys are still the new ones: {command} puts them back"
         )
 
+    def _undo_earlier(self, group: Group, resource: str, number: int) -> None:
+        """Put back the keys of a completed rollout, and leave the later ones.
+
+        No host has run that combination of values, so it goes through the stages.
+        """
+        rollout = next(each for each in group.resources[resource].rollouts() if each.number == number)
+        review(self.caller, changes_to_review(self.client, [rollout]), "Undo", is_sure=self.yes)
+        changes = plan_earlier_restore(self.client, group, rollout)
+        if not (self._wants_keys and self._put_back(group, {resource: number - 1}, changes)):
+            raise NotApplicable(
+                f"nothing was done: later rollouts have followed {resource} #{number}, so it goes back only "
+                f"with its keys: {self._command(resource, number, '--keys')}"
+            )
+        echo("the later rollouts stay, and the files follow the keys, canary first")
+
     def _undo_rollouts(self, group: Group) -> None:
         """Send the hosts back, and then put the keys back."""
         targets = self._reviewed_targets(group)
@@ -205,7 +183,7 @@ class Undo:
             self._name_newer_change(group, targets)
         if not (self.number or self.to):
             _refuse_bad_return(self.client, self.caller, group, targets, keys=self.keys)
-        newest = max(_changes_of_people(group), key=_recency, default=None)
+        newest = max(undoable_rollouts(group), key=_recency, default=None)
         is_named = self.number or self.to or self.yes
         if is_named or is_plainly_meant(group, undone, newest, changes, self.caller.user):
             has_asked = review(self.caller, changes, "Undo", is_sure=self.yes)
@@ -226,7 +204,7 @@ class Undo:
 
     def _name_newer_change(self, group: Group, targets: UndoTargets) -> None:
         """Say so if the group's last change stays, because an older rollout is still open."""
-        newest = max(_changes_of_people(group), key=_recency, default=None)
+        newest = max(undoable_rollouts(group), key=_recency, default=None)
         if newest is not None and newest.resource not in targets:
             command = self._command(newest.resource, newest.number, "--keys")
             echo(
@@ -267,10 +245,11 @@ def _recency(rollout: Progress) -> tuple[int, float]:
     return rollout.revision, rollout.started
 
 
-def _changes_of_people(group: Group) -> list[Progress]:
-    """Return the rollouts that can be undone, without those of steady writers."""
-    of_scripts = rollouts_of_scripts(group)
-    return [each for each in undoable_rollouts(group) if each not in of_scripts]
+def _latest_if_held(group: Group) -> Progress | None:
+    """Return the rollout of the group's latest change, if that change is held and no rollout is open."""
+    rollouts, stops = undoable_rollouts(group), latest_stops(group).values()
+    latest = max((*rollouts, *stops), key=lambda each: each.revision, default=None)
+    return latest if latest in stops and not any(each.is_open for each in rollouts) else None
 
 
 def _refuse_bad_return(

@@ -167,7 +167,7 @@ def doubt_about_report(
     if has_applied(report, revision):
         return None
     state, error = report.get("state"), report.get("error")
-    if state in _NOT_FAILED:
+    if state in _NOT_FAILED and not (state == State.APPLIED and held_of(report)):
         return Doubt(f"{host}: {resource}: it has not applied the keys yet", _DEADLINE_S)
     tried = report.get("tried")
     # Otherwise the failure may still be that of an earlier write.

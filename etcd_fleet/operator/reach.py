@@ -67,10 +67,8 @@ def reach_of(
         for resource, report in reports.resources.items():
             if is_in_scope(roots_read(report)):
                 (living if reports.is_alive else absent).add(reports.name)
-                if (
-                    reports.name not in members
-                    and without_other_holds(report, keys).get("state") != State.APPLIED
-                ):
+                own = without_other_holds(report, keys)
+                if reports.name not in members and (own.get("state") != State.APPLIED or held_of(own)):
                     behind.add(reports.name)
                 elif report.get("hash") != before.get((reports.name, resource)):
                     changed.add(reports.name)
@@ -83,7 +81,7 @@ def without_other_holds(report: ResourceReport, keys: Collection[str]) -> Resour
     """Return the report with the state of the parts that go on, unless any of these keys is held."""
     if "other_parts" not in report or any(any_overlap(part.keys, keys) for part in held_of(report)):
         return report
-    return {**report, "state": report["other_parts"]}
+    return {**report, "state": report["other_parts"], "held": []}
 
 
 def hosts_by_warning(

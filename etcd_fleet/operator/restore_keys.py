@@ -12,11 +12,12 @@ from etcd_client.changeset import KeyChange
 from etcd_client.types import to_bytes
 from etcd_fleet.operator.errors import KeysNotRestored, needing
 from etcd_fleet.operator.queries import read_history, read_revision
+from etcd_fleet.operator.stored_keys import read_entries
 from etcd_fleet.protocol.entries import (
     Entries,
     Entry,
     Revisions,
-    is_leased,
+    is_setting,
     keys_with_other_values,
     revisions_of,
 )
@@ -28,9 +29,11 @@ from etcd_fleet.state.group import Group, ResourceState
 from etcd_fleet.state.last_good import LastGoodStore
 from etcd_fleet.state.undo_scope import (
     UndoTargets,
+    is_undoable,
     keys_changed_by,
     keys_of_other_changes,
     rollouts_after,
+    undoable_rollouts,
 )
 from etcd_fleet.state.urgent import KeysAt, ReadHistory, with_urgent_changes
 
@@ -46,6 +49,54 @@ def plan_restore(client: Client, group: Group, targets: UndoTargets) -> list[Key
             for change in keys_to_put_back(client, group, resource, to):
                 changes[change.key] = change
     return list(changes.values())
+
+
+def plan_earlier_restore(client: Client, group: Group, rollout: Progress) -> list[KeyChange]:
+    """Return the writes that take back one completed rollout, and its writes in other resources.
+
+    Raises KeysNotRestored if that would reach a later change, or if the records do not tell enough.
+    """
+    name, revisions = f"{rollout.resource} #{rollout.number}", {each.revision for each in rollout.changes}
+    if rollout.templates or not rollout.has_all_keys or not is_undoable(group, rollout):
+        raise KeysNotRestored(
+            f"{name} has new templates or too many keys, or it is too old, so nothing was done. "
+            "`etcd-pyctl revert PREFIX --change REVISION` takes back a write"
+        )
+    changes: dict[bytes, KeyChange] = {}
+    for each in undoable_rollouts(group):
+        written = {key for write in each.changes if write.revision in revisions for key in write.keys}
+        if each == rollout or each.resource != rollout.resource:
+            keys = set(each.keys) if each == rollout else written.intersection(each.keys)
+            changes |= {change.key: change for change in _put_back_alone(client, group, each, keys)}
+    return list(changes.values())
+
+
+def _put_back_alone(client: Client, group: Group, rollout: Progress, keys: set[str]) -> list[KeyChange]:
+    """Return the writes that give these keys their values from before a rollout. Raises KeysNotRestored."""
+    state = group.resources[rollout.resource]
+    roots = [root for root in state.last_good if within(dict.fromkeys(keys), [root])]
+    store = LastGoodStore(client, group.paths, rollout.resource, state.progress.copies)
+    with needing(f"read and write {', '.join(f'{root}/' for root in roots)}"):
+        present = store.history(roots, read_revision(client, group.paths)) or {}
+        before, after = (
+            read_good_entries(
+                store, {root: state.versions_after_undo(root, to)[0] for root in roots}, present
+            )
+            for to in (rollout.number - 1, rollout.number)
+        )
+    restored = {
+        key for key in keys_with_other_values(before, present) if is_setting(key, before, present)
+    } & keys
+    later = restored.intersection(keys_with_other_values(after, present))
+    if later and not rollout.is_open:
+        raise KeysNotRestored(
+            f"{', '.join(sorted(later)[:MOST_NAMES])}: written after rollout {rollout.resource} "
+            f"#{rollout.number}, so nothing was done. Undo the later change first, or write the right values"
+        )
+    changes = [write_back(key, before, present) for key in sorted(restored)]
+    triggers = {subtree_of(state.good_version(root).subtree).trigger for root in roots} - {"", *restored}
+    stored = read_entries(client, triggers) if changes else {}  # Hosts follow only after a put of these.
+    return [*changes, *(write_back(key, stored, stored) for key in stored)]
 
 
 def restore_keys(
@@ -103,7 +154,7 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     history = read_history(client, group.paths)
     undone = rollouts_after(history, resource, to)
 
-    changed = {key for key in keys_with_other_values(good, present) if not is_leased(key, good, present)}
+    changed = {key for key in keys_with_other_values(good, present) if is_setting(key, good, present)}
     if (rolled_out := _rolled_out_keys(undone, good, read, revision)) is not None:
         changed &= rolled_out - keys_of_other_changes(history, undone)
     if keys_changed_by(undone) is None:

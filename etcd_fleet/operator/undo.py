@@ -21,7 +21,6 @@ from etcd_fleet.state.undo_scope import (
     UndoTargets,
     can_return_to,
     is_undoable,
-    rollouts_of_scripts,
     undo_request,
     undo_targets,
 )
@@ -44,7 +43,6 @@ def plan_undo(group: Group, to: int | None = None, resource: str | None = None) 
         for rollout in group.resources[name].rollouts()
     ]
     if to is None:
-        history = history if resource else _without_steady_writes(group, history)
         targets = undo_targets(group, _choose_latest(group, history))
     elif resource is None and len(resources) > 1:
         raise NotApplicable(
@@ -61,49 +59,9 @@ def plan_undo(group: Group, to: int | None = None, resource: str | None = None) 
     return targets
 
 
-def successor_of(group: Group, resource: str, number: int) -> int:
-    """Return the number that a rollout has now, if only a steady writer has replaced it since."""
-    state = group.resources[resource]
-    latest = state.progress
-    replaced = [rollout for rollout in state.rollouts() if number <= rollout.number < latest.number]
-    have_same_keys = {(each.result, each.keys) for each in replaced} == {
-        (RolloutResult.REPLACED, latest.keys)
-    }
-    if not (latest.is_open and have_same_keys and replaced[0].number == number):
-        return number
-    seen = {change.revision for change in replaced[0].changes}
-    rewritten = {key for change in latest.changes if change.revision not in seen for key in change.keys}
-    return (
-        latest.number
-        if set() < rewritten <= latest.rewritten_keys and rewritten < set(latest.keys)
-        else number
-    )
-
-
 def _undoable(group: Group, history: Sequence[Progress]) -> list[Progress]:
     """Return the rollouts that can still be taken back."""
     return [rollout for rollout in history if is_undoable(group, rollout)]
-
-
-def _without_steady_writes(group: Group, history: Sequence[Progress]) -> list[Progress]:
-    """Leave out the rollouts of steady writers: one is always open, and the next write would end its undo.
-
-    Raises NotApplicable if these rollouts have pushed the last other change out of reach.
-    """
-    steady = rollouts_of_scripts(group)
-    others = [rollout for rollout in history if rollout not in steady]
-    if not any(rollout.is_open for rollout in steady):
-        return list(history)
-    if any(rollout.is_open for rollout in others):
-        return others
-    completed = (rollout for rollout in others if rollout.is_open_or_completed)
-    latest = max(completed, key=lambda rollout: rollout.revision, default=None)
-    if latest is None or not is_undoable(group, latest):
-        raise NotApplicable(
-            f"a program keeps writing {steady[0].keys[0]}, and no undo reaches the last other change. "
-            "Find it with `etcd-pyctl log PREFIX`, and run `etcd-pyctl revert PREFIX --change REVISION`"
-        )
-    return others
 
 
 def _choose_latest(group: Group, history: Sequence[Progress]) -> list[Progress]:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from etcd_fleet.protocol.records import MOST_NAMES, HeldPart
 
+DEPLOY_TEMPLATES = "deploy the old or corrected templates"
 _REVERT = "etcd-pyctl revert --change"
 
 
@@ -23,7 +24,7 @@ def revert(revisions: Sequence[int]) -> str:
 def retry_alone(part: HeldPart) -> str:
     """Return the command that retries the first of the writes that have failed together, or ""."""
     puts = (key for change in part.changes for key in change.keys if key not in part.deleted)
-    if not part.is_among_others or (key := next(puts, None)) is None:
+    if not part.is_among_others or part.templates or (key := next(puts, None)) is None:
         return ""
     return shlex.join(["etcd-pyctl", "put", "--retry", "--ignore-value", "--ignore-lease", "--", key])
 

@@ -92,6 +92,11 @@ def is_leased(key: str, *tables: Entries) -> bool:
     return any(key in entries and entries[key].leased for entries in tables)
 
 
+def is_setting(key: str, good: Entries, present: Entries) -> bool:
+    """Whether an undo may put the key back: it has no lease in ``good``, or is new and has none."""
+    return not is_leased(key, good if key in good else present)
+
+
 def rows_of(entries: Entries) -> list[Any]:
     """Return the entries in the form in which they are saved as JSON."""
     return [

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from etcd_fleet.protocol.codes import State
-from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, with_keys_from
+from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, is_leased, with_keys_from
 from etcd_fleet.protocol.parts import part_of
 from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
@@ -151,21 +151,32 @@ class HeldValues:
         for key, at in (write for part in holds for write in _dates_of(part).items()):
             if key in store and store[key].mod_revision == at and f"{at} {key}" not in self.digests:
                 self.digests[f"{at} {key}"] = digest_of(store[key])
+                self._note_lease(key, at, store)
+
+    def _note_lease(self, key: str, at: int, then: Entries | None) -> None:
+        if then and is_leased(key, then):
+            self.digests[f"leased {key}"] = str(at)
 
     def keep(self, keys: Collection[str]) -> None:
         """Forget the values of all other keys."""
         self.digests = {name: each for name, each in self.digests.items() if name.partition(" ")[2] in keys}
 
     def corrected_keys(
-        self, part: HeldPart, store: Entries, read: Callable[[int], Entries | None]
+        self, part: HeldPart, store: Entries, good: Entries, read: Callable[[int], Entries | None]
     ) -> list[str]:
-        """Return the part's keys that have other values now. ``read`` gives the keys at a revision."""
+        """Return the part's keys that have other values now. ``read`` gives the keys at a revision.
+
+        The end of a held write's lease corrects no setting, because nobody has asked to delete that.
+        """
         corrected = []
         for key, at in _dates_of(part).items():
             if (name := f"{at} {key}") not in self.digests:
                 seen = self._overwritten.get(name)
                 self.digests[name] = seen or _held_digest(key, at, store.get(key), read, key in part.deleted)
-            if self.digests[name] != digest_of(store.get(key)):
+                self._note_lease(key, at, read(at))
+            is_gone_setting = key not in store and key in good and not good[key].leased
+            has_expired = is_gone_setting and self.digests.get(f"leased {key}") == str(at)
+            if self.digests[name] != digest_of(store.get(key)) and not has_expired:
                 corrected.append(key)
         return corrected
 

@@ -16,8 +16,8 @@ SINGLE_PART = "a write"
 """The name of the only part of a resource. Texts then speak of the write, as in "a write is held"."""
 OTHER_KEYS = "other keys"
 """The part of the keys that no pattern matches."""
-_MOST_HELD_KEYS = 1000
-"""A larger change stops its whole resource, because its record could exceed the size of a request."""
+_MOST_HELD_BYTES = 256 << 10
+"""The most bytes of keys in the holds of one change, so that no record exceeds the size of a request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,13 +80,21 @@ def holds_of(
 ) -> tuple[HeldPart, ...]:
     """Return a record for each part that the changes touch; none if the changes are too large.
 
-    Each record has the whole transactions of its part, and the other fields of ``common``.
+    Each record has the whole transactions of its part, and the other fields of ``common``. Where that would
+    repeat too many keys, one record has all changes.
     """
     by_part: dict[str, list[Change]] = {}
     for change in changes:
         for name in keys_by_part(change.keys, patterns):
             by_part.setdefault(name, []).append(change)
-    if sum(len(change.keys) for own in by_part.values() for change in own) > _MOST_HELD_KEYS:
+    if _size_of(changes) > _MOST_HELD_BYTES:
         return ()
+    if sum(map(_size_of, by_part.values())) > _MOST_HELD_BYTES:
+        by_part = {SINGLE_PART: list(changes)}
     parts = [replace(common, name=name, changes=tuple(own)) for name, own in sorted(by_part.items())]
     return tuple(replace(part, deleted=tuple(sorted({*part.keys} & {*common.deleted}))) for part in parts)
+
+
+def _size_of(changes: Iterable[Change]) -> int:
+    """Return about how many bytes the keys of these changes take in a record."""
+    return sum(len(key) + 4 for change in changes for key in change.keys)

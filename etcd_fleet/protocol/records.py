@@ -134,6 +134,10 @@ class HeldPart:
     """Independent writes were rolled back together, so any of them may be innocent."""
     is_urgent: bool = False
     """The writes have changed only urgent keys."""
+    is_stopped_elsewhere: bool = False
+    """On a host: it has not rolled the writes back itself, and runs all that its group lets it run."""
+    templates: tuple[str, ...] = ()
+    """In a group's hold of ``TEMPLATES``: the names of the stopped templates."""
 
     @property
     def is_stopped(self) -> bool:
@@ -280,13 +284,15 @@ class HostStatus(SparseRecord):
 
     # Its parts
     patterns: tuple[PartPattern, ...] = field(default=(), kw_only=True)
-    """Empty if the host cannot leave held writes out, as without copies of the last good keys."""
+    """Empty if the host cannot leave held writes out, as with the v2 API."""
     blamed: tuple[HeldPart, ...] = field(default=(), kw_only=True)
     """The parts that have caused ``error``."""
     corrected: tuple[Change, ...] = field(default=(), kw_only=True)
     """The first writes that have given held keys other values. An urgent write has the revision 0."""
     left_out: tuple[str, ...] = field(default=(), kw_only=True)
     """The first keys that only this host holds, after a rollback by hand or of an urgent write."""
+    holds_templates: bool = field(default=False, kw_only=True)
+    """Its deployed templates are stopped, so ``template`` names its last good ones."""
     released: tuple[str, ...] = field(default=(), kw_only=True)
     """The parts whose waiting writes pass their tests now."""
     dead_parts: tuple[str, ...] = field(default=(), kw_only=True)

@@ -7,7 +7,8 @@
                                 true for a resource with neither a probe nor a health check
 
 While parts of a resource are held, its report has `held`, and in `other_parts` the state that it would have
-without them; `revision` is then that of the other parts. `failing_checks` names the health checks that fail.
+without them; `revision` is then that of the other parts. A host that only leaves out what others have stopped
+is APPLIED, and has `held` too. `failing_checks` names the health checks that fail.
 
 These fields are there only if they apply. `crashing`: the service has failed, or keeps restarting.
 `untried`: the probes that cannot be tried. `certificate`: {file, overdue, expires} of the certificate whose
@@ -51,12 +52,14 @@ class HeldReport:
     cause: str = ""
     patterns: tuple[PartPattern, ...] = ()
     is_among_others: bool = False
+    is_stopped_elsewhere: bool = False
 
     @classmethod
     def of(cls, part: HeldPart) -> HeldReport:
         """Return the report of a held part."""
         keys, authors = tuple(part.keys), tuple(part.authors)
-        return cls(part.name, str(part.state), keys, authors, part.cause, part.patterns, part.is_among_others)
+        told = cls(part.name, str(part.state), keys, authors, part.cause, part.patterns, part.is_among_others)
+        return replace(told, is_stopped_elsewhere=part.is_stopped_elsewhere)
 
     def as_part(self) -> HeldPart:
         """Return the held part, without the revisions of its writes."""
@@ -211,5 +214,5 @@ def has_applied(report: ResourceReport, revision: int) -> bool:
 
 
 def _is_loaded(report: ResourceReport) -> bool:
-    """Whether the files are applied and no reload is pending."""
-    return report.get("state") == State.APPLIED and not report.get("reload_pending")
+    """Whether the files are applied, no write is held, and no reload is pending."""
+    return report.get("state") == State.APPLIED and not (report.get("reload_pending") or report.get("held"))

@@ -21,7 +21,7 @@ from etcd_fleet.protocol.records import Version
 
 T = TypeVar("T")
 LEASED = "leased"
-"""Among urgent patterns, it stands for each key with a lease. All other patterns begin with a slash."""
+"""Among urgent patterns, it stands for each key with a lease. Patterns of names begin with a slash."""
 _WILDCARDS = frozenset("*?[")
 
 
@@ -82,7 +82,7 @@ def subtree_at(root: str, patterns: tuple[str, ...], trigger: str) -> KeySubtree
     return KeySubtree(root, tuple(_patterns_alike(root, patterns)), trigger)
 
 
-def with_roots_of(own: Mapping[str, T], other: Mapping[str, T], roots: list[str]) -> dict[str, T]:
+def with_roots_of(own: Mapping[str, T], other: Mapping[str, T], roots: Collection[str]) -> dict[str, T]:
     """Return ``own`` with the keys of ``other`` in place of its keys within these roots."""
     replaced = within(own, roots)
     return {key: value for key, value in own.items() if key not in replaced} | within(other, roots)
@@ -122,14 +122,25 @@ class SplitKeys(NamedTuple):
 
 def split_urgent(entries: Entries, patterns: tuple[str, ...]) -> SplitKeys:
     """Divide entries into the staged and the urgent ones."""
-    by_lease, by_name = LEASED in patterns, patterns not in ((), (LEASED,))
+    by_name = patterns not in ((), (LEASED,))
     urgent = {
         key: entry
         for key, entry in entries.items()
-        if (entry.leased and by_lease) or (by_name and is_urgent(key, patterns))
+        if (entry.leased and is_urgent_if_leased(key, patterns)) or (by_name and is_urgent(key, patterns))
     }
     staged = {key: entry for key, entry in entries.items() if key not in urgent} if urgent else entries
     return SplitKeys(staged, urgent)
+
+
+def staged_despite_lease(key: str) -> str:
+    """Return the pattern that excepts one key from ``LEASED``."""
+    return f"!{key}"
+
+
+@lru_cache(maxsize=1 << 14)
+def is_urgent_if_leased(key: str, patterns: tuple[str, ...]) -> bool:
+    """Whether a lease makes the key urgent."""
+    return LEASED in patterns and staged_despite_lease(key) not in patterns
 
 
 @lru_cache(maxsize=1 << 14)

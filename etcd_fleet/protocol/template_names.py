@@ -10,6 +10,8 @@ a subtree with the root ``@MEMBER``.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 
 def text_hash(name: str) -> str:
     """Return the part of a name that identifies the templates' texts."""
@@ -24,6 +26,18 @@ def is_template_name(name: str) -> bool:
 def may_render_differently(one: str, other: str) -> bool:
     """Whether templates of these names can give different files. Urgent patterns have no effect on that."""
     return one.split(".")[:2] != other.split(".")[:2]
+
+
+def is_among(deployed: str, good: str, names: Iterable[str]) -> bool:
+    """Whether a host's deployed templates are new, and stem from the deployment of any of these names.
+
+    Settings can differ between hosts, so they are compared only if the text is the last good one.
+    """
+    if not good or not may_render_differently(deployed, good):
+        return False
+    if text_hash(deployed) != text_hash(good):
+        return text_hash(deployed) in map(text_hash, names)
+    return not all(may_render_differently(name, deployed) for name in names)
 
 
 def templates_root(member: str) -> str:

@@ -28,7 +28,7 @@ from etcd_fleet.protocol.key_lists import completed
 from etcd_fleet.protocol.parts import HeldParts, load_held
 from etcd_fleet.protocol.paths import Paths, copies_folder
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Change, KeyAt, Version
+from etcd_fleet.protocol.records import MOST_CHANGES, Change, KeyAt, Version
 from etcd_fleet.protocol.subtrees import KeySubtree, by_root, root_of, split_urgent, subtree_of
 from etcd_fleet.state import earlier_records
 from etcd_fleet.state.authors import find_writes
@@ -145,6 +145,8 @@ class LastGoodStore:
             stopped = entries.pop(key, None)
             if revision and (entry := self._earlier_entry(key, revision, stopped)):
                 entries[key] = entry
+        if subtree.trigger:  # Its name does not tell.
+            return entries if stored is not None and len(version.earlier_keys or ()) < MOST_CHANGES else None
         is_found = _is_version(entries, version) or subtree.version(entries).has_same_lasting_keys(version)
         return entries if is_found else None
 
@@ -166,6 +168,8 @@ class LastGoodStore:
         """
         if _is_version(running, version):
             entries = running
+        elif version.in_store:  # The history has the held values.
+            return self._read_copy(version) or self._piece_together(version)
         else:
             entries = self.history([root_of(version.subtree)], version.revision)
         return entries or self._read_copy(version)

@@ -32,6 +32,13 @@ def can_return_to(group: Group, rollout: Progress) -> bool:
     return rollout.result == RolloutResult.COMPLETED
 
 
+def is_followed(group: Group, resource: str, number: int) -> bool:
+    """Whether the rollout of this number has completed, and is not the latest of its resource."""
+    state = group.resources[resource]
+    completed = (each.number for each in state.rollouts() if each.result == RolloutResult.COMPLETED)
+    return number < state.progress.number and number in completed
+
+
 def undoable_rollouts(group: Group) -> list[Progress]:
     """Return the rollouts of all resources that can still be taken back."""
     return [
@@ -41,24 +48,6 @@ def undoable_rollouts(group: Group) -> list[Progress]:
         for rollout in state.rollouts()
         if is_undoable(group, rollout)
     ]
-
-
-def rollouts_of_scripts(group: Group) -> list[Progress]:
-    """Return the rollouts that go well, and have only keys that a script rewrites then or later.
-
-    Three pinned rollouts in a row have such keys. A person's burst of writes pins fewer.
-    """
-    found = []
-    for state in group.resources.values():
-        rollouts, rewritten = [each for each in state.rollouts() if each.is_open_or_completed], set[str]()
-        while rollouts:
-            last, rollout = rollouts[-3:], rollouts.pop()
-            if [each.is_pinned and set(rollout.keys) <= set(each.keys) for each in last] == [True] * 3:
-                rewritten.update(rollout.keys)
-            goes_well = (rollout.is_running or not rollout.is_open) and not rollout.is_undone
-            if goes_well and not rollout.templates and set() < set(rollout.keys) <= rewritten:
-                found.append(rollout)
-    return found
 
 
 def undo_targets(group: Group, chosen: Sequence[Progress]) -> UndoTargets:

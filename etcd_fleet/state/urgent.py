@@ -10,12 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from etcd_fleet.protocol.entries import Entries, Revisions, differing_keys, is_leased, revisions_of
+from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, is_leased, revisions_of
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.subtrees import LEASED, is_urgent, root_of, subtree_of, within
+from etcd_fleet.protocol.subtrees import is_urgent, is_urgent_if_leased, root_of, subtree_of, within
 
 ReadHistory = Callable[[int], Entries | None]
 """Returns the keys at a revision; None if the revision has been compacted."""
+_IsUrgent = Callable[[str, Entry | None], bool]
+"""Tells whether the change of a key is urgent, given its last entry."""
 
 _MOST_READS = 200
 """A longer history counts as compacted, so that a steady writer cannot delay a new host without limit."""
@@ -38,13 +40,20 @@ def with_urgent_changes(
 ) -> Entries:
     """Return the keys ``old`` after those transactions up to ``new`` that changed only urgent keys.
 
+    A lease does not make a key urgent if ``old`` has it as a setting, without a lease.
     ``seen`` is what the store had at the old revision; ``old`` may lack staged changes of that time.
     ``rollout`` is the open rollout that leads away from ``old``, if any; it helps after a compaction.
     """
     entries = dict(old.entries)
-    if not patterns or not _Interval(old, seen, new, patterns).urgent_changes:
+
+    def is_urgent_change(key: str, last: Entry | None) -> bool:
+        is_setting = key in old.entries and not old.entries[key].leased
+        is_leased_key = last is not None and last.leased and not is_setting
+        return (is_leased_key and is_urgent_if_leased(key, patterns)) or is_urgent(key, patterns)
+
+    if not patterns or not _Interval(old, seen, new, is_urgent_change).urgent_changes:
         return entries
-    for interval in _intervals(old, seen, new, patterns, read):
+    for interval in _intervals(old, seen, new, is_urgent_change, read):
         for key in _independent_changes(interval, entries, rollout):
             entries.pop(key, None)
             if key in interval.end.entries:
@@ -55,15 +64,14 @@ def with_urgent_changes(
 class _Interval:
     """What has changed after ``start``, at whose revision the store had ``before``, up to ``end``."""
 
-    def __init__(self, start: KeysAt, before: Revisions, end: KeysAt, patterns: tuple[str, ...]) -> None:
+    def __init__(self, start: KeysAt, before: Revisions, end: KeysAt, is_urgent_change: _IsUrgent) -> None:
         self.start = start.revision
         self.end = end
         self.at_end = revisions_of(end.entries)
         self.staged_changes: list[str] = []
         self.urgent_changes: list[str] = []
         for key in differing_keys(before, self.at_end):
-            last = end.entries.get(key) or start.entries.get(key)
-            if (last is not None and last.leased and LEASED in patterns) or is_urgent(key, patterns):
+            if is_urgent_change(key, end.entries.get(key) or start.entries.get(key)):
                 self.urgent_changes.append(key)
             else:
                 self.staged_changes.append(key)
@@ -92,13 +100,13 @@ class _Interval:
 
 
 def _intervals(
-    start: KeysAt, before: Revisions, end: KeysAt, patterns: tuple[str, ...], read: ReadHistory
+    start: KeysAt, before: Revisions, end: KeysAt, is_urgent_change: _IsUrgent, read: ReadHistory
 ) -> Iterator[_Interval]:
     """Yield consecutive intervals up to ``end``: with one kind of changes, of one revision, or compacted."""
     compacted, reads = start.revision, 0
     ends = [end]  # A stack, with the earliest on top.
     while ends:
-        interval = _Interval(start, before, ends[-1], patterns)
+        interval = _Interval(start, before, ends[-1], is_urgent_change)
         cut = interval.cut_point(compacted) if reads < _MOST_READS else None
         if cut is None:
             yield interval

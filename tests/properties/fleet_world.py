@@ -160,16 +160,8 @@ class World:
                 oracle.retried(retried)
                 urgent = URGENT if resource == "app" else URGENT[:1]  # Only "app" lists its servers.
                 is_urgent = all(key.startswith((*urgent, "/app/leader")) for key in values)
-                is_switched_off = KnownVersions.has_parts is False  # as with a trigger
-                oracle.cannot_leave_out = (
-                    is_switched_off
-                    or self.has_new_resource_file
-                    or any(
-                        disk.files and disk.files["template"] != host.template
-                        for host in self.hosts
-                        for disk in host.disks.values()
-                    )
-                )
+                is_switched_off = KnownVersions.has_parts is False  # as with the v2 API
+                oracle.cannot_leave_out = is_switched_off or self.has_new_resource_file
                 oracle.wrote(values, is_urgent=is_urgent)
                 self.numbers[revision] = oracle.count
 
@@ -187,13 +179,7 @@ class World:
     def went_back(self, host, resource, files, checks=()):
         self.tell_writes()
         unwell = {f"/app/{name}" for name in checks}
-        rollout = self.operator.look()[0].resources[resource].progress
-        self.stops[resource].rolled_back(
-            host.label,
-            self.values_in(resource, files or {}),
-            unwell,
-            has_new_templates=rollout.is_open and bool(rollout.templates),
-        )
+        self.stops[resource].rolled_back(host.label, self.values_in(resource, files or {}), unwell)
         self.has_undone |= self.policy.on_failure == "undo"
         self.rolled_back(host, resource)
 

@@ -117,11 +117,8 @@ class StopsOracle:
         is_early = self.bake_s is not None and host != canary and now - since < self.bake_s
         assert not is_early, f"{value} has met no canary on its way to {host}"
 
-    def rolled_back(self, host, restored, checks=(), *, has_new_templates=False):
-        """The host goes back from the values that it runs to these. `checks`: the parts that are unwell.
-
-        As the manual says, a group stops no write in a rollout with new templates, which may be at fault.
-        """
+    def rolled_back(self, host, restored, checks=()):
+        """The host goes back from the values that it runs to these. `checks`: the parts that are unwell."""
         failed = {
             self.writes[key]
             for key, value in self.running[host].items()
@@ -129,7 +126,7 @@ class StopsOracle:
         }
         failed = {write for write in failed if not write.parts.isdisjoint(checks)} or failed
         for write in failed:
-            write.rollbacks[host] += not has_new_templates
+            write.rollbacks[host] += 1
             write.was_rolled_back = True
 
     # --- what it demands of hosts that have had all the time they need ------------------------------------

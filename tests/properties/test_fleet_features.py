@@ -1,7 +1,6 @@
 """The mixed story with the real applier, for each kind of resource. APPLIER_SEEDS: how many for each.
 
-Where hosts cannot leave a write out, today's design breaks the rule for wrong values. `KNOWN_FAILURES` names
-these cases. Each has a short story that must go on failing until its line is removed.
+The short stories have the same oracle, and show that no kind of resource or change has rules of its own.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ import pytest
 
 from etcd_agent.apply.service import probes
 from tests.properties.fleet_features import FEATURES, simulate
+from tests.properties.fleet_programs import FAILOVER_S
 
 SEEDS = int(os.environ.get("APPLIER_SEEDS", "1"))
 
@@ -33,12 +33,12 @@ def check_a_further_write(world):
     world.stops["app"].check_at_rest([host.label for host in world.hosts], world.operator.is_applied())
 
 
-def writes_wait_behind_an_undo(world):
+def writes_pass_an_undo(world):
     undo(world, b=None)
     check_a_further_write(world)
 
 
-def writes_wait_behind_an_undo_of_several_writes(world):
+def writes_pass_an_undo_of_several_writes(world):
     world.write(c=None)
     world.time_until(lambda: None in world.values("c"), 30)
     values = world.write(a="good")
@@ -50,19 +50,19 @@ def writes_wait_behind_an_undo_of_several_writes(world):
     check_a_further_write(world)
 
 
-def writes_wait_behind_a_bad_template(world):
+def writes_pass_a_bad_template(world):
     world.deploy("bad template", world.hosts)
     world.settle(8)
     check_a_further_write(world)
 
 
-def an_undone_value_returns_with_a_write(world):
+def no_write_takes_an_undone_value_along(world):
     undo(world, a="good", b="good")
     world.write(a="good")
     world.settle(8)
 
 
-def a_rolled_back_value_returns_with_a_write(world):
+def no_write_takes_a_rolled_back_value_along(world):
     world.large_share = 1
     world.write(b="bad")
     world.large_share = 0
@@ -70,14 +70,14 @@ def a_rolled_back_value_returns_with_a_write(world):
     check_a_further_write(world)
 
 
-def an_undone_value_returns_with_a_template(world):
+def no_template_takes_an_undone_value_along(world):
     world.deploy("template", world.hosts)
     undo(world, b="good")
     world.deploy("template", world.hosts)
     world.settle(8)
 
 
-def a_new_host_has_no_files(world):
+def a_new_host_gets_the_last_good_files(world):
     undo(world, b="good")
     world.compact()
     world.join(has_layer=False)
@@ -85,21 +85,133 @@ def a_new_host_has_no_files(world):
     assert all(world.files("app").values()), "a host has no files"
 
 
-FINDINGS = {
-    writes_wait_behind_an_undo: "is not stopped, but",
-    writes_wait_behind_an_undo_of_several_writes: "is not stopped, but",
-    writes_wait_behind_a_bad_template: "is not stopped, but",
-    an_undone_value_returns_with_a_write: "has loaded the undone value",
-    an_undone_value_returns_with_a_template: "has loaded the undone value",
-    a_rolled_back_value_returns_with_a_write: "has returned to",
-    a_new_host_has_no_files: "a host has no files",
-}
-RETURNS = (an_undone_value_returns_with_a_write, a_rolled_back_value_returns_with_a_write)
-KNOWN_FAILURES = {
-    "templates": (writes_wait_behind_a_bad_template, an_undone_value_returns_with_a_template),
-    "sensitive-without-copies": (writes_wait_behind_an_undo, *RETURNS, a_new_host_has_no_files),
-    "trigger": (writes_wait_behind_an_undo_of_several_writes, *RETURNS),
-    "large": (writes_wait_behind_an_undo, *RETURNS),
+def a_write_that_has_run_is_not_stopped_with_a_template(world):
+    values = world.write(b="good")
+    world.time_until(lambda: values["b"] in world.values("b"), 30)
+    world.deploy("bad template", world.hosts)
+    world.expect(values, "a good write is stopped with the template")
+
+
+def a_fix_reaches_the_hosts_one_by_one(world):
+    world.deploy("bad template", world.hosts)
+    world.settle(8)
+    loaded, ran = [], world.ran
+    world.ran = lambda host, resource, files: (loaded.append(files["template"]), ran(host, resource, files))
+    for host in sorted(world.hosts, key=lambda host: host.name not in world.operator.rollout().exposed):
+        world.deploy("template", [host])
+        world.settle(12)
+    assert len(loaded) == len(world.hosts) and not any(name.startswith("bad") for name in loaded)
+    assert world.operator.is_applied()
+
+
+def a_retry_sends_a_stopped_template_out(world):
+    writes_pass_a_bad_template(world)
+    assert not world.operator.is_applied() and "(the templates)" in world.status()
+    world.retry()
+    assert world.time_until(lambda: world.template in world.values("template"), 30) <= 30
+
+
+def writes_after_the_trigger_wait_for_the_next_one(world):
+    values = world.write(b="good")
+    world.time_until(lambda: values["b"] in world.values("b"), 30)
+    old = world.keys["/app/c"]
+    world.client.put("/app/c", "half of the next release")
+    world.expect(values, "the release does not arrive")
+    assert set(world.values("c")) == {old}
+
+
+def a_retry_needs_no_further_trigger(world):
+    old = world.keys["/app/a"]
+    undo(world, b="good")
+    world.expect(world.write(c="good"), "a write waits")
+    world.client.put("/app/a", "half of the next release")
+    world.retry()
+    world.expect({"a": old, "b": world.keys["/app/b"]}, "the retry does not arrive alone")
+
+
+def no_host_without_the_old_value_loads_a_stopped_one(world):
+    undo(world, b="good")
+    world.write(c="good")
+    world.settle(8)
+    world.compact()
+    for host in world.hosts:
+        host.start()
+    world.join(has_layer=False)
+    world.run(40)
+    assert not world.operator.is_applied()
+    world.write(b="good")
+    world.run(60)
+    world.roll_out()
+
+
+def with_lease(world, kind):
+    lease = world.client.lease(10**6)
+    world.client.put("/app/b", value := world.unique(kind), lease.lease_id)
+    world.changed()
+    return value, lease
+
+
+def a_bad_leased_write_over_a_setting_stops_at_the_canary(world):
+    old = world.keys["/app/b"]
+    world.fail_over()
+    value, lease = with_lease(world, "bad")
+    world.settle(8)
+    world.fail_over()
+    world.join(has_layer=False)
+    world.settle(8)
+    lease.revoke()
+    world.expect({"b": old} | world.write(c="good"), "the setting has ended with the lease")
+    assert len(world.loads[value]) == 1
+
+
+def a_good_leased_write_is_staged_and_expires_at_once(world):
+    value, lease = with_lease(world, "good")
+    world.expect({"b": value}, "the write does not arrive")
+    assert world.succeeds_in_waiting(30)
+    world.skip_canary()
+    world.oracles["app"].promoted(world.now, to_all=True)
+    lease.revoke()
+    assert world.time_until(lambda: world.has_everywhere({"b": None}), FAILOVER_S) <= FAILOVER_S
+
+
+def an_undo_takes_a_leased_write_back(world):
+    old = world.keys["/app/b"]
+    world.expect({"b": with_lease(world, "good")[0]}, "the write does not arrive")
+    world.settle(8)
+    world.undo(keys=True)
+    world.expect({"b": old}, "the setting is not back")
+    assert world.succeeds_in_waiting(30) and not world.client.get("/app/b").lease
+
+
+OF_KEYS = (
+    writes_pass_an_undo,
+    no_write_takes_an_undone_value_along,
+    no_write_takes_a_rolled_back_value_along,
+)
+STORIES = {
+    "plain": (
+        *OF_KEYS,
+        a_new_host_gets_the_last_good_files,
+        a_bad_leased_write_over_a_setting_stops_at_the_canary,
+        a_good_leased_write_is_staged_and_expires_at_once,
+        an_undo_takes_a_leased_write_back,
+    ),
+    "templates": (
+        writes_pass_a_bad_template,
+        no_template_takes_an_undone_value_along,
+        a_write_that_has_run_is_not_stopped_with_a_template,
+        a_fix_reaches_the_hosts_one_by_one,
+        a_retry_sends_a_stopped_template_out,
+    ),
+    "sensitive-without-copies": (*OF_KEYS, no_host_without_the_old_value_loads_a_stopped_one),
+    "trigger": (
+        *OF_KEYS,
+        writes_pass_an_undo_of_several_writes,
+        a_new_host_gets_the_last_good_files,
+        writes_after_the_trigger_wait_for_the_next_one,
+        a_retry_needs_no_further_trigger,
+    ),
+    "large": OF_KEYS,
 }
 
 
@@ -109,25 +221,14 @@ def test_stopped_values_stay_stopped(feature, seed):
     try:
         simulate(feature, seed)
     except AssertionError as failure:
-        for story in KNOWN_FAILURES.get(feature, ()):
-            if FINDINGS[story] in str(failure):
-                pytest.xfail(f"{feature}: {story.__name__}")
+        if feature == "sensitive-without-copies" and "a host has no files" in str(failure):
+            pytest.xfail("without copies, a compaction takes the last good values from a new host")
         raise
 
 
-@pytest.mark.parametrize(
-    ("feature", "story"),
-    [(feature, story) for feature in KNOWN_FAILURES for story in KNOWN_FAILURES[feature]],
-)
-def test_a_known_failure_remains(feature, story):
-    world = FEATURES[feature](0, has_parts=False, hosts=2)
-    with pytest.raises(AssertionError, match=FINDINGS[story]):
-        story(world)
-
-
-@pytest.mark.parametrize("story", [writes_wait_behind_an_undo, *RETURNS, a_new_host_has_no_files])
-def test_a_plain_resource_has_none_of_these_failures(story):
-    story(FEATURES["plain"](0, has_parts=False, hosts=2))
+@pytest.mark.parametrize(("feature", "story"), [(name, each) for name in STORIES for each in STORIES[name]])
+def test_one_rule_holds_for_each_kind_of_change(feature, story):
+    story(FEATURES[feature](0, has_parts=False, hosts=2))
 
 
 def test_a_bug_that_is_planted_in_the_applier_is_found(monkeypatch):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 
 import pytest
 
@@ -107,9 +108,13 @@ BUGS = {
 @pytest.mark.parametrize("finding", BUGS)
 def test_a_planted_bug_is_found(finding: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*BUGS[finding])
-    with pytest.raises(AssertionError, match=finding):
-        for seed in range(100):
+    for seed in range(100):
+        try:
             simulate(seed)
+        except AssertionError as failure:  # A bug can also show in other ways.
+            if re.search(finding, str(failure)):
+                return
+    pytest.fail("no seed shows it")
 
 
 @pytest.mark.parametrize(

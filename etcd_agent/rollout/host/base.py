@@ -68,8 +68,11 @@ class BaseFinder:
         records = self._records
         is_told_to_read = records.grant is not None and records.grant.last_good != 0
         is_unfinished = self._versions.files.is_unfinished or records.has_unfinished_bake
+        # A leased write is staged only until it is last good.
+        if is_told_to_read or self._versions.newest.resource.leased_settings:
+            return False
         # An attempt that urgent keys have interrupted goes on with what it knows.
-        if is_told_to_read or (is_unfinished and records.attempt is None):
+        if is_unfinished and records.attempt is None:
             return False
         return self._read_for == (records.status.change, records.status.template)
 

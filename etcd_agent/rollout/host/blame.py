@@ -25,10 +25,11 @@ from etcd_fleet.protocol.records import Change, HeldPart
 def changed_parts(good: HostVersion, version: HostVersion, running: HostVersion | None = None) -> Holds:
     """Return the writes that are not last good, by part; only those that ``running`` lacks, if any.
 
-    The coordinator dates the deletions.
+    There are none if only the templates are new. The coordinator dates the deletions.
     """
-    keys = keys_with_other_values(good.entries, version.entries)
-    keys = sorted({*keys} & {*keys_with_other_values((running or good).entries, version.entries)}) or keys
+    keys, running = keys_with_other_values(good.entries, version.entries), running or good
+    new = sorted({*keys} & {*keys_with_other_values(running.entries, version.entries)})
+    keys = new if new or running.template != version.template else keys
     deleted = tuple(key for key in keys if key not in version.entries)
     changes = [*writes_of(version.entries, keys), *(Change(0, (key,)) for key in deleted)]
     return holds_of(changes, version.patterns, HeldPart(deleted=deleted, revision=version.revision))

@@ -9,12 +9,15 @@ from collections.abc import Mapping
 from dataclasses import replace
 from functools import cache, partial
 
+from etcd_agent.errors import StoreError
+from etcd_agent.model.definitions import trigger_key
 from etcd_agent.model.version import HostVersion
-from etcd_fleet.protocol.entries import Entries, Entry, keys_with_other_values, values_of
+from etcd_fleet.protocol.entries import Entries, Entry, keys_with_other_values, revisions_of, values_of
 from etcd_fleet.protocol.holds import (
     HeldValues,
     Holds,
     after_corrections,
+    has_stopped_write,
     keys_of,
     linked,
     wanted,
@@ -23,7 +26,8 @@ from etcd_fleet.protocol.holds import (
 from etcd_fleet.protocol.parts import writes_of
 from etcd_fleet.protocol.progress import merge_changes
 from etcd_fleet.protocol.records import Change, HeldPart
-from etcd_fleet.protocol.subtrees import within
+from etcd_fleet.protocol.subtrees import with_roots_of, within
+from etcd_fleet.protocol.template_names import is_among, templates_root
 from etcd_fleet.state.last_good import LastGoodStore
 
 
@@ -39,9 +43,14 @@ class GroupHolds:
         """For each held key that has another value, the revision of that write; 0 for an urgent write."""
         self.released: set[str] = set()
         """The parts whose waiting writes have passed their tests."""
+        self.of_templates: Holds = ()
+        """The hold of the deployed templates, if these are stopped."""
+        self.good_template = ""
+        """With that hold: the name of the host's last good templates."""
         self._store = store
         self._recorded: Holds = ()
-        self._good: Entries = {}
+        self._good: Entries | None = {}
+        """The last good keys; None if they are gone."""
         self._read_for: HostVersion | None = None
         self._linked: Holds = ()
         """The stopped holds of the record, with the later writes that share their keys."""
@@ -55,11 +64,13 @@ class GroupHolds:
         self._read_for = None
 
     def update(
-        self, stored: HostVersion, running: HostVersion | None, blamed: Holds, values: HeldValues
+        self, stored: HostVersion, member: str, running: HostVersion | None, blamed: Holds, values: HeldValues
     ) -> None:
         """Work out which of the store's keys are held. ``blamed``: the holds that are not recorded yet."""
         if self._read_for is None or not self._read_for.has_same_staged_writes(stored):
-            self._read(stored, running)
+            self._read(stored, member, running, blamed)
+        elif blamed and self._good == {}:
+            self._good = self._read_good(stored, running)
         known = (*self._recorded, *blamed)
         values.remember(known, stored.entries)
         if values.digests and running is not None:  # After a restart, the blamed writes are not known yet.
@@ -126,23 +137,50 @@ class GroupHolds:
         return new
 
     def applied_to(self, stored: HostVersion) -> HostVersion:
-        """Return the version with the last good values of the held keys."""
-        entries = wanted(stored.entries, self._good, (*self.parts, *self._linked))
+        """Return the version with the last good values of the held keys. Raises StoreError if those are gone.
+
+        A change of the holds counts as a put of the trigger, because only that makes another version.
+        """
+        holds, trigger = (*self.parts, *self._linked), trigger_key(stored.resource)
+        if holds and self._good is None:
+            raise StoreError(
+                "rollout: the store no longer has the last good values of the held keys, "
+                "so the files stay as they are until those keys are corrected or retried"
+            )
+        entries = wanted(stored.entries, self._good or {}, holds)
+        if self.revision and trigger in stored.entries:
+            put_at = max(self.revision, stored.entries[trigger].mod_revision)
+            entries = {**entries, trigger: replace(entries.get(trigger, Entry(b"", 0)), mod_revision=put_at)}
         return stored if entries is stored.entries else replace(stored, entries=entries)
 
-    def _read(self, stored: HostVersion, running: HostVersion | None) -> None:
-        """Read the record, and the last good keys. If those are gone, nothing can be held."""
+    def _read(self, stored: HostVersion, member: str, running: HostVersion | None, blamed: Holds) -> None:
+        """Read the record, and the last good keys and templates that stand in for the held ones."""
         record, self.revision = self._store.read_held()
         keys = dict.fromkeys(keys_of(record.parts))
         own = without_keys(record.parts, keys.keys() - within(keys, stored.resource.ranges))
-        good = self._read_good(stored, running) if own else None
-        self._recorded, self._good = () if good is None else own, good or {}
+        good = self._read_good(stored, running) if own or blamed else {}
+        if good is None and running and not has_stopped_write(revisions_of(running.entries), {}, own):
+            good = running.entries
+        if of_templates := tuple(part for part in record.parts if part.templates):
+            self.good_template = self._store.read_records([templates_root(member)]).good_template(member)
+        self.of_templates = tuple(
+            part for part in of_templates if is_among(stored.template, self.good_template, part.templates)
+        )
+        self._recorded, self._good = own, good
         self._read_for, self.released = stored, set()
 
     def _read_good(self, stored: HostVersion, running: HostVersion | None) -> Entries | None:
-        """Read the last good keys; None if any are gone. A root without a record has the present keys."""
+        """Read the last good keys; None if any are gone.
+
+        A root without a record has the keys that the host runs, or else the present keys.
+        """
         recorded = self._store.read_records(stored.resource.ranges).last_good
-        good: dict[str, Entry] = within(stored.entries, set(stored.resource.ranges) - recorded.keys())
+        own = (
+            with_roots_of(stored.entries, running.entries, running.resource.ranges)
+            if running
+            else stored.entries
+        )
+        good: dict[str, Entry] = within(own, set(stored.resource.ranges) - recorded.keys())
         for versions in recorded.values():
             entries = self._store.read_entries(
                 versions[0], stored.entries, running.entries if running else None
@@ -156,8 +194,10 @@ class GroupHolds:
         """Return the held keys with other values, each with its revision. Any put frees an urgent key."""
         entries, held = stored.entries, within(part.revisions, stored.resource.ranges)
         read = cache(partial(self._store.history, stored.resource.ranges))
-        keys = held.keys() & values.corrected_keys(part, entries, read)
-        if part in self._recorded:  # The writes may have become last good without a rollout.
+        keys = held.keys() & values.corrected_keys(part, entries, self._good or {}, read)
+        if (
+            self._good is not None and part in self._recorded
+        ):  # The writes may have become last good without a rollout.
             present, good = (values_of(within(each, held)) for each in (entries, self._good))
             keys.update(key for key in held if present.get(key) == good.get(key))
         urgent = held.keys() & (entries.keys() - stored.staged.keys())

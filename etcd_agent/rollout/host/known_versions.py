@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from etcd_agent.errors import StoreError
-from etcd_agent.model.definitions import subtrees_of, trigger_key
+from etcd_agent.model.definitions import automatic_patterns, subtrees_of, trigger_key
 from etcd_agent.model.gate import HostFiles
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource
@@ -46,8 +46,6 @@ class KnownVersions:
     def __init__(self, store: LastGoodStore, open_file: Callable[[Resource], VersionFile]) -> None:
         self.store = store
         self.holds = GroupHolds(store)
-        self.may_copy = True
-        """The host may copy the last good keys. With a held part, the history does not have those."""
         self.files = HostFiles()
         self.good: HostVersion | None = None
         """The last good version with the present urgent keys; None if there is none, or if it is gone."""
@@ -56,6 +54,7 @@ class KnownVersions:
         self._good_names: dict[str, str] = {}
         """The names that the group's records give to the parts of ``good``, by root."""
         self._seen: tuple[HostVersion, ...] = ()
+        self._triggered: tuple[object, HostVersion] | None = None
         self._open_file = open_file
         self._is_file_open = False
 
@@ -73,15 +72,40 @@ class KnownVersions:
             entries = self.saved.current.entries  # Without its trigger the resource stays as it is.
         self._snapshot = snapshot
         self.newest = replace(HostVersion.of(resource, snapshot), entries=entries)
-        saved = self.saved
+        self.stage_leased_settings()
+
+    def stage_leased_settings(self) -> bool:
+        """Let the leased writes over last good settings count as staged. Returns whether these are others."""
+        resource, saved = self.newest.resource, self.saved
+        keys = (
+            tuple(sorted(self.newest.overrides(self.good)))
+            if self.good and automatic_patterns(resource)
+            else ()
+        )
+        if are_others := keys != resource.leased_settings:
+            self.newest = replace(self.newest, resource=replace(resource, leased_settings=keys))
         saved.current, saved.target, self.good = (
-            version and version.with_urgency_of(resource)
+            version and version.with_urgency_of(self.newest.resource)
             for version in (saved.current, saved.target, self.good)
         )
+        return are_others
+
+    @property
+    def is_v2(self) -> bool:
+        """Whether the keys come from the v2 API, which has no history."""
+        return is_of_v2(self._snapshot)
 
     def take_newest(self) -> None:
         """Make the newest keys the present version."""
         self.taken = self._taken_with_urgent_keys = self.newest
+
+    def take_triggered(self) -> None:
+        """Take the keys as they were at the latest put of the trigger. Later writes wait for the next put."""
+        newest, put = self.newest, self.newest.entries[trigger_key(self.newest.resource)]
+        if self._triggered is None or self._triggered[0] != (put, newest.template):
+            self.take_at(put.mod_revision) if put.mod_revision < newest.revision else self.take_newest()
+            self._triggered = (put, newest.template), self.taken
+        self.taken = self._taken_with_urgent_keys = replace(self._triggered[1], resource=newest.resource)
 
     def take_up_to(self, revision: int) -> None:
         """Take no staged key that was written after this revision, unless the host has named it already."""
@@ -94,7 +118,7 @@ class KnownVersions:
     def take_at(self, revision: int) -> None:
         """Take the staged keys of this revision; the newest keys if the history lacks the revision."""
         newest = self.newest
-        entries = None if is_of_v2(self._snapshot) else self.store.history(newest.resource.ranges, revision)
+        entries = None if self.is_v2 else self.store.history(newest.resource.ranges, revision)
         if entries is None:
             self.take_newest()
         else:
@@ -104,21 +128,21 @@ class KnownVersions:
     @property
     def has_parts(self) -> bool:
         """Whether the host can leave held writes out."""
-        return bool(self.newest.patterns) and self.may_copy and not is_of_v2(self._snapshot)
+        return not self.is_v2
 
-    def leave_out_held_parts(self, blamed: Holds) -> Mapping[str, Version]:
+    def leave_out_held_parts(self, member: str, blamed: Holds) -> Mapping[str, Version]:
         """Make the present version from the keys that were taken. Returns the names for the status."""
         taken, holds = self.taken, self.holds
         if self.has_parts:
             for earlier in filter(None, self._seen or (self.saved.current, self.saved.target)):
                 self.saved.held_values.note_overwritten(earlier.staged, taken.staged)
             self._seen = (taken,)
-            holds.update(taken, self.saved.current, blamed, self.saved.held_values)
+            holds.update(taken, member, self.saved.current, blamed, self.saved.held_values)
         elif holds.revision:
             holds = self.holds = GroupHolds(self.store)
-        self.named = self.present = holds.applied_to(taken)
+        self.named = self.present = self._without_holds(taken)
         if self._taken_with_urgent_keys is not taken:
-            self.present = holds.applied_to(self._taken_with_urgent_keys)
+            self.present = self._without_holds(self._taken_with_urgent_keys)
         if not holds.revision:
             return taken.subtrees
         in_store = {root_of(subtree_id): version.name for subtree_id, version in taken.subtrees.items()}
@@ -131,9 +155,22 @@ class KnownVersions:
             names[subtree_id] = replace(version, held=holds.revision)
         return names
 
+    def _without_holds(self, version: HostVersion) -> HostVersion:
+        """Return the version with the last good keys and templates in place of the held ones."""
+        version, name = self.holds.applied_to(version), self.holds.good_template
+        earlier = self.saved.resource_with(name, version.resource) if self.holds.of_templates else None
+        if earlier is None or earlier.ranges != version.resource.ranges:  # The agent follows no other keys.
+            return version
+        return replace(version, resource=earlier, template=name)
+
+    @property
+    def held_templates(self) -> Holds:
+        """The hold for which the present version has the last good templates; none if it has not."""
+        return self.holds.of_templates if self.present.template != self.newest.template else ()
+
     def suspects(self, version: HostVersion) -> Holds:
-        """Return the writes that a failure of the version speaks against; none if it has new templates."""
-        if not self.has_parts or self.good is None or self.good.template != version.template:
+        """Return the writes that a failure of the version speaks against."""
+        if not self.has_parts or self.good is None:
             return ()
         return changed_parts(self.good, version, self.saved.current)
 
@@ -273,7 +310,7 @@ class KnownVersions:
             good = running  # It has followed the urgent keys, and needs no history for that.
         open_rollout = self._whole_if_open(state.progress, good)
         updated = self.with_present_urgent_keys(good, open_rollout)
-        if good is running or updated is good or is_of_v2(self._snapshot):
+        if good is running or updated is good or self.is_v2:
             return updated
         return self._updated_by_root(
             good, updated, revisions, open_rollout, has_held_parts=bool(has_held_parts)
@@ -372,9 +409,7 @@ class KnownVersions:
 
     def with_present_urgent_keys(self, version: HostVersion, rollout: Progress | None = None) -> HostVersion:
         """Return the version after the urgent changes since its revision; see ``with_urgent_changes``."""
-        return version.with_urgent_keys_of(
-            self.newest, self.store.history, rollout, is_v2=is_of_v2(self._snapshot)
-        )
+        return version.with_urgent_keys_of(self.newest, self.store.history, rollout, is_v2=self.is_v2)
 
     def lacks_urgent_keys(self) -> bool:
         """Whether urgent keys have changed since the files on the disk were rendered."""

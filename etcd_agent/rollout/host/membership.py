@@ -144,7 +144,6 @@ class Membership:
         """Prepare a pass, and return the reconciler whose ``run_pass`` yields its steps."""
         tracked = self.tracked[resource.name]
         tracked.begin_pass(resource, has_keys=has_keys)
-        tracked.versions.may_copy = self._may_copy and self._may_keep_values(resource)
         tracked.reconciler.unmet_requirements = self._unmet_requirements(resource)
         return tracked.reconciler
 

@@ -423,10 +423,16 @@ class OwnRecords:
             self.status, failing=tuple(sorted(set(map(part_checked_by, names)) - untouched))
         )
 
-    def note_holds(self, patterns: tuple[PartPattern, ...], corrected: Revisions) -> None:
-        """Say which parts the resource has, and which held keys have other values."""
+    def note_holds(
+        self, patterns: tuple[PartPattern, ...], corrected: Revisions, *, holds_templates: bool
+    ) -> None:
+        """Say which parts the resource has, which held keys have other values, and if templates are held."""
         first = list(corrected.items())[:_MOST_CORRECTED]
-        self._note(patterns=patterns, corrected=tuple(Change(at, (key,)) for key, at in first))
+        self._note(
+            patterns=patterns,
+            corrected=tuple(Change(at, (key,)) for key, at in first),
+            holds_templates=holds_templates,
+        )
 
     def note_released(self, names: Collection[str]) -> None:
         """Say which parts have waiting writes that pass their tests now."""

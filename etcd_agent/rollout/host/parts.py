@@ -7,12 +7,12 @@ from collections.abc import Callable, Collection, Generator
 from dataclasses import replace
 
 from etcd_agent.model.gate import ApplyStep, PassResult
-from etcd_agent.model.results import PassOutcome
+from etcd_agent.model.results import WAITING, PassOutcome
 from etcd_agent.rollout.host.blame import changed_parts, names_in, rolled_back
 from etcd_agent.rollout.host.dry_runs import PartTester
 from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.known_versions import KnownVersions
-from etcd_agent.rollout.host.outcomes import failure_text, is_refusal, is_rolled_back
+from etcd_agent.rollout.host.outcomes import failure_text, has_kind, is_refusal, is_rolled_back
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.steps import Steps
 from etcd_fleet.protocol.codes import ApplyKind, HostState
@@ -40,6 +40,7 @@ class HostParts:
         self._clock = clock
         self._survey_at = math.inf
         self._health_at = math.inf
+        self._rolled_back: set[str] = set()
 
     def blamed_for(self, result: PassResult, kind: ApplyKind) -> Generator[ApplyStep, PassResult, Holds]:
         """Return the writes for which the present version is refused, or keeps the service unwell."""
@@ -49,6 +50,8 @@ class HostParts:
             return status.blamed or rolled_back(versions.suspects(present), result, present)
         if not (names_in(result) or (kind is ApplyKind.CHANGE and is_refusal(result))):
             return ()
+        if versions.good and versions.good.template != versions.present.template and kind is ApplyKind.CHANGE:
+            return ()  # The templates may be at fault, and no service is harmed by testing all again.
         if status.blamed and not names_in(result):
             return status.blamed  # The version is the same, so the dry runs would be too.
         return (yield from self._tester.refused(versions.suspects(versions.present), result))
@@ -90,12 +93,39 @@ class HostParts:
         self.tests_at = min(dry_run_at, self._survey_at, self._health_at)
         own = self._versions.files.held
         records.note_left_out(keys_of(own))
-        of_group = (*self._blamed(), *holds.parts)
-        held = (*of_group, *without_keys(own, keys_of(of_group)))
+        of_group = (*self._blamed(), *holds.parts, *self._versions.held_templates)
+        held = (*self._marked(of_group, result), *without_keys(own, keys_of(of_group)))
         if isinstance(result, PassOutcome):
+            result = self._with_awaited_trigger(result)
             return result.with_findings(held_parts=held) if held else result
         result.held_parts = held
         return result
+
+    def _marked(self, parts: Holds, result: PassResult) -> Holds:
+        """Mark the stopped writes that this host has not rolled back, unless it waits for anything else."""
+        records, blamed = self._records, self._blamed()
+        self._rolled_back &= {*keys_of(parts), *records.status.keys}
+        if is_rolled_back(result):
+            self._rolled_back.update(records.status.keys)
+        is_only_stopped = records.status.request == ApplyKind.CHANGE and any(
+            each.is_stopped for each in blamed
+        )
+        if has_kind(result, WAITING) and not is_only_stopped:
+            return parts
+        return tuple(
+            replace(part, is_stopped_elsewhere=True)
+            if part.is_stopped and part.host != records.host and self._rolled_back.isdisjoint(part.keys)
+            else part
+            for part in parts
+        )
+
+    def _with_awaited_trigger(self, outcome: PassOutcome) -> PassOutcome:
+        """Say whether keys wait for the trigger. The step has seen only the keys of its latest put."""
+        newest, files = self._versions.newest, self._versions.files
+        if not newest.resource.trigger or self._versions.taken is newest:
+            return outcome
+        are_waiting = newest.seen not in (self._versions.taken.seen, files.keys)
+        return outcome.with_findings(awaits=f"trigger {newest.resource.trigger}" if are_waiting else "")
 
     def watch_health(self) -> None:
         """Plan the first health checks after the bake time."""

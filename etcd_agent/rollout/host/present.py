@@ -2,26 +2,37 @@
 
 from __future__ import annotations
 
+from etcd_agent.model.definitions import trigger_key
 from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_fleet.protocol.codes import HostState, RolloutPhase
 from etcd_fleet.protocol.holds import keys_of
-from etcd_fleet.protocol.records import Guidance
+from etcd_fleet.protocol.records import TEMPLATES, Guidance
 
 
 def choose_present(
-    records: OwnRecords, versions: KnownVersions, intake: Intake, now: float, *, is_v2: bool
+    records: OwnRecords, versions: KnownVersions, intake: Intake, now: float, *, is_forced: bool
 ) -> None:
     """Set the present version, and name it in the status. Raises EtcdError."""
-    had_deferred = _take_keys(records, versions, intake, now)
+    had_deferred = False
+    if (
+        trigger_key(versions.newest.resource) in versions.newest.entries
+        and versions.files.hash
+        and not is_forced
+    ):
+        versions.take_triggered()
+    else:
+        had_deferred = _take_keys(records, versions, intake, now)
     stopped = keys_of(part for part in versions.holds.parts if part.is_stopped)
-    names = versions.leave_out_held_parts(intake.guidance.blamed)
-    records.begin_pass(versions.named, names, is_v2=is_v2, has_deferred=had_deferred)
+    names = versions.leave_out_held_parts(records.member, intake.guidance.blamed)
+    records.begin_pass(versions.named, names, is_v2=versions.is_v2, has_deferred=had_deferred)
     holds = versions.holds
     records.retry_released((stopped - keys_of(holds.parts) - holds.corrected.keys()) | holds.take_retried())
-    can_hold = versions.has_parts and not versions.is_good_gone
-    records.note_holds(versions.newest.patterns if can_hold else (), holds.corrected)
+    if records.status.holds_templates and not holds.of_templates:
+        records.retry_released([TEMPLATES])
+    patterns = versions.newest.patterns if versions.has_parts else ()
+    records.note_holds(patterns, holds.corrected, holds_templates=bool(versions.held_templates))
     records.note_released(holds.released)
 
 

@@ -60,7 +60,7 @@ def _differ(status: HostStatus, written: HostStatus, *fields: str) -> bool:
 
 def _holds(status: HostStatus) -> tuple[object, ...]:
     """Return what the status says about held and failing parts."""
-    holds = status.held_revision, status.released, status.corrected, status.left_out
+    holds = status.held_revision, status.released, status.corrected, status.left_out, status.holds_templates
     return *holds, status.unhealthy_parts, status.dead_parts, status.crash, status.health_error
 
 

@@ -30,7 +30,6 @@ from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.parts import HostParts
 from etcd_agent.rollout.host.present import choose_present
 from etcd_agent.rollout.host.steps import StepRunner, Steps
-from etcd_agent.store.apis import is_of_v2
 from etcd_client import EtcdError
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 
@@ -77,7 +76,11 @@ class Reconciler:
         try:
             self._versions.begin_pass(resource, snapshot, observe())
             choose_present(
-                self._records, self._versions, self.intake, self._clock(), is_v2=is_of_v2(snapshot)
+                self._records,
+                self._versions,
+                self.intake,
+                self._clock(),
+                is_forced=force or self._forced is not None,
             )
             before = self._records.status
             result = yield from self._reconcile(force)
@@ -109,6 +112,9 @@ class Reconciler:
             return earlier[-1]
 
         base = self.base_finder.find(is_sent_back=is_sent_back)
+        if versions.stage_leased_settings():  # The base has shown another last good state.
+            choose_present(records, versions, self.intake, self._clock(), is_forced=is_forced)
+            base = self.base_finder.find(is_sent_back=is_sent_back)
         needs_stage = base.version is None or not base.version.equals(versions.present)
         records.note_needs_stage(needs_stage or self._must_repeat_bake)
 

@@ -59,6 +59,39 @@ def test_a_host_that_once_could_not_go_back_follows_the_next_undo(shop, tmp_path
     assert (tmp_path / "app.conf").read_text() == "second"
 
 
+def test_an_undo_of_an_earlier_rollout_leaves_the_later_ones(shop, tmp_path):
+    def undo(number, *options):
+        return run_ctl(shop.url, "rollout", "undo", "web", "--resource", "app", "--rollout", number, *options)
+
+    for write in ("value second", "more 1", "more 2"):
+        shop.ctl(f"put /shop/{write} --wait")
+    refused = undo("3", "--keys")
+    assert refused.returncode == 1 and "/shop/more: written after rollout app #3" in refused.stderr
+    refused = undo("2")
+    assert refused.returncode == 1 and "--rollout 2 --keys" in refused.stderr
+    assert "second" in shop.ctl("get /shop/value")
+    assert undo("2", "--keys").returncode == 0
+    assert run_ctl(shop.url, "rollout", "status", "web", "--wait").returncode == 0
+    assert (tmp_path / "app.conf").read_text() == "first2"
+
+
+def test_only_the_host_that_has_rolled_back_says_so(shop, tmp_path):
+    def states():
+        hosts = json.loads(run_ctl(shop.url, "fleet", "--json").stdout)["hosts"]
+        return [(each["resources"]["app"]["state"], each["well"]) for each in hosts if each["resources"]]
+
+    shop.ctl("put /shop/value second --wait")
+    shop.ctl("rollout undo web --yes --no-keys")
+    for write in ("/shop/unread 1", "/shop/more 1"):  # before and after other writes have gone on
+        wait_until(lambda: states() == [("APPLIED", False)], states)
+        assert run_ctl(shop.url, "fleet").returncode == 6
+        assert shop.fleet.run(shop.fleet.canary, "status").returncode == 6
+        shop.ctl(f"put {write} --wait")
+    shop.ctl("put /shop/value bad --wait")
+    assert run_ctl(shop.url, "put", "/shop/more", "2", "--wait").returncode == 0
+    wait_until(lambda: states() == [("ROLLED_BACK", False)], states)
+
+
 def test_an_undo_names_templates_and_a_refused_one_fails_fleet(shop, tmp_path):
     resource = tmp_path / shop.fleet.canary / "conf.d/app.toml"
     resource.write_text(resource.read_text().replace('contents = "', 'contents = "new '))

@@ -132,8 +132,8 @@ def a_bad_value_stops_at_the_canary(world: World) -> list[int]:
     assert json.loads(halt.value)["host"] == fleet.canary
     revision = json.loads(halt.value)["revision"]
     assert revision >= bad
-    expected = dict.fromkeys(others, "WAITING_SLOT") | {fleet.canary: "ROLLED_BACK"}
-    world.wait(lambda: world.states() == expected, "the canary has gone back, the others wait")
+    expected = dict.fromkeys(others, "APPLIED") | {fleet.canary: "ROLLED_BACK"}
+    world.wait(lambda: world.states() == expected, "the canary has gone back, the others keep their files")
     assert {name for _, name in fleet.events[before:]} == {fleet.canary}
     assert all(fleet.content(name) == f"first on {name}\n" for name in fleet.names), (
         "the old files are unchanged"
@@ -144,7 +144,7 @@ def a_bad_value_stops_at_the_canary(world: World) -> list[int]:
     shown = fleet.run("h00", "fleet")
     assert shown.returncode == 6, shown.stderr
     counted = f"{len(fleet.names)} hosts, {len(fleet.names)} alive; {len(fleet.names)} resources"
-    assert f"{counted}: {len(others)} WAITING_SLOT, 1 ROLLED_BACK" in shown.stdout
+    assert f"{counted}: {len(others)} APPLIED, 1 ROLLED_BACK" in shown.stdout
     return [bad]
 
 

@@ -169,8 +169,7 @@ def test_a_deletion_without_effect_does_not_tie_an_undo_to_the_change_before():
     world.settle(6)
     world.client.delete_prefix("/app/unread")
     world.settle(6)
-    world.undo(keys=False)
-    world.settle(6)
+    assert world.operator.has_held_last_change()
     assert len(world.running(value)) == 5
 
 

@@ -13,10 +13,19 @@ from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_fleet.protocol.codes import HostState, Reason, State
 from etcd_fleet.protocol.holds import NEWEST, Holds, as_stopped, independent, keys_of, linked, without_keys
 from etcd_fleet.protocol.logins import OLD_IS_REFUSED
-from etcd_fleet.protocol.parts import holds_of
+from etcd_fleet.protocol.parts import SINGLE_PART, holds_of
 from etcd_fleet.protocol.progress import Progress, merge_changes
-from etcd_fleet.protocol.records import Change, HeldPart, HostFailure, HostStatus, PartPattern
+from etcd_fleet.protocol.records import (
+    MOST_NAMES,
+    TEMPLATES,
+    Change,
+    HeldPart,
+    HostFailure,
+    HostStatus,
+    PartPattern,
+)
 from etcd_fleet.protocol.subtrees import within
+from etcd_fleet.protocol.template_names import text_hash
 
 _REFUSED = (Reason.PROBE_FAILS, Reason.HOST_REFUSES)
 
@@ -72,9 +81,12 @@ def with_dead_targets(decision: Decision, parts: Iterable[HeldPart]) -> tuple[He
 
 
 def _of_failures(decision: Decision, failures: Sequence[HostFailure]) -> Holds:
-    """Return the writes that hosts have rolled back; all writes, if the hosts name none."""
+    """Return the writes that hosts have rolled back; if they name none, the new templates or all writes."""
     named = [replace(part, host=each.host) for each in failures for part in each.blamed]
-    return _completed(decision, named) if named or not failures else _all_writes(decision)
+    if named or not failures:
+        return _completed(decision, named)
+    templates = of_templates(decision, ()) if decision.progress.keys and can_hold(decision) else None
+    return (templates,) if templates else _all_writes(decision)
 
 
 def stopping_failures(decision: Decision) -> list[HostFailure]:
@@ -111,6 +123,31 @@ def of_undo(decision: Decision) -> Holds:
     at_fault = {key for each in progress.changes if each.revision in request.suspects for key in each.keys}
     spared = set(innocent) - at_fault if at_fault else ()
     return _noting_others(decision, without_keys(_all_writes(decision), spared))
+
+
+def of_templates(decision: Decision, blamed: Holds) -> HeldPart | None:
+    """Return a hold for the templates of a stopped rollout; None if it has none that are suspected."""
+    if known := [part for part in blamed if part.templates]:
+        return known[0]
+    progress, request, failures = decision.progress, decision.stored.undo, stopping_failures(decision)
+    is_by_person = request is not None and request.is_by_person
+    names = {each.template for each in failures if text_hash(each.template) in progress.templates}
+    if progress.is_undone and (is_by_person or not failures):
+        tried = (each.template for each in decision.observed.exposures.values())
+        names |= {*progress.templates, *(name for name in tried if text_hash(name) in progress.templates)}
+    if not names:
+        return None
+    first = failures[0] if failures and not is_by_person else HostFailure(host="")
+    return HeldPart(
+        name=SINGLE_PART,
+        cause=first.error or progress.cause or progress.reason,
+        changes=(Change(0, (TEMPLATES,)),),
+        revision=progress.revision,
+        rollout=progress.number,
+        host=first.host,
+        is_among_others=bool(blamed) and not is_by_person,
+        templates=tuple(sorted(names)[:MOST_NAMES]),
+    )
 
 
 def in_way_of_repair(decision: Decision) -> Holds:
@@ -160,6 +197,8 @@ def _all_writes(decision: Decision) -> Holds:
     # An undone version also has the later puts that have changed no file, which the rollout does not list.
     undone = min(progress.read_revision, progress.undo_revision, last_seen)
     written |= {key: changed[key] for key in keys if written[key] < changed[key] <= undone}
+    if progress.is_undone:  # The rollout may not list the write that a later one has replaced.
+        keys = {key for key in keys if written[key] <= progress.undo_revision}
     changes = merge_changes(Change(written[key], (key,)) for key in keys)
     common = HeldPart(
         cause=progress.cause or progress.reason,
@@ -181,10 +220,9 @@ def _last_write_seen(decision: Decision) -> int:
 
 
 def _can_be_held(decision: Decision, parts: Sequence[HeldPart]) -> bool:
-    """Whether all members can leave the writes out. Beside new templates, only an undo blames a write."""
+    """Whether all members can leave the writes out. A refusal of new templates blames no write."""
     keys = dict.fromkeys(keys_of(parts))
-    request = decision.stored.undo
-    if decision.progress.templates and not (request and request.is_by_person):
+    if decision.progress.templates and not all(part.is_stopped for part in parts):
         return False
     return can_hold(decision) and len(within(keys, decision.stored.last_good)) == len(keys)
 

@@ -59,7 +59,7 @@ def _sort_out_failures(decision: Decision) -> None:
             counts = _counts_without_its_host(decision, failure, statuses.values())
         if counts:
             decision.failures[host] = failure
-        elif is_version_known or not failure.blamed:
+        elif is_version_known or not (failure.blamed or decision.progress.templates):
             decision.delete(decision.paths.failure(decision.resource, host), is_guarded=True)
 
 

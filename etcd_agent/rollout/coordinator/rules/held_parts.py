@@ -7,7 +7,6 @@ needs to know of holds.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules import blame
@@ -16,8 +15,9 @@ from etcd_fleet.protocol import holds
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, State
 from etcd_fleet.protocol.holds import NEWEST, Holds, keys_of, without_keys
 from etcd_fleet.protocol.parts import HeldParts, keys_by_part
-from etcd_fleet.protocol.records import ON_FAILURE, HeldPart, PartPattern, RolloutRequest
+from etcd_fleet.protocol.records import MOST_NAMES, ON_FAILURE, HeldPart, PartPattern, RolloutRequest
 from etcd_fleet.protocol.subtrees import within
+from etcd_fleet.protocol.template_names import text_hash
 from etcd_fleet.state.undo_scope import undo_targets
 
 # --- the holds in the record ---
@@ -37,6 +37,7 @@ def update(decision: Decision) -> bool:
     pending = _dated(decision, observed.changed_keys(readers, by_first_put=True))
     written = {key: at for key, at in pending.items() if key not in held} | corrected
     kept = without_keys(holds.after_writes(kept, written, _patterns(decision)), corrected)
+    kept = tuple(part for part in kept if not (part.templates and _are_templates_free(decision, part, kept)))
     return put(decision, blame.with_dead_targets(decision, kept if blame.can_hold(decision) else ()))
 
 
@@ -78,6 +79,16 @@ def _is_released(decision: Decision, part: HeldPart) -> bool:
         return True
     statuses = filter(observed.has_read_held_parts, observed.statuses.values())
     return not part.is_stopped and any(part.name in status.released for status in statuses)
+
+
+def _are_templates_free(decision: Decision, part: HeldPart, kept: Holds) -> bool:
+    """Whether no member has the stopped templates any longer, or the keys that failed with them are gone."""
+    observed = decision.observed
+    if part.is_among_others and not any(each.rollout == part.rollout for each in kept if each is not part):
+        return True
+    statuses = observed.statuses.values()
+    have_all_read = all(each.patterns and observed.has_read_held_parts(each) for each in statuses)
+    return bool(statuses) and have_all_read and not any(each.holds_templates for each in statuses)
 
 
 def _is_nothing_on_its_way(decision: Decision) -> bool:
@@ -150,22 +161,52 @@ def uncorrected(decision: Decision, blamed: Holds) -> Holds:
 
 
 def is_overtaken(decision: Decision, blamed: Holds) -> bool:
-    """Whether members ask for a change that has blamed writes, and writes that need not wait for these."""
-    observed = decision.observed
-    asking = list(filter(observed.wants_change, observed.statuses))
-    if not blamed or not asking or not blame.can_hold(decision):
+    """Whether members have blamed writes or templates, and a change that need not wait for these."""
+    observed, templates = decision.observed, blame.of_templates(decision, blamed)
+    if not (blamed or templates) or not blame.can_hold(decision):
         return False
+    asking = list(filter(observed.wants_change, observed.statuses))
     wanted = observed.changed_keys(asking)
     at_fault = within(
         {key: at for part in blamed for key, at in part.revisions.items()}, observed.roots(asking)
     )
     others = {key: wanted.get(key) or NEWEST for key, _ in wanted.items() ^ at_fault.items()}
-    remaining = (part for part in uncorrected(decision, blamed) if not wanted.keys().isdisjoint(part.keys))
-    is_edited = not decision.progress.templates and any(map(observed.new_template_text, asking))
+    remaining = [part for part in uncorrected(decision, blamed) if not wanted.keys().isdisjoint(part.keys)]
+    is_edited = any(
+        _has_other_templates(decision, each, templates)
+        for each in (observed.statuses if templates else asking)
+    )
+    if templates_to_hold(decision, blamed) and (is_edited or not wanted.keys().isdisjoint(others)):
+        return True
     return any(
         _goes_on_without(part, others, _patterns(decision)) or (is_edited and part.is_stopped)
         for part in remaining
     )
+
+
+def _has_other_templates(decision: Decision, member: str, stopped: HeldPart | None) -> bool:
+    """Whether a member has new templates that are not the stopped ones."""
+    observed = decision.observed
+    text, exposure = observed.new_template_text(member), observed.exposures.get(member)
+    if stopped is None or text not in map(text_hash, stopped.templates):
+        return bool(text)
+    is_tried = exposure is not None and exposure.template in stopped.templates
+    return is_tried and not observed.has_templates_of(member, stopped)  # Its resource file has changed again.
+
+
+def templates_to_hold(decision: Decision, blamed: Holds) -> Holds:
+    """Return the hold of the stopped templates, if a member has those.
+
+    They get another attempt with a correction of the keys that have failed beside them.
+    """
+    observed, progress, part = decision.observed, decision.progress, blame.of_templates(decision, blamed)
+    if part is None or not any(observed.has_templates_of(member, part) for member in observed.statuses):
+        return ()
+    are_keys_blamed = blamed or observed.changed_keys(observed.up_to_date).keys().isdisjoint(progress.keys)
+    if not are_keys_blamed or (part.is_among_others and not uncorrected(decision, blamed)):
+        return ()
+    earlier = (name for each in decision.stored.held.parts for name in each.templates)
+    return (replace(part, templates=(*earlier, *part.templates)[-MOST_NAMES:]),)
 
 
 def _goes_on_without(part: HeldPart, writes: dict[str, int], patterns: tuple[PartPattern, ...]) -> bool:
@@ -174,24 +215,25 @@ def _goes_on_without(part: HeldPart, writes: dict[str, int], patterns: tuple[Par
     return len(writes) > (0 if part.is_stopped else len(later.get(part.name, ())))
 
 
-def hold(decision: Decision, blamed: Iterable[HeldPart]) -> None:
+def hold(decision: Decision, blamed: Holds) -> None:
     """Record the writes as held, and drop the failures and the halt that they have caused."""
     progress, paths = decision.progress, decision.paths
-    blamed = tuple(_with_suspects(part, progress.suspects) for part in blamed)
-    parts = holds.with_blamed(decision.stored.held.parts, blamed)
+    templates = templates_to_hold(decision, blamed)
+    blamed = tuple(_with_suspects(part, progress.suspects) for part in blamed if not part.templates)
+    parts = holds.with_blamed(decision.stored.held.parts, (*blamed, *templates))
     put(decision, parts)
     for host in decision.stored.failures:
         decision.delete(paths.failure(decision.resource, host), is_guarded=True)
     if decision.is_halted_by_own_failures:
         decision.delete(paths.halt, is_guarded=True)
-    left_out = keys_of(parts).intersection(progress.keys)
+    left_out = keys_of(parts).intersection(progress.keys) | keys_of(templates)
     decision.progress = replace(
         progress,
         overtaken=tuple(sorted(left_out.union(progress.overtaken))),
         blamed=(),
         patterns=(),
         suspects=tuple(sorted({revision for part in blamed for revision in part.suspects})),
-        cause=progress.cause or next((part.cause for part in blamed), ""),
+        cause=progress.cause or next((part.cause for part in (*blamed, *templates)), ""),
         has_failed=progress.has_failed or bool(decision.stored.failures),
     )
 

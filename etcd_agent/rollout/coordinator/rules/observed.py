@@ -8,9 +8,9 @@ from dataclasses import replace
 from etcd_agent.rollout.coordinator.rules.settings import settings_in_force
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import in_subtree
-from etcd_fleet.protocol.records import MOST_NAMES, Exposure, HostFailure, HostStatus, Version
+from etcd_fleet.protocol.records import MOST_NAMES, Exposure, HeldPart, HostFailure, HostStatus, Version
 from etcd_fleet.protocol.subtrees import root_of
-from etcd_fleet.protocol.template_names import may_render_differently, templates_root, text_hash
+from etcd_fleet.protocol.template_names import is_among, may_render_differently, templates_root, text_hash
 from etcd_fleet.state import earlier_records
 from etcd_fleet.state.group import Group, ResourceState
 
@@ -201,6 +201,11 @@ class ObservedState:
         deployed = self.new_templates.get(member, "")
         is_new = deployed and may_render_differently(deployed, self._stored.good_template(member))
         return text_hash(deployed) if is_new else ""
+
+    def has_templates_of(self, member: str, part: HeldPart | None) -> bool:
+        """Whether the member has new templates that this hold would stop."""
+        names = part.templates if part else ()
+        return is_among(self.statuses[member].template, self._stored.good_template(member), names)
 
     def is_changing(self, member: str) -> bool:
         """Whether the member is using its grant for the change. After a restart it has another ticket."""

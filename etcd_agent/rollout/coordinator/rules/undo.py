@@ -15,6 +15,7 @@ from etcd_agent.rollout.coordinator.rules import blame, held_parts
 from etcd_agent.rollout.coordinator.rules.change_list import keys_without_revision
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
+from etcd_fleet.protocol.advice import DEPLOY_TEMPLATES
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
 from etcd_fleet.protocol.holds import Holds, as_stopped
 from etcd_fleet.protocol.progress import Progress
@@ -197,7 +198,7 @@ def _show_halted(decision: Decision, cause: str, stuck: Set[str]) -> None:
         text = f"{cause}; {state}"
     do_keys_differ = any(set(each.keys) & set(decision.progress.keys) for each in observed.statuses.values())
     if decision.progress.templates and not do_keys_differ:
-        advice = "deploy the old or corrected templates"
+        advice = DEPLOY_TEMPLATES
     else:
         advice = f"{decision.command('undo')} --keys"
     decision.set_phase(RolloutPhase.HALTED, reason, text, advice=advice, waiting=observed.some_hosts(stuck))
@@ -285,12 +286,14 @@ def end_if_over(decision: Decision) -> bool:
 def _has_further_change(decision: Decision, blamed: Holds) -> bool:
     """Whether members have something to try beside the undone writes, or in their place."""
     observed = decision.observed
+    if held_parts.is_overtaken(decision, blamed):
+        return True
     if not any(map(observed.wants_change, observed.statuses)):
         return not blamed and _is_revised(decision)
-    if not blamed or decision.progress.templates:
+    if not blamed:
         return _is_revised(decision)
-    is_corrected = not held_parts.uncorrected(decision, blamed)
-    return is_corrected or held_parts.is_overtaken(decision, blamed)
+    are_keys_corrected = all(part.templates for part in held_parts.uncorrected(decision, blamed))
+    return are_keys_corrected and not held_parts.templates_to_hold(decision, blamed)
 
 
 def _is_put_back(decision: Decision, member: str) -> bool:
