@@ -22,7 +22,14 @@ from etcd_fleet.operator.doubts import (
 )
 from etcd_fleet.operator.problems import Problem, held_problem, rollout_problems
 from etcd_fleet.operator.queries import read_group, read_hosts
-from etcd_fleet.operator.reach import FileHashes, Reach, file_hashes, hosts_by_warning, reach_of
+from etcd_fleet.operator.reach import (
+    FileHashes,
+    Reach,
+    file_hashes,
+    hosts_by_warning,
+    reach_of,
+    without_other_holds,
+)
 from etcd_fleet.operator.review import changes_of
 from etcd_fleet.operator.status import GroupView, view_of
 from etcd_fleet.operator.stopped_hosts import StoppedHosts, doubt_about_stopped, stopped_reports
@@ -281,7 +288,8 @@ class ChangeFollower:
         if any("key_count" not in each for each in reports.values()):
             return False
         others = [each for each in reports.values() if self._new_key not in unread_keys(each)]
-        return bool(others) and not any(has_applied(each, self._revision) for each in others)
+        own = (without_other_holds(each, self._values) for each in others)
+        return bool(others) and not any(has_applied(each, self._revision) for each in own)
 
     def _lone_readers(
         self, views: Sequence[GroupView], hosts: Sequence[HostReports]
