@@ -212,8 +212,9 @@ class Sample:
         if source := targets.source_for(self.plugin, target):
             moved[self.source] = source
         _replace_values(document, moved)
-        if Path(os.path.realpath(folder)).parent.is_relative_to("/run"):  # each boot removes the folder
-            for template in document["template"]:
+        for template in document["template"]:
+            template.pop("make_directories", None)  # `init` makes the folder itself
+            if Path(os.path.realpath(folder)).parent.is_relative_to("/run"):  # but each boot removes that
                 template["make_directories"] = True
         text = document.as_string()
         if source == "database:my.cnf.j2":  # the example key is for PostgreSQL

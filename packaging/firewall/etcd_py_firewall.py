@@ -243,6 +243,20 @@ def switch(zone: Zone, verb: str, opening: Opening) -> None:
     click.echo(f"zone {zone.name}: {opening.text}: {done}")
 
 
+def warn_if_local(port: int) -> None:
+    """Say so if a program listens on the port, but only on loopback, which no firewall lets others reach."""
+    if program := shutil.which("ss"):
+        command = [program, "--no-header", "--listening", "--tcp", "--numeric", f"sport = :{port}"]
+        listing = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False).stdout
+        addresses = [line.split()[3] for line in listing.splitlines()]
+        if addresses and all(address.startswith(("127.", "[::1]")) for address in addresses):
+            click.echo(
+                f"warning: the member listens only on {', '.join(addresses)}, so other hosts still cannot "
+                "reach it; `etcd-py setup` gives it an address, TLS and users",
+                err=True,
+            )
+
+
 class Source(click.ParamType[str]):
     """An address or a network, IPv4 or IPv6."""
 
@@ -318,6 +332,7 @@ def open_ports(
     where = zone_of(zone)
     if client:
         switch(where, "add", spellings(client_port)[0])
+        warn_if_local(client_port)
     if peer:
         for source in sources or [""]:
             switch(where, "add", spellings(peer_port, source)[0])

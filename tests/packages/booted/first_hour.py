@@ -10,9 +10,12 @@ from tests import markdown
 from tests.packages.booted.computer import LONGEST_PAUSE_S, Computer
 from tests.waiting import SCENARIO_S, wait_until
 
-PAGE = markdown.read("docs/tutorials/first-hour.md").replace(
-    "https://packages.example.com/etcd-py/rpm", "file:///srv/etcd-py"
-)
+
+def with_test_repository(page: str) -> str:
+    return page.replace("https://packages.example.com/etcd-py/rpm", "file:///srv/etcd-py")
+
+
+PAGE = with_test_repository(markdown.read("docs/tutorials/first-hour.md"))
 PLACES = {"On `m1`:": ("m1",), "On each host:": ("m1", "m2", "m3")}
 _VARYING = re.compile(r"(?<=nginx #)\d+|m\d(?=: the change waits| rolled it back)")
 """In an output: the number of a rollout, and the host that was chosen as the canary."""

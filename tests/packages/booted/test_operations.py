@@ -128,6 +128,8 @@ def test_ports(packaged: Computer) -> None:
     packaged.wait_for("firewall-cmd --state")
     assert do(packaged, "etcd-py-firewall open --source 10.0.0.0/24").splitlines() == [
         "zone public: service etcd-client (2379/tcp): open now and permanently",
+        "warning: the member listens only on 127.0.0.1:2379, so other hosts still cannot reach it; "
+        "`etcd-py setup` gives it an address, TLS and users",
         "zone public: service etcd-server (2380/tcp) from 10.0.0.0/24: open now and permanently",
     ]
     assert do(packaged, "etcd-py-firewall status").splitlines() == [

@@ -1,4 +1,4 @@
-"""The terminal on the README's first screen is run line by line, on the three hosts of the first hour."""
+"""The README's example with nginx is run line by line, on the three hosts of the first hour."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,7 +12,7 @@ def test_a_good_value_is_followed_and_two_bad_ones_are_stopped(site):
         list(at_once.map(prepare, hosts))
     follow_blocks(site, PAGE[: PAGE.index("## 5. ")])
     site["m1"].wait_for("test $(etcd-pyctl fleet | grep -c 'nginx  *APPLIED') = 3")
-    (block,) = [block for block in markdown.blocks(markdown.read("README.md")) if "--wait" in block.text]
+    (block,) = [block for block in markdown.blocks(markdown.read("README.md")) if "/nginx/" in block.text]
     follow(site["m1"], block.text)
     for host in hosts:
         host.wait_for("test $(curl -s -H 'Host: example.com' 127.0.0.1) = green")
