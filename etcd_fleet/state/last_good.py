@@ -169,7 +169,8 @@ class LastGoodStore:
         if _is_version(running, version):
             entries = running
         elif version.in_store:  # The history has the held values.
-            return self._read_copy(version) or self._piece_together(version)
+            copy = self._read_copy(version)
+            return self._piece_together(version) if copy is None else copy
         else:
             entries = self.history([root_of(version.subtree)], version.revision)
         return entries or self._read_copy(version)

@@ -129,6 +129,16 @@ def a_retry_needs_no_further_trigger(world):
     world.expect({"a": old, "b": world.keys["/app/b"]}, "the retry does not arrive alone")
 
 
+def a_new_host_gets_the_files_without_a_held_write(world):
+    undo(world, b="good")
+    world.expect(world.write(c="good"), "a write waits")
+    world.settle(8)
+    world.compact()
+    world.join(has_layer=False)
+    world.settle(8)
+    assert world.files("app")["h2"] == world.files("app")["h0"]
+
+
 def no_host_without_the_old_value_loads_a_stopped_one(world):
     undo(world, b="good")
     world.write(c="good")
@@ -210,6 +220,7 @@ STORIES = {
         a_new_host_gets_the_last_good_files,
         writes_after_the_trigger_wait_for_the_next_one,
         a_retry_needs_no_further_trigger,
+        a_new_host_gets_the_files_without_a_held_write,
     ),
     "large": OF_KEYS,
 }
