@@ -136,9 +136,9 @@ def preview_of(
         if check and made.actions:
             with tempfile.TemporaryDirectory(prefix="etcd-py-agent-plan-") as directory:
                 applier.check(resource, made, snapshot, f"{directory}/stage")
-            if probe:
-                decision = applier.probe(resource, made, snapshot, through_store=through_store)
-                preview = _with_probes(preview, made, decision)
+        if check and probe and (made.actions or made.declares_anew(applier.manifest(resource).on_disk)):
+            decision = applier.probe(resource, made, snapshot, through_store=through_store)
+            preview = _with_probes(preview, made, decision)
     except Exception as error:  # an error must not hide the other resources
         known = error if isinstance(error, AgentError) else unexpected(error)
         preview = replace(

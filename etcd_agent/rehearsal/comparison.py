@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
+from urllib.parse import unquote_to_bytes
 
 from etcd_agent.rehearsal import launch
 from etcd_agent.rehearsal.sites import Answer, Request, listeners_by_name, request_for
@@ -32,9 +34,18 @@ def requests_of(change: Change, changed: Collection[str]) -> list[Request]:
 
 
 def rehearse(
-    change: Change, old: launch.Files, new: launch.Files, start_s: float, url_of: Callable[[Request], str]
+    change: Change,
+    old: launch.Files,
+    new: launch.Files,
+    start_s: float,
+    url_of: Callable[[Request], str],
+    public: bytes,
 ) -> Report:
-    """Compare the answers. ``url_of`` gives a request's URL for the report. Raises NoRehearsalError."""
+    """Compare the answers. Raises NoRehearsalError.
+
+    ``url_of`` gives a request's URL for the report. A name or a path that the server has sent may be a
+    secret, so the report quotes it only if the ``public`` text has it too.
+    """
     if change.old.program is None or change.new.program is None:
         raise launch.NoRehearsalError("the server runs in a container")
     requests = requests_of(change, new)
@@ -44,9 +55,11 @@ def rehearse(
     before = launch.answers(change.old.program(), old, listeners, requests, served=None, start_s=start_s)
     served = [at for at, answer in enumerate(before) if answer.is_served]
     listeners, asked = listeners_by_name(change.new.requests), requests[: len(before)]
-    after = launch.answers(change.new.program(), new, listeners, asked, served=served, start_s=start_s)
+    after = before
+    if new != old:  # Otherwise only the declarations have changed.
+        after = launch.answers(change.new.program(), new, listeners, asked, served=served, start_s=start_s)
     answers = dict(zip(requests, zip(before, after, strict=False), strict=False))
-    losses, differences = _compared(change, answers, url_of)
+    losses, differences = _compared(change, answers, url_of, public)
     unmet = list(_unmet(change, answers))
     untried = [each for each in requests if not any(it.status for it in answers.get(each, ()))]
     lines = [*(f"! {text}" for text in [*losses, *unmet]), *(f"  {text}" for text in differences)]
@@ -62,19 +75,45 @@ def rehearse(
 
 
 def _compared(
-    change: Change, answers: Mapping[Request, tuple[Answer, Answer]], url_of: Callable[[Request], str]
+    change: Change,
+    answers: Mapping[Request, tuple[Answer, Answer]],
+    url_of: Callable[[Request], str],
+    public: bytes,
 ) -> tuple[dict[str, str], list[str]]:
     """Return the text of each loss with the line that would declare it, and the other differences."""
     losses, differences = {}, []
     for request, (before, after) in answers.items():
         loss, url = change.undeclared_loss(request, before, after), url_of(request)
         old, new = described(change.old, request, before), described(change.new, request, after, loss)
-        text = f"{url}{' over IPv6' * (':' in request.listener.host)}: {old} -> {new}"
+        was, now = _particulars(request, before, after, public)
+        text = f"{url}{' over IPv6' * (':' in request.listener.host)}: {old}{was} -> {new}{now}"
         if loss:
-            losses[text] = declaration(url, after, loss)
-        elif old != new:
+            losses[text] = declaration(url, before, after, loss)
+        elif old != new or now:
             differences.append(text)
     return losses, differences
+
+
+def _particulars(request: Request, before: Answer, after: Answer, public: bytes) -> tuple[str, str]:
+    """Return notes on the old and the new answer, for a difference that no status shows."""
+
+    def quoted(url: str) -> str:
+        scheme, host, path = re.findall(r"(?s)\A(https?://|)([^/]*)(.*)", url)[0]
+        host = host if host == request.host or host.encode() in public else "..."
+        path = path if path == request.path or unquote_to_bytes(path) in public else "/..."
+        return f"{scheme}{host}{path}"
+
+    def notes(form: str, old: str, new: str) -> tuple[str, str]:
+        return f" ({form.format(old)})" * bool(old), f" ({form.format(new)})"
+
+    if before.after_login and after.after_login and before.after_login != after.after_login:
+        return notes("{} after a login", word_for(before.after_login), word_for(after.after_login))
+    if after.target and after.target != before.target:
+        return notes("to {}", quoted(before.target), quoted(after.target))
+    if before.backend_path and after.backend_path and before.backend_path != after.backend_path:
+        return notes("as {}", quoted(before.backend_path), quoted(after.backend_path))
+    is_other_file = before.etag and after.etag and before.etag != after.etag and before.end == after.end
+    return "", " (another file)" if is_other_file else ""
 
 
 def _unmet(change: Change, answers: Mapping[Request, tuple[Answer, Answer]]) -> Iterator[str]:

@@ -13,11 +13,12 @@ import itertools
 import json
 import os
 import socket
+import stat
 import struct
 import subprocess
 import sys
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -36,7 +37,8 @@ _RATE_LIMIT_S = 1.1
 _MOST_ROUNDS = 5
 _MAY_PASS = (NO_ANSWER, 429, 503)
 # With a login, nginx opens the password file, and so shows whether its workers can.
-_LOGIN = f"Authorization: Basic {base64.b64encode(b'etcd-py-agent:').decode()}\r\n"
+_LOGIN = f"Authorization: Basic {base64.b64encode(b'etcd-py-agent:rehearsal').decode()}\r\n"
+_USER = b"etcd-py-agent:{PLAIN}rehearsal\n"
 
 
 def main() -> None:
@@ -117,7 +119,10 @@ async def _rehearse(program: Program, networks: network.Network, job: Mapping[st
     stubs.listen(program.backend_ports)
     stubs.listen_at(program.backend_sockets)
     visitor = _VisitorOfStubs(stubs, program, listeners, {each.host for each in requests})
-    return {"answers": await _visit_all(visitor, requests, job["served"], job["asking_s"])}
+    deadline_s = time.monotonic() + job["asking_s"]
+    answers = await _visit_all(visitor, requests, job["served"], deadline_s)
+    await visitor.examine_logins(requests, answers, deadline_s + job["asking_s"] / 4)
+    return {"answers": answers}
 
 
 def _has_forked(server: subprocess.Popen[bytes]) -> bool:
@@ -135,13 +140,13 @@ def _control(program: Program) -> None:
 
 
 async def _visit_all(
-    visitor: Visitor, requests: Sequence[Request], served: Collection[int], limit_s: float
+    visitor: Visitor, requests: Sequence[Request], served: Collection[int], deadline_s: float
 ) -> list[Answer]:
     """Return the answers to as many requests as the time permits.
 
     A request that the old files have ``served`` is repeated if it may only have met a rate limit.
     """
-    answers, deadline_s = [], time.monotonic() + limit_s
+    answers = []
     for request in requests:
         answers.append(await visitor.visit(request))
         if time.monotonic() > deadline_s:
@@ -169,7 +174,8 @@ class _VisitorOfStubs(Visitor):
     ) -> None:
         super().__init__(self._from_new_address, listeners, hosts, _REQUEST_S)
         self._stubs = stubs
-        self._asks_for_logins = program.asks_for_logins
+        self._program = program
+        self._has_login = False
         self._numbers = itertools.cycle(range(1, 0xFFFF))
 
     def _from_new_address(self, family: socket.AddressFamily) -> socket.socket:
@@ -178,6 +184,34 @@ class _VisitorOfStubs(Visitor):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         connection.bind((str(network.VISITORS[family][next(self._numbers)]), 0))
         return connection
+
+    async def examine_logins(
+        self, requests: Sequence[Request], answers: list[Answer], deadline_s: float
+    ) -> None:
+        """Amend the answers by what is behind each login, and by the logins that a silent stub has hidden.
+
+        Both change the server's later answers, so they come last.
+        """
+
+        def in_time(indexes: Iterable[int]) -> Iterator[int]:
+            return itertools.takewhile(lambda _: time.monotonic() < deadline_s, indexes)
+
+        self._has_login = True
+        for path in filter(os.path.isfile, self._program.password_files):
+            with contextlib.suppress(OSError):
+                file = os.stat(path)
+                isolation.put(path, _USER, stat.S_IMODE(file.st_mode), file.st_uid, file.st_gid)
+        for at in in_time(at for at, each in enumerate(answers) if each.end == 401):
+            page = await self.visit(requests[at])
+            if not page.is_refused and page.end not in _MAY_PASS:
+                answers[at] = answers[at]._replace(after_login=page.end)
+        # If a backend hangs up, nginx answers 502 for a page, but 500 for a permission.
+        self._stubs.hangs_up = True
+        silent = set(self._stubs.silent if self._program.asks_for_logins else ())
+        for at in in_time(at for at, each in enumerate(answers) if each.backend in silent):
+            if (await self.visit(requests[at])).end == 500:
+                status = answers[at].status if answers[at].end_origin else 401
+                answers[at] = answers[at]._replace(status=status, end=401, backend="")
 
     async def send(self, request: Request, further_headers: str = _LOGIN) -> Response:
         """A request that a backend had to permit counts as refused, as it would be without a login."""
@@ -191,10 +225,11 @@ class _VisitorOfStubs(Visitor):
         sending.cancel()
         silence.cancel()
         number = int(text) if (text := response.headers.get(HEADER, "")).isdecimal() else -1
-        if self._asks_for_logins and set(range(first, len(stubs.answered))) - {number}:
+        others = set(range(first, len(stubs.answered))) - {number}
+        if others and self._program.asks_for_logins and not self._has_login:
             return Response(401)
         if 0 <= number < len(stubs.answered):
-            return Response(response.status, response.headers, stubs.answered[number])
+            return Response(response.status, response.headers, *stubs.answered[number])
         return response
 
 

@@ -103,5 +103,5 @@ def _ask(sites: Sites, requests: Sequence[Request], timeout_s: float) -> dict[Re
 def _problem(change: Change, request: Request, before: Answer, after: Answer, loss: Loss) -> Problem:
     site, now = f"site {request.host}", described(change.new, request, after, loss)
     text = f"{'answers' if after.status else 'gives'} {now}, and answered {before.end} before"
-    advice = f"if that is meant, add `{declaration(request.url, after, loss)}` to {NAME}"
+    advice = f"if that is meant, add `{declaration(request.url, before, after, loss)}` to {NAME}"
     return Problem(f"{text}; {advice}", site, check=site, public=f"{site}: {text}")  # A path may be sealed.

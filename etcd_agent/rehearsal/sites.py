@@ -49,7 +49,7 @@ class Fitness(enum.IntEnum):
 
 
 class Answer(NamedTuple):
-    """``end`` is the status after the redirects that stay on this server. It never has a body or a header."""
+    """``end`` is the status after the redirects that stay on this server. It never has a body."""
 
     status: int = NO_ANSWER
     end: int = NO_ANSWER
@@ -64,6 +64,14 @@ class Answer(NamedTuple):
     """The status 403 only means that a folder has no index."""
     is_maintenance: bool = False
     """It is a 503 with Retry-After, which announces a planned pause."""
+    after_login: int | None = None
+    """The status for a visitor who has the login that the site asks for, if a rehearsal can tell."""
+    target: str = ""
+    """The URL to which the last redirect leads, without its query."""
+    backend_path: str = ""
+    """The path for which the stub was asked."""
+    etag: str = ""
+    """It tells one static file from another."""
 
     @property
     def is_served(self) -> bool:
@@ -114,6 +122,8 @@ class Program:
     backend_sockets: Collection[str] = ()
     asks_for_logins: bool = False
     """It may ask one backend for permission before it passes a request to another."""
+    password_files: Collection[str] = ()
+    """Files in nginx's format. The copies get a further user, who visits the pages behind the logins."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

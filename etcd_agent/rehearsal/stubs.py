@@ -20,7 +20,7 @@ from etcd_agent.rehearsal.network import VISITORS
 
 HEADER = "x-etcd-py-stub"
 """Its value is an index into ``Stubs.answered``."""
-_HTTP = re.compile(rb"[A-Z]+ \S+ HTTP/1\.")
+_HTTP = re.compile(rb"[A-Z]+ ([^\s?]+)\S* HTTP/1\.")
 _QUESTION = re.compile(rb"(?s).{12}([^\0]*)\0(..)..")
 _TYPE_A = b"\0\1"
 _FIRST_NAMED = ipaddress.IPv4Address("198.18.128.0")
@@ -29,12 +29,16 @@ _WILDCARDS, _LOOPBACKS = ("0.0.0.0", "::"), ("127.0.0.1", "::1")
 
 
 class Stubs:
-    """Needs a running loop. ``answered`` and ``silent`` have the address of each request so far."""
+    """Needs a running loop. ``answered`` has the address and the path of each request so far.
+
+    ``silent`` has the addresses of the others. With ``hangs_up``, their connections are closed at once.
+    """
 
     def __init__(self) -> None:
-        self.answered: list[str] = []
+        self.answered: list[tuple[str, str]] = []
         self.silent: list[str] = []
         self.has_silent = asyncio.Event()
+        self.hangs_up = False
         self._loop = asyncio.get_running_loop()
         self._names: dict[str, str] = {}
         self._addresses: dict[str, ipaddress.IPv4Address] = {}
@@ -98,10 +102,12 @@ class Stubs:
                 return  # The server does not listen here.
             else:
                 address = f"{self._names.get(own[0], own[0])}:{own[1]}"
-            if _HTTP.match(request := await self._loop.sock_recv(connection, 65536)):
+            if line := _HTTP.match(request := await self._loop.sock_recv(connection, 65536)):
                 head = f"{HEADER}: {len(self.answered)}\r\nContent-Length: 0\r\nConnection: close"
-                self.answered.append(address)
+                self.answered.append((address, line[1].decode(errors="replace")))
                 await self._loop.sock_sendall(connection, f"HTTP/1.1 200 OK\r\n{head}\r\n\r\n".encode())
+            elif self.hangs_up:
+                return
             elif request:
                 self.silent.append(address)
                 self.has_silent.set()

@@ -37,12 +37,14 @@ class Change:
         """Return what visitors lose with this request, unless the author has declared it."""
         loss = None if self.is_return else self._loss(request, before, after)
         lines = (each for each in self.expected if loss and each.covers(request.url))
-        is_declared = any(self._is(each, after.end) and Loss(each.word) is loss for each in lines)
+        status = _lost_status(before, after)
+        is_declared = any(self._is(each, status) and Loss(each.word) is loss for each in lines)
         return None if is_declared else loss
 
     def meets(self, line: Expectation, answer: Answer) -> bool:
-        """Whether an answer has the declared status, at once or after its redirects."""
-        return self._is(line, answer.status) or self._is(line, answer.end)
+        """Whether an answer has the declared status: at once, after its redirects, or after a login."""
+        statuses = (answer.status, answer.end, answer.after_login)
+        return any(self._is(line, each) for each in statuses if each is not None)
 
     def _is(self, line: Expectation, status: int) -> bool:
         # A stub can only tell that a backend was asked, for the page or for a permission.
@@ -75,7 +77,7 @@ class Change:
             is_lost = not after.is_served
         else:  # A backend, or a page for all paths, does not prove that a new location has had visitors.
             is_lost = is_broken and after.end != NO_ANSWER
-        if is_lost:
+        if is_lost or _lost_status(before, after) != after.end:
             return Loss.OF_STATUS
         least = Fitness.UNTRUSTED if before.certificate is None else before.certificate
         return Loss.OF_CERTIFICATE if after.certificate is not None and after.certificate < least else None
@@ -87,14 +89,25 @@ class Change:
         return new.match < old.match and before.backend != after.backend and backends[0] != backends[1]
 
 
+def _lost_status(before: Answer, after: Answer) -> int:
+    """Return the status that a declaration must have: that after the login if the page has broken there."""
+    if before.after_login is None or after.after_login is None:
+        return after.end
+    return (
+        after.after_login
+        if 200 <= before.after_login < 400 and not 200 <= after.after_login < 400
+        else after.end
+    )
+
+
 def word_for(status: int) -> str:
     """Return a status as a declaration has it."""
     return {NO_ANSWER: "none", LOOP: "loop"}.get(status, str(status))
 
 
-def declaration(url: str, answer: Answer, loss: Loss) -> str:
+def declaration(url: str, before: Answer, after: Answer, loss: Loss) -> str:
     """Return the line that declares a loss."""
-    return f"{url} {word_for(answer.end)} {loss.value}".rstrip()
+    return f"{url} {word_for(_lost_status(before, after))} {loss.value}".rstrip()
 
 
 def described(sites: Sites, request: Request, answer: Answer, loss: Loss | None = None) -> str:

@@ -32,6 +32,7 @@ class Response:
     status: int = NO_ANSWER
     headers: Mapping[str, str] = field(default_factory=dict)
     backend: str = ""
+    backend_path: str = ""
 
 
 class Visitor:
@@ -54,14 +55,16 @@ class Visitor:
     async def visit(self, first: Request) -> Answer:
         """Send a request, and follow its redirects."""
         request, statuses, fitness = first, list[int](), list[int]()
-        visited, has_cookie, loops = {first.url}, False, False
+        visited, has_cookie, loops, target = {first.url}, False, False, ""
         while True:
             response = await self.send(request)
             statuses.append(response.status)
             if certificate := self._certificates.pop((request.listener, request.host), None):
                 fitness.append(await self._fitness_of(certificate, request))
             has_cookie |= "set-cookie" in response.headers
-            following = self._redirected(request, response)
+            location = _location(request, response)
+            target = re.split("[?#]", location)[0] or target
+            following = self._redirected(request, location) if location else None
             if following is None or (loops := following.url in visited or len(visited) > _MOST_REDIRECTS):
                 break
             request = following
@@ -78,6 +81,9 @@ class Visitor:
             certificate=min(fitness, default=None),
             is_folder=is_folder,
             is_maintenance=response.status == 503 and "retry-after" in response.headers,
+            target=target,
+            backend_path=response.backend_path,
+            etag=response.headers.get("etag", ""),
         )
 
     async def send(self, request: Request, further_headers: str = "") -> Response:
@@ -95,12 +101,10 @@ class Visitor:
         except (OSError, ValueError):
             return Response()
 
-    def _redirected(self, request: Request, response: Response) -> Request | None:
-        """Return the request to which a response leads; None unless that goes to this server."""
-        if not 300 <= response.status < 400 or "location" not in response.headers:
-            return None
+    def _redirected(self, request: Request, location: str) -> Request | None:
+        """Return the request to which a redirect leads; None unless that goes to this server."""
         try:
-            url = urlsplit(urljoin(request.url, quote(response.headers["location"], _URL_CHARACTERS + "#")))
+            url = urlsplit(location)
             path = url.path + (f"?{url.query}" if url.query else "")
             following = request_for(self._listeners, url.scheme, url.hostname or "", url.port or 0, path)
         except ValueError:
@@ -155,6 +159,14 @@ class Visitor:
                     yield reader, writer
                 finally:
                     writer.transport.abort()
+
+
+def _location(request: Request, response: Response) -> str:
+    """Return the URL to which a response redirects, or ""."""
+    with contextlib.suppress(KeyError, ValueError):
+        if 300 <= response.status < 400:
+            return urljoin(request.url, quote(response.headers["location"], _URL_CHARACTERS + "#"))
+    return ""
 
 
 async def _read_head(reader: asyncio.StreamReader) -> Response:

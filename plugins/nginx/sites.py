@@ -72,6 +72,7 @@ def program(configuration: Configuration, invocation: Invocation) -> rehearsing.
         backend_ports=web_service.ports_in(file.text for file in configuration.files.values()),
         backend_sockets=paths(Use.CONNECT_SOCKET) - paths(Use.BIND_SOCKET),
         asks_for_logins=any(each.name == "auth_request" for each in configuration.directives()),
+        password_files=list(password_files(configuration)),
     )
 
 

@@ -24,9 +24,9 @@ from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.history import ACCEPT, replaced
 from etcd_agent.store.permits import UNREADABLE
 from etcd_client._discovery import drain
-from etcd_common.expected_answers import Expectation
+from etcd_common import expected_answers
 from etcd_common.textfiles.differences import unified_diff
-from etcd_fleet.protocol.entries import tops_of
+from etcd_fleet.protocol.entries import differing_keys, tops_of
 from etcd_fleet.protocol.subtrees import is_urgent, split_urgent
 
 NEW_FILE_MODE = 0o644
@@ -61,7 +61,7 @@ class Plan:
     refusals: tuple[str, ...] = ()
     inherited: Inherited | None = None
     next_change: NextChange | None = None
-    expected: tuple[Expectation, ...] = ()
+    expected: tuple[expected_answers.Expectation, ...] = ()
     """The answers that the author of whole files has declared."""
 
     @property
@@ -76,6 +76,11 @@ class Plan:
     def empty(self) -> bool:
         """Nothing to write, remove or reload."""
         return not self.actions and not self.reload_pending
+
+    def declares_anew(self, standing: Content) -> bool:
+        """Whether it has declared answers that were written since the ``standing`` files."""
+        keys = differing_keys(standing.keys, self.target.keys) if self.expected else ()
+        return any(key.endswith(f"/{expected_answers.NAME}") for key in keys)
 
 
 def make_plan(

@@ -56,32 +56,35 @@ class Rehearser:
     is_unreviewed: bool
 
     def report(self, plan: Plan) -> Report:
-        """Rehearse the plan, if it changes the files of a web server."""
-        if not (self.resource.has_whole_files and plan.actions):
+        """Rehearse the plan, if it changes the files of a web server or their declared answers."""
+        if not self.resource.has_whole_files:
+            return Report()
+        manifest = self.state.manifest()
+        declares = plan.declares_anew(manifest.on_disk)
+        if not (plan.actions or declares):
             return Report()
         # A return with plain text in the place of a sealed file would confirm a guess of that file.
         closed = {file.dest for file in plan.files if file.sensitive}
         opens = any(each.sensitive and each.after and each.dest not in closed for each in plan.actions)
         is_return = not (opens and self.is_unreviewed) and is_first_or_return(self.state, plan)
-        if is_return and not (
-            plan.expected and self.state.manifest().current.hash not in ("", plan.target.hash)
-        ):
+        is_repair = manifest.current.hash == plan.target.hash and not declares
+        if is_return and (is_repair or not plan.expected or not manifest.current.hash):
             return Report()
         secret = closed | {each.dest for each in plan.actions if each.sensitive}
         try:
-            return self._rehearse(plan, secret, is_return=is_return)
+            return self._rehearse(plan, secret, is_return=is_return, declares=declares)
         except NoRehearsalError as error:
             line = f"none, because {error}; the answers are only compared after the reload"
             logger.info("%s: rehearsal: %s", self.resource.name, line)
             return Report(lines=(line,))
 
-    def _rehearse(self, plan: Plan, secret: Collection[str], *, is_return: bool) -> Report:
+    def _rehearse(self, plan: Plan, secret: Collection[str], *, is_return: bool, declares: bool) -> Report:
         old: Files = {}
         new: Files = {each.dest: each.after for each in plan.actions}
         if secret and self.is_unreviewed:
             present = {dest: self.files.read(dest) for dest in (*plan.target.files, *plan.removed)}
             old, new = _with_stand_ins(present, {}, secret), _with_stand_ins(present, new, secret)
-            if _contents(old) == _contents(new) and old.keys() == new.keys():
+            if _contents(old) == _contents(new) and old.keys() == new.keys() and not declares:
                 return Report()  # Any word would tell whether the proposed text differs from a secret.
         try:
             before, after = self._sites(old), self._sites(new)
@@ -96,8 +99,9 @@ class Rehearser:
         change = Change(old=before, new=after, removed=removed, expected=plan.expected, is_return=is_return)
         public = [file.content for file in plan.files if file.dest not in secret]
         public += (each.before.content for each in plan.actions if each.before and each.dest not in secret)
-        url_of = partial(_public_url, b"\n".join(public) if secret and not self.is_unreviewed else None)
-        return rehearse(change, old, new, self.resource.check.timeout_s, url_of)
+        text = b"\n".join(public)
+        url_of = partial(_public_url, text if secret and not self.is_unreviewed else None)
+        return rehearse(change, old, new, self.resource.check.timeout_s, url_of, text)
 
     def _sites(self, files: Files) -> Sites | None:
         removed = [dest for dest, state in files.items() if state is None]

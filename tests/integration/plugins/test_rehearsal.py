@@ -107,7 +107,8 @@ class Server:
         sides = {"old": self.sites({}, ()), "new": self.sites(contents, removed)}
         change = Change(**sides, removed=removed, expected=parse(expected.encode()))
         files = {path: None if new is None else FileState(contents[path], 0o644, 0, 0)}
-        return rehearse(change, {}, files, WAIT_S, lambda request: request.url)
+        public = "".join([*self.files.values(), text]).encode()
+        return rehearse(change, {}, files, WAIT_S, lambda request: request.url, public)
 
 
 @pytest.fixture
@@ -182,6 +183,42 @@ def test_a_good_change_of_nginx_needs_no_declaration(nginx, name, old, new):
         new = "http://10.0.0.9:81"
     report = nginx.rehearse(name, old, new)
     assert not report.refusal and "requests get another answer" in report.lines[0], report
+
+
+@pytest.mark.parametrize("login", ["proxy_pass https://login", "fastcgi_pass login", "grpc_pass login"])
+@pytest.mark.parametrize("page", ["proxy_pass http://app", "fastcgi_pass login"])
+def test_no_protocol_of_a_backend_hides_a_dropped_auth_request(tmp_path, login, page):
+    require_rehearsals()
+    site = f"""upstream login {{ server 10.0.0.8:1; server 10.0.0.9:1; }}
+    server {{ listen 80; server_name a.test; location = /login {{ internal; {login}; }}
+      location /a/ {{ auth_request /login; {page}; }} location /b/ {{ {page}; }} }}"""
+    nginx = Server(tmp_path, NGINX, {"nginx.conf": MAIN, "sites/a": site})
+    report = nginx.rehearse("sites/a", "auth_request /login;", "")
+    assert report.refusal.startswith("http://a.test/a/: 401 -> 200") and report.lines[0].startswith("1 of")
+
+
+@pytest.mark.parametrize("login", ["auth_basic a; auth_basic_user_file TOP/users", "auth_request /login"])
+def test_a_page_that_breaks_behind_a_login_is_a_loss(tmp_path, login):
+    require_rehearsals()
+    site = f"""server {{ listen 80; server_name a.test; root TOP/www; {login};
+      location = /login {{ internal; auth_request off; proxy_pass http://app; }} }}"""
+    files = {"nginx.conf": MAIN, "sites/a": site, "www/index.html": "", "users": "ann:{PLAIN}a"}
+    nginx, change = Server(tmp_path, NGINX, files), ("sites/a", "/www", "/ww")
+    report = nginx.rehearse(*change, "http://a.test/ 401")
+    assert report.refusal.startswith("http://a.test/: 401 (200 after a login) -> 401 (404 after a login)")
+    assert not nginx.rehearse(*change, declarations_in(report)).refusal
+    assert (tmp_path / "users").read_text() == files["users"]
+
+
+def test_a_report_quotes_only_what_the_public_files_have(nginx):
+    write_tree(nginx.folder, {"secret": "set $secret hunter2;"})
+    for line, shown in (
+        ("return 302 https://$secret.test/$secret", "302 (to https://.../...)"),
+        ("return 302 https://a.test$uri?$secret", "302 (to https://a.test/)"),
+        ("proxy_pass http://app/$secret", "200 from upstream app (as /...)"),
+    ):
+        report = nginx.rehearse("sites/shop", "proxy_pass http://app", f"include TOP/secret; {line}")
+        assert f"-> {shown}" in str(report) and "hunter2" not in str(report), report
 
 
 def test_a_declared_url_is_asked_and_must_give_its_answer(nginx):
