@@ -112,7 +112,8 @@ class Protections:
         chain = watched_in(state.content)
         served = ServedCertificate(dest, int(chain.begins), int(chain.expires)) if chain else None
         is_unverified = chain is not None and lacks_known_root(chain, trusted(), self._context.clock())
-        untried = f"the chain of {dest} leads to no CA that this host trusts" if is_unverified else ""
+        cure = "add a private CA to the host's trust store, and restart the agent"
+        untried = f"the chain of {dest} leads to no CA that this host trusts; {cure}" if is_unverified else ""
         return _File(sha256, is_pem=True, certificate=served, untried=untried)
 
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 CERTIFICATE = b"-----BEGIN CERTIFICATE-----"
 _TRUSTED_CERTIFICATE = b"-----BEGIN TRUSTED CERTIFICATE-----"
 PRIVATE_KEY = b"PRIVATE KEY-----"
-_WAY_OUT = " (check_certificates = false in its template turns this check off)"
+_WAY_OUT = " (check_certificates = false below [[template]] in the host's resource file turns this check off)"
 
 
 def obstacles(

@@ -193,7 +193,7 @@ def test_a_doubt_only_warns(tmp_path, kind):
 def test_evidence_of_harm_stops_a_change(tmp_path, kind):
     host, (old, new, cause) = Host(tmp_path), STILL_REFUSED[kind]
     host.put(shop=old)
-    host.refuses(f"{cause}.*check_certificates = false", shop=new)
+    host.refuses(f"{cause}.*check_certificates = false below .* resource file", shop=new)
 
 
 def test_a_root_with_trust_settings_is_readable(tmp_path):

@@ -89,3 +89,4 @@ def test_a_chain_that_cannot_be_verified_is_named(shown):
     status, document, _ = shown("", pem(MIDDLE, MIDDLE))
     (line,) = omitted_tests(document)
     assert all("leads to no CA that this host trusts" in text for text in (status, line))
+    assert "add a private CA to the host's trust store" in line
