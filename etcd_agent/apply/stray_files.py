@@ -10,6 +10,7 @@ from etcd_agent.errors import CheckError, ReloadError, fit_for_all
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.access import Use
 from etcd_agent.model.settings import Resource
+from etcd_fleet.protocol.reports import BY_HAND
 
 _MOST_NAMED = 3
 
@@ -33,5 +34,5 @@ def warnings(
     if not (strays := sorted(found and found.difference(of_others()))):
         return ()
     more = f" and {len(strays) - _MOST_NAMED} more" if strays[_MOST_NAMED:] else ""
-    text = f"the service loads {', '.join(strays[:_MOST_NAMED])}{more}, which no key has"
+    text = f"{BY_HAND}the service loads {', '.join(strays[:_MOST_NAMED])}{more}, which no key has"
     return (fit_for_all(f"{text}: commit such a file, move it out of the folder, or delete it"),)

@@ -45,6 +45,7 @@ from etcd_client import Client, EtcdError, KeyValue, Lease, NotFound, Permission
 from etcd_client._tools.sealed_writes import KEY_PAIRS, REPLACED_PAIRS
 from etcd_fleet.protocol.paths import host_key, resource_key
 from etcd_fleet.protocol.records import MAX_ERROR
+from etcd_fleet.protocol.reports import BY_HAND
 from etcd_fleet.protocol.subtrees import overlap
 from etcd_fleet.state.batches import batches, read_all
 
@@ -60,7 +61,7 @@ _RETRY_AFTER_REFUSAL = Retry(backoff_s=1.0, max_backoff_s=60.0)
 
 def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
     """Return the report of a resource, with only the public parts of the texts of a sensitive one."""
-    shown = status.warnings[:_MOST_WARNINGS]
+    shown = tuple(sorted(status.warnings, key=lambda each: not each.startswith(BY_HAND))[:_MOST_WARNINGS])
     if sensitive:
         public = (each if each.startswith(LABELS) else public_part(each) or SENSITIVE for each in shown)
         shown = tuple(dict.fromkeys(public))

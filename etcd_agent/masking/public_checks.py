@@ -12,8 +12,11 @@ from collections.abc import Mapping
 
 from etcd_agent.errors import SEE_THE_LOG
 
-# What nginx, HAProxy and the parsers of the usual formats say. The first phrase that is found counts.
+# What nginx, HAProxy and the parsers of the usual formats say. The first phrase that is found counts,
+# and "..." stands for any text.
 _KINDS = (
+    "the password file ... would be missing", "the password file ... would become empty",
+    "the server name ... would ignore the second site", "main file ... would be deleted",
     "unknown directive", "unknown keyword", "unknown option", "unknown log format", "unexpected end of file",
     "directive is not allowed here", "directive is not terminated", "directive is duplicate",
     "invalid number of arguments", "invalid parameter", "invalid value", "invalid port", "host not found",
@@ -32,7 +35,7 @@ def summary(output: str, contents: Mapping[str, bytes], *, checked: str = "", ki
     ``checked`` is the destination if the check has looked at only one. The caller may know the ``kind``.
     """
     unquoted = _QUOTED.sub("", output).lower()
-    kind = kind or next((each for each in _KINDS if each in unquoted), "")
+    kind = kind or next((each for each in _KINDS if all(it in unquoted for it in each.split("..."))), "")
     place = _place(output, contents, checked)
     return f"check: {place}{': ' if place else ''}{kind or 'refused'}; {SEE_THE_LOG}"
 

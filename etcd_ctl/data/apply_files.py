@@ -45,13 +45,17 @@ class FilesApply:
     exclusion: Exclusion
     prune: bool
     dry_run: bool
+    exit_code: bool
     propose: bool
     show_secrets: bool
     note: str
     carry_out: Callable[..., None]
 
     def run(self) -> bool:
-        """Show the plan and carry it out. Returns whether any key differed. Raises Failure or InputError."""
+        """Show the plan and carry it out. Raises Failure or InputError.
+
+        Returns whether a key differed, or with ``exit_code`` a file on a host.
+        """
         prefix, settings = self.selection.prefix, self.delivery.settings
         files = self._read()
         skipped = [self.path / name for name in files.skipped]
@@ -99,7 +103,30 @@ class FilesApply:
             elif not self.dry_run:
                 save()
                 delivery.after(client, last_apply.in_force(wanted))
-            return bool(changes or last_apply.staying)
+            is_edited = self.exit_code and self._report_changes_by_hand(client)
+            return bool(changes or last_apply.staying or is_edited)
+
+    def _report_changes_by_hand(self, client: Client) -> bool:
+        """Name what was edited or added on the folder's hosts, and return whether anything was."""
+        from etcd_fleet.protocol.reports import changes_by_hand, hosts_of, roots_read
+        from etcd_fleet.protocol.subtrees import overlap
+
+        top, folder = f"{self.delivery.agents_prefix}/status", key_text(self.selection.prefix).rstrip("/")
+        try:
+            hosts = hosts_of(top, client.get_prefix(f"{top}/").kvs)
+        except PermissionDenied:
+            echo(f"Warning: edits on the hosts are not reported: this user may not read {top}/", err=True)
+            return False
+        lines = [
+            f"{host.name}: {name}: {line}"
+            for host in hosts
+            for name, report in host.resources.items()
+            if host.is_alive and any(overlap(folder, root) for root in roots_read(report))
+            for line in changes_by_hand(report)
+        ]
+        for line in lines:
+            echo(printable(line), err=True)
+        return bool(lines)
 
     def _is_excluded(self, name: str) -> bool:
         return self.exclusion.covers(key_text(self.selection.prefix + os.fsencode(name)))

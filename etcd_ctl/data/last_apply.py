@@ -62,7 +62,9 @@ class LastApply:
         given = self._commit.overrides(self.record.commits) if self._commit else frozenset()
         for each in sorted(given - delivery.overrides):
             echo(f"A commit message gives {each}", err=True)
-        self.delivery = replace(delivery, overrides=delivery.overrides | given)
+        self.delivery = replace(
+            delivery, overrides=delivery.overrides | given, is_commit=self._is_kept and bool(self._commit)
+        )
         """The command's, with the overrides of the commits."""
         self.staying: Sequence[KeyChange] = ()
         """The changes that are not made, because they would only take back somebody else's."""

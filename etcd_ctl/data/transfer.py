@@ -240,7 +240,7 @@ def apply(
 
     With --files, nothing in a file is interpreted, and subfolders are read. The plan is a diff, and changes
     that do not fit into one transaction are refused. READMEs, backups, and the files of git, editors and
-    pipelines are skipped.
+    pipelines are skipped. --exit-code also reports files that were edited or added on a host.
 
     Before its first write, it has the server check sizes and permissions, and compares the values with the
     free quota; if that fails, nothing is changed. After a later failure it says how many changes were made.
@@ -274,6 +274,7 @@ def apply(
             exclusion=exclusion,
             prune=prune,
             dry_run=dry_run,
+            exit_code=exit_code,
             propose=propose,
             show_secrets=show_secrets,
             note=note,

@@ -35,3 +35,5 @@ class DeliveryOptions:
     """The keys of each stopped write that goes out again with this one."""
     is_restore: bool = False
     """The command takes one change back."""
+    is_commit: bool = False
+    """The keys come from a commit of git, so that is the place to take them back."""

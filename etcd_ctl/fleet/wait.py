@@ -29,7 +29,7 @@ from etcd_fleet.operator.queries import read_hosts
 from etcd_fleet.operator.reach import FileHashes, Reach, file_hashes
 from etcd_fleet.operator.stored_keys import Values, read_values
 from etcd_fleet.operator.waiting import Patience
-from etcd_fleet.protocol.advice import advice_for
+from etcd_fleet.protocol.advice import advice_for, takes_keys_back
 from etcd_fleet.protocol.records import MOST_NAMES
 from etcd_fleet.views.rollouts import change_line
 
@@ -91,6 +91,8 @@ class Waiter:
     def end(self, outcome: Outcome) -> NoReturn:
         """Print the result, and exit with its status."""
         advice = advice_for("etcd-pyctl", outcome.advice)
+        if self._delivery.is_commit and takes_keys_back(advice):
+            advice = "git revert COMMIT  # the one that has failed; then run this job again"
         reach = outcome.reach
         for warning, hosts in outcome.warnings[:MOST_NAMES]:
             echo(f"warning: {_some(hosts)}: {warning}", err=True)

@@ -33,6 +33,11 @@ def is_revert(advice: str) -> bool:
     return advice.startswith(_REVERT)
 
 
+def takes_keys_back(advice: str) -> bool:
+    """Whether the advised command does nothing but write earlier values."""
+    return is_revert(advice) or advice.endswith(" --keys")
+
+
 def advice_for(program: str, advice: str) -> str:
     """Return an advised command as one of this program. Records name the agent's, which all releases have."""
     return " && ".join(

@@ -37,6 +37,9 @@ from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.entries import in_subtree
 from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
+BY_HAND = "by hand: "
+"""The label of a warning about an overwritten edit, or about a file without a key."""
+
 ResourceReport = Mapping[str, Any]
 
 
@@ -155,6 +158,13 @@ def warnings_of(report: ResourceReport) -> list[str]:
     """Return the warnings about the applied files, such as that of a dead server beside working ones."""
     warnings = report.get("warnings")
     return list(map(str, warnings)) if isinstance(warnings, list) else []
+
+
+def changes_by_hand(report: ResourceReport) -> list[str]:
+    """Return a line for each file that someone has edited or added on the host."""
+    drift = report.get("drift")
+    edited = [f"{BY_HAND}{each} is edited" for each in (drift if isinstance(drift, list) else ())]
+    return edited + [each for each in warnings_of(report) if each.startswith(BY_HAND)]
 
 
 def omitted_tests(report: ResourceReport) -> list[str]:

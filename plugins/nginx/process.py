@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 
-from etcd_agent import Activity, CheckError, ReloadError, ServiceState, engine, procfs, surroundings
+from etcd_agent import Activity, CheckError, Problem, ReloadError, ServiceState, engine, procfs, surroundings
 
 from ..common import processes
 from . import grammar
@@ -209,10 +209,12 @@ def _with_cure(errors: str) -> str:
     """Add the way out for a port that nginx cannot bind, because it keeps its old sockets during a reload."""
     if "Address already in use" not in errors:
         return errors
-    return (
-        f"{errors}; if nginx itself has that port on another address, only a restart can load the change: "
-        "run `systemctl stop nginx; etcd-py-agent apply --force RESOURCE; systemctl start nginx`"
+    cure = (
+        "if nginx itself has that port on another address, only a restart can load the change: take it back, "
+        'set unit = "nginx" and action = "restart" in [reload] on each host, '
+        "run `systemctl reload etcd-py-agent` there, and make the change again"
     )
+    return str(Problem(f"{errors}; {cure}", public=f"nginx cannot listen on a port that is in use; {cure}"))
 
 
 def master_pid(pid_file: str) -> int | None:

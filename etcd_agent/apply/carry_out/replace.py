@@ -26,6 +26,7 @@ from etcd_agent.model.protection import NextChange
 from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, ActionKind, PassOutcome, Snapshot
 from etcd_agent.model.service import Owed
 from etcd_agent.process import workers
+from etcd_fleet.protocol.reports import BY_HAND
 
 logger = logging.getLogger(__name__)
 
@@ -256,7 +257,7 @@ def _report_overwritten_edits(work: Work, plan: Plan, written: Content, generati
     name = work.resource.name
     cure = f"the edit is saved, and `etcd-py-agent rollback {name} --to {generation}` restores it"
     lines = tuple(
-        fit_for_all(f"{printable(each.dest)} was edited outside the agent, and is overwritten; {cure}")
+        f"{printable(each.dest)} was edited outside the agent, and is overwritten; {cure}"
         for each in plan.actions
         if each.before and each.dest in written.files and each.kind is not ActionKind.ATTRIBUTES
         if sha256(each.before.content) != written.files[each.dest].sha256
@@ -264,7 +265,7 @@ def _report_overwritten_edits(work: Work, plan: Plan, written: Content, generati
     for line in lines:
         logger.warning("%s: %s", name, line)
     if work.resource.has_whole_files:
-        work.memory.overwritten_edits = plan.target.hash, lines
+        work.memory.overwritten_edits = plan.target.hash, tuple(fit_for_all(BY_HAND + each) for each in lines)
 
 
 def put_back(work: Work, destinations: tuple[str, ...]) -> None:
