@@ -18,7 +18,7 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +34,7 @@ _POLL_S = 0.005
 _SETTLING_S = 0.05
 _REQUEST_S = 5.0
 _RATE_LIMIT_S = 1.1
+_HANGING_UP_S = 2.0
 _MOST_ROUNDS = 5
 _MAY_PASS = (NO_ANSWER, 429, 503)
 # With a login, nginx opens the password file, and so shows whether its workers can.
@@ -121,7 +122,7 @@ async def _rehearse(program: Program, networks: network.Network, job: Mapping[st
     visitor = _VisitorOfStubs(stubs, program, listeners, {each.host for each in requests})
     deadline_s = time.monotonic() + job["asking_s"]
     answers = await _visit_all(visitor, requests, job["served"], deadline_s)
-    await visitor.examine_logins(requests, answers, deadline_s + job["asking_s"] / 4)
+    await visitor.examine_logins(requests, answers, deadline_s + _HANGING_UP_S)
     return {"answers": answers}
 
 
@@ -190,25 +191,27 @@ class _VisitorOfStubs(Visitor):
     ) -> None:
         """Amend the answers by what is behind each login, and by the logins that a silent stub has hidden.
 
-        Both change the server's later answers, so they come last.
+        Both change the server's later answers, so they come last. From the first answer that is still in
+        doubt at the deadline, all are dropped.
         """
-
-        def in_time(indexes: Iterable[int]) -> Iterator[int]:
-            return itertools.takewhile(lambda _: time.monotonic() < deadline_s, indexes)
-
         self._has_login = True
         for path in filter(os.path.isfile, self._program.password_files):
             with contextlib.suppress(OSError):
                 file = os.stat(path)
                 isolation.put(path, _USER, stat.S_IMODE(file.st_mode), file.st_uid, file.st_gid)
-        for at in in_time(at for at, each in enumerate(answers) if each.end == 401):
+        for at in (at for at, each in enumerate(answers) if each.end == 401):
+            if time.monotonic() > deadline_s - _HANGING_UP_S:
+                break
             page = await self.visit(requests[at])
             if not page.is_refused and page.end not in _MAY_PASS:
                 answers[at] = answers[at]._replace(after_login=page.end)
         # If a backend hangs up, nginx answers 502 for a page, but 500 for a permission.
         self._stubs.hangs_up = True
         silent = set(self._stubs.silent if self._program.asks_for_logins else ())
-        for at in in_time(at for at, each in enumerate(answers) if each.backend in silent):
+        for at in (at for at, each in enumerate(answers) if each.backend in silent):
+            if time.monotonic() > deadline_s:
+                del answers[at:]
+                break
             if (await self.visit(requests[at])).end == 500:
                 status = answers[at].status if answers[at].end_origin else 401
                 answers[at] = answers[at]._replace(status=status, end=401, backend="")

@@ -50,6 +50,7 @@ class Visitor:
         self._hosts = hosts
         self._timeout_s = timeout_s
         self._certificates: dict[tuple[Listener, str], bytes] = {}
+        self._distrusted: set[tuple[Listener, str]] = set()
         self._fitness: dict[tuple[bytes, str], Fitness] = {}
 
     async def visit(self, first: Request) -> Answer:
@@ -90,16 +91,30 @@ class Visitor:
         """Send one request. Any failure is a response without a status."""
         host = f"[{request.host}]" if ":" in request.host else request.host
         head = f"GET {request.path} HTTP/1.1\r\nHost: {host}\r\n{further_headers}"
+        head += "User-Agent: etcd-py-agent\r\nConnection: close\r\n\r\n"
+        place = (request.listener, request.host)
         try:
-            async with self._connected(request, _trusting_all()) as (reader, writer):
-                if (tls := writer.get_extra_info("ssl_object")) and tls.server_hostname:
-                    self._certificates[request.listener, request.host] = tls.getpeercert(binary_form=True)
-                writer.write(f"{head}User-Agent: etcd-py-agent\r\nConnection: close\r\n\r\n".encode())
-                while (response := await _read_head(reader)).status < 200:
-                    continue  # such as Early Hints
-                return response
+            if (
+                request.listener.is_tls
+                and place not in self._distrusted
+                and not _ADDRESS.fullmatch(request.host)
+            ):
+                try:
+                    return await self._exchange(request, head, _trusting_host())
+                except ssl.SSLCertVerificationError:
+                    self._distrusted.add(place)
+            return await self._exchange(request, head, _trusting_all())
         except (OSError, ValueError):
             return Response()
+
+    async def _exchange(self, request: Request, head: str, context: ssl.SSLContext) -> Response:
+        async with self._connected(request, context) as (reader, writer):
+            if (tls := writer.get_extra_info("ssl_object")) and tls.server_hostname:
+                self._certificates[request.listener, request.host] = tls.getpeercert(binary_form=True)
+            writer.write(head.encode())
+            while (response := await _read_head(reader)).status < 200:
+                continue  # such as Early Hints
+            return response
 
     def _redirected(self, request: Request, location: str) -> Request | None:
         """Return the request to which a redirect leads; None unless that goes to this server."""
@@ -115,22 +130,17 @@ class Visitor:
         return following if is_here and url.scheme in ("http", "https") else None
 
     async def _fitness_of(self, certificate: bytes, request: Request) -> Fitness:
-        """Shake hands as a client that trusts the host's CAs, and then as one that trusts the certificate."""
-
-        async def is_accepted(context: ssl.SSLContext) -> bool:
-            try:
-                async with self._connected(request, context):
-                    return True
-            except OSError as error:
-                return not isinstance(error, ssl.SSLCertVerificationError)
-
+        """If the host's CAs have not accepted a certificate, shake hands as a client that trusts just it."""
+        if (request.listener, request.host) not in self._distrusted:
+            return Fitness.TRUSTED
         key = (certificate, request.host)
         if key not in self._fitness:
-            if await is_accepted(_trusting_host()):
-                self._fitness[key] = Fitness.TRUSTED
-            else:
-                fits = await is_accepted(_trusting_only(certificate))
-                self._fitness[key] = Fitness.UNTRUSTED if fits else Fitness.WRONG
+            try:
+                async with self._connected(request, _trusting_only(certificate)):
+                    is_wrong = False
+            except OSError as error:
+                is_wrong = isinstance(error, ssl.SSLCertVerificationError)
+            self._fitness[key] = Fitness.WRONG if is_wrong else Fitness.UNTRUSTED
         return self._fitness[key]
 
     @contextlib.asynccontextmanager

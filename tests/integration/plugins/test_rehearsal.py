@@ -2,6 +2,7 @@
 
 import os
 import socket
+import ssl
 import subprocess
 
 import pytest
@@ -208,6 +209,17 @@ def test_a_page_that_breaks_behind_a_login_is_a_loss(tmp_path, login):
     assert report.refusal.startswith("http://a.test/: 401 (200 after a login) -> 401 (404 after a login)")
     assert not nginx.rehearse(*change, declarations_in(report)).refusal
     assert (tmp_path / "users").read_text() == files["users"]
+
+
+def test_a_certificate_that_the_host_trusts_is_lost_to_one_that_it_does_not(nginx, pems):
+    trusted = ssl.get_default_verify_paths().cafile
+    certificate = pems["shop.pem"][pems["shop.pem"].index("-----BEGIN CERT") :]
+    store = {os.path.realpath(trusted): FileState(certificate.encode(), 0o644, 0, 0)}
+    renewal = {f"{nginx.folder}/shop.pem": FileState(pems["renewed.pem"].encode(), 0o600, 0, 0)}
+    change = Change(old=nginx.sites({}, ()), new=nginx.sites({}, ()))
+    report = rehearse(change, store, store | renewal, WAIT_S, lambda request: request.url, b"")
+    assert "with an untrusted certificate" in report.refusal
+    assert not rehearse(change, store | renewal, store, WAIT_S, lambda request: request.url, b"").refusal
 
 
 def test_a_report_quotes_only_what_the_public_files_have(nginx):
