@@ -136,7 +136,9 @@ def preview_of(
         if check and made.actions:
             with tempfile.TemporaryDirectory(prefix="etcd-py-agent-plan-") as directory:
                 applier.check(resource, made, snapshot, f"{directory}/stage")
-        if check and probe and (made.actions or made.declares_anew(applier.manifest(resource).on_disk)):
+        # A declaration may be meant for the held keys.
+        declares = not notes and made.declares_anew(applier.manifest(resource).on_disk)
+        if check and probe and (made.actions or declares):
             decision = applier.probe(resource, made, snapshot, through_store=through_store)
             preview = _with_probes(preview, made, decision)
     except Exception as error:  # an error must not hide the other resources

@@ -60,7 +60,8 @@ class Rehearser:
         if not self.resource.has_whole_files:
             return Report()
         manifest = self.state.manifest()
-        declares = plan.declares_anew(manifest.on_disk)
+        # A pass must accept declarations alone: they may be meant for a write that waits for them.
+        declares = self.is_unreviewed and plan.declares_anew(manifest.on_disk)
         if not (plan.actions or declares):
             return Report()
         # A return with plain text in the place of a sealed file would confirm a guess of that file.

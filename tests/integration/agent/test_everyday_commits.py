@@ -12,6 +12,7 @@ import socket
 import ssl
 import subprocess
 import threading
+import time
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -270,13 +271,15 @@ class Edge(Host):
 
     @contextmanager
     def reverting(self, *edits):
-        """Commit the edits, and revert them at the end. No request may fail meanwhile."""
+        """Commit the edits, and revert all new commits at the end. No request may fail meanwhile."""
         statuses, is_over = set(), threading.Event()
 
         def visit():
-            while not statuses or not is_over.wait(0.05):
+            while not statuses or not is_over.is_set():
                 statuses.add(status_of(self.busy))
+                time.sleep(0.05)
 
+        self.git_says("tag", "--force", "before")
         self.commit(*edits)
         visitors = threading.Thread(target=visit)
         visitors.start()
@@ -284,7 +287,7 @@ class Edge(Host):
             yield
         finally:
             try:
-                self.git_says("revert", "--no-edit", "HEAD")
+                self.git_says("revert", "--no-edit", "before..HEAD")
                 self.merges()
             finally:
                 is_over.set()
@@ -370,13 +373,16 @@ def test_a_good_commit_and_its_revert_arrive(edge, name):
     wait_until(lambda: state() == before, "the revert has arrived")
 
 
-@pytest.mark.parametrize("name", ["misspelt-root", "wrong-declaration"])
-def test_the_host_refuses_a_mistake_that_nobody_has_checked(edge, name):
-    cause, *edits = MISTAKES[name]
-    with edge.reverting(*edits):
-        done = edge.merge_job()
-        assert done.returncode == 8 and cause in done.stdout, done
+def test_the_host_refuses_a_loss_that_nobody_has_checked_until_a_later_commit_declares_it(nginx):
+    _, loss, declaration = GOOD["closed-page"]
+    with nginx.reverting(loss):
+        done = nginx.merge_job()
+        assert done.returncode == 8 and "/docs/: 200 -> 410" in done.stdout, done
         assert "\nnext: git revert " in done.stdout
+        nginx.commit(declaration)
+        done = nginx.apply("--check", "--yes")
+        assert done.returncode == 0, done
+        wait_until(lambda: status_of("http://blog.test/docs/") == 410, nginx.agent.tail)
 
 
 def test_a_narrower_listen_arrives_by_the_advised_restart(backends, tmp_path, monkeypatch):

@@ -39,7 +39,9 @@ class Pipeline:
         jobs = [each.replace("$KEYS", page[0].split('"')[1]) for each in page[2:5]]
         self.review, self.merge, self.nightly = jobs
         if kind == "files":
-            jobs = [each.text for each in blocks(read("docs/how-to/whole-files.md"))[-2:]]
+            jobs = [
+                each.text for each in blocks(read("docs/how-to/whole-files.md")) if "apply edge/" in each.text
+            ]
             self.review, self.merge = (
                 each.replace("/edge/", "/shop/").replace("edge/", "production") for each in jobs
             )
