@@ -60,8 +60,11 @@ class Visitor:
         while True:
             response = await self.send(request)
             statuses.append(response.status)
-            if certificate := self._certificates.pop((request.listener, request.host), None):
-                fitness.append(await self._fitness_of(certificate, request))
+            if response.status and (certificate := self._certificates.get((request.listener, request.host))):
+                try:
+                    fitness.append(await self._fitness_of(certificate, request))
+                except OSError:  # A guess could make the next answer look worse.
+                    return Answer()
             has_cookie |= "set-cookie" in response.headers
             location = _location(request, response)
             target = re.split("[?#]", location)[0] or target
@@ -130,17 +133,19 @@ class Visitor:
         return following if is_here and url.scheme in ("http", "https") else None
 
     async def _fitness_of(self, certificate: bytes, request: Request) -> Fitness:
-        """If the host's CAs have not accepted a certificate, shake hands as a client that trusts just it."""
+        """If the host's CAs have not accepted a certificate, shake hands as a client that trusts just it.
+
+        Raises OSError if that connection fails for another reason.
+        """
         if (request.listener, request.host) not in self._distrusted:
             return Fitness.TRUSTED
         key = (certificate, request.host)
         if key not in self._fitness:
             try:
                 async with self._connected(request, _trusting_only(certificate)):
-                    is_wrong = False
-            except OSError as error:
-                is_wrong = isinstance(error, ssl.SSLCertVerificationError)
-            self._fitness[key] = Fitness.WRONG if is_wrong else Fitness.UNTRUSTED
+                    self._fitness[key] = Fitness.UNTRUSTED
+            except ssl.SSLCertVerificationError:
+                self._fitness[key] = Fitness.WRONG
         return self._fitness[key]
 
     @contextlib.asynccontextmanager

@@ -374,15 +374,14 @@ def test_a_good_commit_and_its_revert_arrive(edge, name):
 
 
 def test_the_host_refuses_a_loss_that_nobody_has_checked_until_a_later_commit_declares_it(nginx):
-    _, loss, declaration = GOOD["closed-page"]
-    with nginx.reverting(loss):
+    with nginx.reverting((BLOG, "alias TOP/www/docs/", "return 451")):
         done = nginx.merge_job()
-        assert done.returncode == 8 and "/docs/: 200 -> 410" in done.stdout, done
+        assert done.returncode == 8 and "/docs/: 200 -> 451" in done.stdout, done
         assert "\nnext: git revert " in done.stdout
-        nginx.commit(declaration)
+        nginx.commit((EXPECTED, "", "http://blog.test/docs/ 451"))
         done = nginx.apply("--check", "--yes")
         assert done.returncode == 0, done
-        wait_until(lambda: status_of("http://blog.test/docs/") == 410, nginx.agent.tail)
+        wait_until(lambda: status_of("http://blog.test/docs/") == 451, nginx.agent.tail)
 
 
 def test_a_narrower_listen_arrives_by_the_advised_restart(backends, tmp_path, monkeypatch):

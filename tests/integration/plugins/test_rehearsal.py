@@ -1,5 +1,7 @@
 """Rehearsals with the real nginx and HAProxy: mistakes are refused, good changes pass, and nothing leaves."""
 
+import asyncio
+import contextlib
 import os
 import socket
 import ssl
@@ -16,9 +18,10 @@ from etcd_agent import Staged, StagedFile
 from etcd_agent.model.results import FileState
 from etcd_agent.rehearsal import launch
 from etcd_agent.rehearsal.comparison import rehearse
-from etcd_agent.rehearsal.sites import Program
+from etcd_agent.rehearsal.sites import NO_ANSWER, Fitness, Listener, Program, Request
 from etcd_agent.rehearsal.stand_ins import without_secrets
 from etcd_agent.rehearsal.verdict import Change
+from etcd_agent.rehearsal.visitor import Visitor
 from etcd_common.expected_answers import parse
 from tests.plugin_load import NGINX, TEMPORARY
 from tests.rehearsals import require_rehearsals
@@ -220,6 +223,33 @@ def test_a_certificate_that_the_host_trusts_is_lost_to_one_that_it_does_not(ngin
     report = rehearse(change, store, store | renewal, WAIT_S, lambda request: request.url, b"")
     assert "with an untrusted certificate" in report.refusal
     assert not rehearse(change, store | renewal, store, WAIT_S, lambda request: request.url, b"").refusal
+
+
+@pytest.mark.parametrize("closes_early", [False, True])
+def test_each_of_many_simultaneous_answers_has_its_certificate_judged(tmp_path, pems, closes_early):
+    write_tree(tmp_path, pems)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "staging.pem")
+
+    async def visit_all():
+        all_have_asked = asyncio.Barrier(3)
+
+        async def serve(reader, writer):
+            with contextlib.closing(writer):
+                await reader.readuntil(b"\r\n\r\n")
+                await all_have_asked.wait()
+                if closes_early:
+                    server.close()
+                writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+
+        server = await asyncio.start_server(serve, "127.0.0.1", ssl=context)
+        with contextlib.closing(server):
+            request = Request(Listener(*server.sockets[0].getsockname(), is_tls=True), "shop.test")
+            visitor = Visitor(socket.socket, {}, (), WAIT_S)
+            return await asyncio.gather(*map(visitor.visit, [request] * 3))
+
+    found = {(each.status, each.certificate) for each in asyncio.run(visit_all())}
+    assert found == {(NO_ANSWER, None) if closes_early else (200, Fitness.WRONG)}
 
 
 def test_a_report_quotes_only_what_the_public_files_have(nginx):
