@@ -32,6 +32,7 @@ class Response:
     status: int = NO_ANSWER
     headers: Mapping[str, str] = field(default_factory=dict)
     backend: str = ""
+    backend_path: str = ""
 
 
 class Visitor:
@@ -49,19 +50,25 @@ class Visitor:
         self._hosts = hosts
         self._timeout_s = timeout_s
         self._certificates: dict[tuple[Listener, str], bytes] = {}
+        self._distrusted: set[tuple[Listener, str]] = set()
         self._fitness: dict[tuple[bytes, str], Fitness] = {}
 
     async def visit(self, first: Request) -> Answer:
         """Send a request, and follow its redirects."""
         request, statuses, fitness = first, list[int](), list[int]()
-        visited, has_cookie, loops = {first.url}, False, False
+        visited, has_cookie, loops, target = {first.url}, False, False, ""
         while True:
             response = await self.send(request)
             statuses.append(response.status)
-            if certificate := self._certificates.pop((request.listener, request.host), None):
-                fitness.append(await self._fitness_of(certificate, request))
+            if response.status and (certificate := self._certificates.get((request.listener, request.host))):
+                try:
+                    fitness.append(await self._fitness_of(certificate, request))
+                except OSError:  # A guess could make the next answer look worse.
+                    return Answer()
             has_cookie |= "set-cookie" in response.headers
-            following = self._redirected(request, response)
+            location = _location(request, response)
+            target = re.split("[?#]", location)[0] or target
+            following = self._redirected(request, location) if location else None
             if following is None or (loops := following.url in visited or len(visited) > _MOST_REDIRECTS):
                 break
             request = following
@@ -78,29 +85,44 @@ class Visitor:
             certificate=min(fitness, default=None),
             is_folder=is_folder,
             is_maintenance=response.status == 503 and "retry-after" in response.headers,
+            target=target,
+            backend_path=response.backend_path,
+            etag=response.headers.get("etag", ""),
         )
 
     async def send(self, request: Request, further_headers: str = "") -> Response:
         """Send one request. Any failure is a response without a status."""
         host = f"[{request.host}]" if ":" in request.host else request.host
         head = f"GET {request.path} HTTP/1.1\r\nHost: {host}\r\n{further_headers}"
+        head += "User-Agent: etcd-py-agent\r\nConnection: close\r\n\r\n"
+        place = (request.listener, request.host)
         try:
-            async with self._connected(request, _trusting_all()) as (reader, writer):
-                if (tls := writer.get_extra_info("ssl_object")) and tls.server_hostname:
-                    self._certificates[request.listener, request.host] = tls.getpeercert(binary_form=True)
-                writer.write(f"{head}User-Agent: etcd-py-agent\r\nConnection: close\r\n\r\n".encode())
-                while (response := await _read_head(reader)).status < 200:
-                    continue  # such as Early Hints
-                return response
+            if (
+                request.listener.is_tls
+                and place not in self._distrusted
+                and not _ADDRESS.fullmatch(request.host)
+            ):
+                try:
+                    return await self._exchange(request, head, _trusting_host())
+                except ssl.SSLCertVerificationError:
+                    self._distrusted.add(place)
+            return await self._exchange(request, head, _trusting_all())
         except (OSError, ValueError):
             return Response()
 
-    def _redirected(self, request: Request, response: Response) -> Request | None:
-        """Return the request to which a response leads; None unless that goes to this server."""
-        if not 300 <= response.status < 400 or "location" not in response.headers:
-            return None
+    async def _exchange(self, request: Request, head: str, context: ssl.SSLContext) -> Response:
+        async with self._connected(request, context) as (reader, writer):
+            if (tls := writer.get_extra_info("ssl_object")) and tls.server_hostname:
+                self._certificates[request.listener, request.host] = tls.getpeercert(binary_form=True)
+            writer.write(head.encode())
+            while (response := await _read_head(reader)).status < 200:
+                continue  # such as Early Hints
+            return response
+
+    def _redirected(self, request: Request, location: str) -> Request | None:
+        """Return the request to which a redirect leads; None unless that goes to this server."""
         try:
-            url = urlsplit(urljoin(request.url, quote(response.headers["location"], _URL_CHARACTERS + "#")))
+            url = urlsplit(location)
             path = url.path + (f"?{url.query}" if url.query else "")
             following = request_for(self._listeners, url.scheme, url.hostname or "", url.port or 0, path)
         except ValueError:
@@ -111,22 +133,19 @@ class Visitor:
         return following if is_here and url.scheme in ("http", "https") else None
 
     async def _fitness_of(self, certificate: bytes, request: Request) -> Fitness:
-        """Shake hands as a client that trusts the host's CAs, and then as one that trusts the certificate."""
+        """If the host's CAs have not accepted a certificate, shake hands as a client that trusts just it.
 
-        async def is_accepted(context: ssl.SSLContext) -> bool:
-            try:
-                async with self._connected(request, context):
-                    return True
-            except OSError as error:
-                return not isinstance(error, ssl.SSLCertVerificationError)
-
+        Raises OSError if that connection fails for another reason.
+        """
+        if (request.listener, request.host) not in self._distrusted:
+            return Fitness.TRUSTED
         key = (certificate, request.host)
         if key not in self._fitness:
-            if await is_accepted(_trusting_host()):
-                self._fitness[key] = Fitness.TRUSTED
-            else:
-                fits = await is_accepted(_trusting_only(certificate))
-                self._fitness[key] = Fitness.UNTRUSTED if fits else Fitness.WRONG
+            try:
+                async with self._connected(request, _trusting_only(certificate)):
+                    self._fitness[key] = Fitness.UNTRUSTED
+            except ssl.SSLCertVerificationError:
+                self._fitness[key] = Fitness.WRONG
         return self._fitness[key]
 
     @contextlib.asynccontextmanager
@@ -155,6 +174,14 @@ class Visitor:
                     yield reader, writer
                 finally:
                     writer.transport.abort()
+
+
+def _location(request: Request, response: Response) -> str:
+    """Return the URL to which a response redirects, or ""."""
+    with contextlib.suppress(KeyError, ValueError):
+        if 300 <= response.status < 400:
+            return urljoin(request.url, quote(response.headers["location"], _URL_CHARACTERS + "#"))
+    return ""
 
 
 async def _read_head(reader: asyncio.StreamReader) -> Response:
