@@ -6,6 +6,7 @@ The short stories have the same oracle, and show that no kind of resource or cha
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 
 import pytest
 
@@ -240,6 +241,21 @@ def test_stopped_values_stay_stopped(feature, seed):
 @pytest.mark.parametrize(("feature", "story"), [(name, each) for name in STORIES for each in STORIES[name]])
 def test_one_rule_holds_for_each_kind_of_change(feature, story):
     story(FEATURES[feature](0, has_parts=False, hosts=2))
+
+
+def test_a_repair_of_the_files_loses_no_retry():
+    world = FEATURES["plain"](0, has_parts=False, hosts=1)
+    value = world.write(b="bad")["b"]
+    world.settle(8)
+    (canary,) = world.hosts
+    world.operator.halt()
+    file = canary.disk.files["/out/app"]
+    canary.disk.files["/out/app"] = replace(file, content=file.content + b" ")
+    canary.start()
+    world.run(5)
+    world.retry()
+    world.run(40)
+    assert len(world.loads[value]) == 2
 
 
 def test_a_bug_that_is_planted_in_the_applier_is_found(monkeypatch):

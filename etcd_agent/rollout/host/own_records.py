@@ -92,7 +92,7 @@ class OwnRecords:
         self._has_released_part = False
         self._rollout_of_files = 0
         self._has_tried = False
-        """Since its start, the agent has made an attempt, rolled back late, or been told to retry."""
+        """Since its start, the agent has tried a change, rolled back late, or been told to retry."""
         self._wall = wall
         self._last_rendered: HostVersion | None = None
         self._last_rendered_hash = ""
@@ -180,7 +180,7 @@ class OwnRecords:
         self._has_released_part &= kind is not ApplyKind.CHANGE
         if kind is ApplyKind.CHANGE:
             self.note_crash({}, {}, "")
-        self._has_tried = True
+            self._has_tried = True
 
     def drop_attempt(self) -> None:
         """End the attempt, if there is one, without a verdict on its version."""
