@@ -14,6 +14,7 @@ An agent follows a server; both are new and on the same disk. Rows:
     sealed                   a change of one of 1,000 sealed values beside plain values, in one file and in a
                              file each: the median time until the reload, and the agent's CPU time
     files                    from the put of one of 200 and of 2,000 whole files of 4 KiB until the reload
+    upstreams                CPU time of `adopt nginx` with 1,000 sites, and of a change among 100 and 1,000
     nginx                    from the start of a put until nginx has new workers, with probe, check and reload
     probes                   what the probe adds to a change of nginx and of a DSN, and to an idle agent
     commands                 the CPU time of frequent commands, most of which goes to imports
@@ -29,7 +30,6 @@ import contextlib
 import json
 import os
 import random
-import resource
 import signal
 import statistics
 import subprocess
@@ -41,7 +41,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from shutil import which
 
-from benchmarks import agent_failover, agent_files, agent_peer, agent_probes
+from benchmarks import agent_failover, agent_files, agent_peer, agent_probes, agent_upstreams
 from benchmarks.loads import load
 from benchmarks.servers import MIB, BenchError, Binary, Server, cpu_s, memory, running
 from etcd_client import Client, ops
@@ -60,6 +60,10 @@ ONE_FILE_LIMIT_S = 0.1
 SEALED_LIMIT_S = 0.02
 WHOLE_FILES = 2000
 WHOLE_FILE_LIMIT_S = 0.5
+ADOPT_LIMIT_S = 4.0
+MOST_REQUESTS = 30
+MOST_GROWTH = 2.0
+"""How many times the CPU time a change may take on a host with ten times as much."""
 START_LIMIT_S = 0.3
 PEER_RATIOS = {"change_s": (1.0, 2.0, 3.0), "cpu_s": (0.5, 2.0, 3.0), "memory_mib": (0.7, 0.7, 0.7)}
 """The targets for confd's figure divided by the agent's, by size."""
@@ -80,6 +84,7 @@ ROWS = (
     "for-each",
     "sealed",
     "files",
+    "upstreams",
     "nginx",
     "probes",
     "commands",
@@ -422,6 +427,25 @@ def whole_files(program: Path, folder: Path, server: Server, changes: int) -> It
         )
 
 
+def upstreams(program: Path, folder: Path, server: Server, changes: int) -> Iterator[Line]:
+    """The adoption of many sites, and a change of one upstream among them and among a tenth as many."""
+    if not os.path.exists(agent_probes.NGINX):
+        yield Line("upstreams", "needs nginx", "not measured", reached=False)
+        return
+    few, many = (
+        agent_upstreams.measure(program, folder / f"upstreams-{count}", server, count, changes)
+        for count in (MANY // 10, MANY)
+    )
+    growth = many.change_cpu_s / few.change_cpu_s
+    costs = f"CPU of a change, {_ms(few.change_cpu_s)} to {_ms(many.change_cpu_s)}"
+    for figure, value, limit, unit in (
+        (f"CPU of adopt with {MANY} sites", many.adopt_cpu_s, ADOPT_LIMIT_S, " s"),
+        (costs, growth, MOST_GROWTH, " times"),
+        (f"requests to backends for 1 of {MANY}", many.requests, MOST_REQUESTS, ""),
+    ):
+        yield Line("upstreams", figure, f"{round(value, 1):g}{unit}", f"≤ {limit:g}{unit}", value <= limit)
+
+
 def nginx(program: Path, server: Server, changes: int) -> Iterator[Line]:
     """A change of an upstream, as an administrator sees it."""
     if not os.path.exists(agent_probes.NGINX):
@@ -462,7 +486,8 @@ def commands(program: Path, folder: Path, server: Server) -> Iterator[Line]:
     of_agent = [str(program), "--config", str(path)]
 
     def line(command: list[str], words: str) -> Line:
-        used_s = statistics.median(_cpu_of([*command, *words.split()]) for _ in range(COMMAND_RUNS))
+        whole = [*command, *words.split()]
+        used_s = statistics.median(agent_upstreams.cpu_of(whole) for _ in range(COMMAND_RUNS))
         return Line("commands", f"CPU of {Path(command[0]).name} {words}", _ms(used_s))
 
     yield line(of_agent, "once")
@@ -473,15 +498,6 @@ def commands(program: Path, folder: Path, server: Server) -> Iterator[Line]:
         for words in ("--help", "status", "fleet", "rollout status"):
             yield line(of_agent, words)
     yield line([str(program.with_name("etcd-pyctl")), "--endpoints", server.url], "get key")
-
-
-def _cpu_of(command: Sequence[str]) -> float:
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    if done.returncode not in (0, 6):  # 6: the rollout has not ended yet
-        raise BenchError(f"{' '.join(command)}: {done.stderr.strip()}")
-    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
 def watchers(server: Server) -> Iterator[Line]:
@@ -543,6 +559,10 @@ def _rows(options: argparse.Namespace, folder: Path) -> Iterator[Line]:
             yield from sealed(program, (folder / "sealed").resolve(), server, max(1, options.puts // 10))
         if "files" in rows:
             yield from whole_files(program, folder.resolve(), server, max(1, options.puts // 30))
+        if "upstreams" in rows:
+            yield from upstreams(
+                program, folder.resolve(), server, min(MANY // 10, max(1, options.puts // 30))
+            )
         if "nginx" in rows:
             yield from nginx(program, server, max(1, options.puts // 10))
         if "probes" in rows:

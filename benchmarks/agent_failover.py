@@ -19,6 +19,7 @@ import socket
 import struct
 import tempfile
 import time
+import uuid
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -55,15 +56,15 @@ nodes = ["{url}"]
 state_dir = "{folder}/state"
 runtime_dir = "{folder}/run"
 [host]
-id = "{name}"
+id = "{group}"
 [report]
 enabled = true
 [rollout]
-group = "{name}"
+group = "{group}"
 """
 _RESOURCE = """\
 [resource]
-prefix = "/{name}"
+prefix = "/{group}"
 keys = ["/databases", "/main/leader", "/main/members"]
 [[template]]
 src = "database:pgbouncer.ini.j2"
@@ -81,7 +82,7 @@ _RELOADS = {
 }
 _CONFD_RESOURCE = """\
 [template]
-prefix = "/{name}"
+prefix = "/{group}"
 keys = ["/main/leader", "/main/members"]
 src = "pool"
 dest = "{folder}/databases.ini"
@@ -102,6 +103,8 @@ class _Pool:
     def __init__(self, stack: ExitStack) -> None:
         # pgbouncer refuses to run as root, and another user may not reach the benchmark's directory.
         folder = self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-pool-")))
+        self.group = f"pool-{uuid.uuid4().hex}"
+        """Also names its keys. The group of an earlier row would take its host for one that has died."""
         user = pwd.getpwnam("nobody").pw_uid if os.geteuid() == 0 else os.geteuid()
         folder.chmod(0o750)
         for part in ("socket", "conf.d", "templates"):
@@ -137,7 +140,7 @@ class _Pool:
 def _configure(name: str, program: str, pool: _Pool, url: str) -> list[str]:
     """Write the files of a follower, and return its command."""
     folder = pool.folder
-    values = {"name": name, "folder": folder, "url": url, "pid": pool.pid}
+    values = {"group": pool.group, "folder": folder, "url": url, "pid": pool.pid}
     if name == "confd":
         (folder / "conf.d/pool.toml").write_text(_CONFD_RESOURCE.format_map(values))
         (folder / "templates/pool").write_text(_CONFD_TEMPLATE)
@@ -157,7 +160,7 @@ class _Follower(NamedTuple):
 def _start(stack: ExitStack, name: str, program: str, url: str, port: int) -> _Follower:
     """Start a follower of pg1."""
     pool, client = _Pool(stack), stack.enter_context(Client(url))
-    lease, log = client.lease(_TTL_S), pool.folder / "log"
+    lease, log, group = client.lease(_TTL_S), pool.folder / "log", pool.group
 
     def publish(member: str, role: str, position: int = 0) -> None:
         record = {
@@ -166,11 +169,11 @@ def _start(stack: ExitStack, name: str, program: str, url: str, port: int) -> _F
             "role": role,
             "xlog_location": position,
         }
-        client.put(f"/{name}/main/members/{member}", json.dumps(record), lease=lease)
+        client.put(f"/{group}/main/members/{member}", json.dumps(record), lease=lease)
 
     def fail_over(leader: str) -> float:
         begun_s = time.monotonic()
-        client.put(f"/{name}/main/leader", leader, lease=lease)
+        client.put(f"/{group}/main/leader", leader, lease=lease)
         try:
             took_s = seconds_until(partial(pool.runs, leader), begun_s, f"{name}: pgbouncer runs {leader}")
         except BenchError as error:
@@ -189,9 +192,9 @@ def _start(stack: ExitStack, name: str, program: str, url: str, port: int) -> _F
             raise BenchError(f"{name}: a heartbeat has changed {file}")
         return family_cpu_s(pid) - before_s
 
-    write_policy(client, paths_of(name), DEFAULT_POLICY, replaces=0)
-    client.put(f"/{name}/databases/app", json.dumps(_DATABASE))
-    client.put(f"/{name}/main/leader", "pg1", lease=lease)
+    write_policy(client, paths_of(group), DEFAULT_POLICY, replaces=0)
+    client.put(f"/{group}/databases/app", json.dumps(_DATABASE))
+    client.put(f"/{group}/main/leader", "pg1", lease=lease)
     publish("pg1", "primary")
     publish("pg2", "replica")
     pid = stack.enter_context(running_process(_configure(name, program, pool, url), log))

@@ -160,6 +160,7 @@ def running_process(command: Sequence[str | Path], log: Path, **options: Any) ->
 def running_postgresql(programs: Path, port: int, log: Path, hosts: str = "127.0.0.1") -> Iterator[None]:
     """Run a server with the user app, which logs each connection. It refuses to run as root."""
     user = "postgres" if os.geteuid() == 0 else None
+    log.write_text("")  # It may say that an earlier server was ready.
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "password").write_text("secret")
         if user:

@@ -14,6 +14,7 @@ from benchmarks.agent import (
     nginx,
     probes,
     sealed,
+    upstreams,
     whole_files,
 )
 from benchmarks.servers import Binary, running
@@ -46,16 +47,11 @@ def test_the_time_until_nginx_has_reloaded(tmp_path: Path) -> None:
     assert float(line.value.removesuffix(" ms")) > 0
 
 
-def test_the_time_of_a_failover(tmp_path: Path) -> None:
-    """The row fails by itself unless each pgbouncer runs the new leader."""
+def test_the_time_of_a_failover_and_then_the_cost_of_a_heartbeat(tmp_path: Path) -> None:
+    """The rows fail by themselves unless each failover arrives, and no heartbeat changes a file."""
     with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
         lines = list(failover(PROGRAMS / "etcd-py-agent", None, server, 1))
-    assert {line.figure.partition(":")[0] for line in lines} == {"probe", "plugin", "signal"}
-
-
-def test_the_cost_of_a_heartbeat(tmp_path: Path) -> None:
-    """The row fails by itself if a heartbeat changes a file."""
-    with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
+        assert {line.figure.partition(":")[0] for line in lines} == {"probe", "plugin", "signal"}
         lines = list(heartbeat(PROGRAMS / "etcd-py-agent", None, server, 2))
     assert [line.figure.partition(":")[0] for line in lines] == ["probe", "signal"]
 
@@ -74,6 +70,14 @@ def test_the_cost_of_sealed_values(tmp_path: Path, monkeypatch) -> None:
     with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
         lines = list(sealed(PROGRAMS / "etcd-py-agent", tmp_path / "sealed", server, 1))
     assert [line.figure.partition(":")[0] for line in lines] == ["one file"] * 2 + ["a file each"] * 2
+
+
+def test_the_cost_of_a_change_among_many_upstreams(tmp_path: Path, monkeypatch) -> None:
+    """The row fails by itself unless nginx is adopted and each change is applied."""
+    monkeypatch.setattr("benchmarks.agent.MANY", 40)
+    with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
+        *_, requests = upstreams(PROGRAMS / "etcd-py-agent", tmp_path, server, 1)
+    assert int(requests.value) > 0
 
 
 def test_the_cost_of_whole_files(tmp_path: Path, monkeypatch) -> None:
