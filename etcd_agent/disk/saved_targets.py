@@ -9,53 +9,106 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, replace
-from typing import Any
+from functools import cache
+from typing import Any, NamedTuple
 
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.model.probe import Probe, ProbeResult, SavedTarget, Target
 
 
-class SavedTargets:
-    """The file in the folder of one resource. It keeps the targets of ``most`` contents."""
+class _Entry(NamedTuple):
+    """One JSON object of the file, and the value that reading it gives."""
 
-    def __init__(self, files: FileSystem, folder: str, *, most: int, keeps_logins: bool) -> None:
+    text: str
+    saved: SavedTarget
+
+
+_Contents = Mapping[str, Mapping[str, _Entry]]
+"""The entries by the hash of their files, the oldest first, and by the name of their target."""
+
+
+class TargetsFile:
+    """The file in the folder of one resource. It is parsed again only if someone else has changed it.
+
+    Contents share the entries that are the same. Safe from any thread.
+    """
+
+    def __init__(self, files: FileSystem, folder: str) -> None:
         self._files = files
         self._folder = folder
         self._path = f"{folder}/targets.json"
+        self._known: tuple[bytes, _Contents] = (b"", {})
+
+    def read(self) -> _Contents:
+        """Return all contents; none if the file is missing or damaged."""
+        state, (known_text, contents) = self._files.read(self._path), self._known
+        text = state.content if state else b""
+        if text != known_text:
+            contents = _contents_of(text)
+            self._known = text, contents
+        return contents
+
+    def write(self, contents: _Contents) -> None:
+        """Replace all contents. Raises FilesError."""
+        members = (
+            f"{json.dumps(name)}: [{', '.join([entry.text for entry in entries.values()])}]"
+            for name, entries in contents.items()
+        )
+        text = f"{{{', '.join(members)}}}".encode()
+        self._files.make_directory(self._folder)
+        self._files.write_unsynced(self._path, text)
+        self._known = text, contents
+
+
+class SavedTargets:
+    """Keeps the targets of ``most`` contents in a resource's file."""
+
+    def __init__(self, file: TargetsFile, *, most: int, keeps_logins: bool) -> None:
+        self._file = file
         self._most = most
         self._keeps_logins = keeps_logins
 
     def of(self, files_hash: str) -> dict[str, SavedTarget] | None:
         """Return the targets of these files by name; None if they are not known."""
-        return self._read().get(files_hash)
+        entries = self._file.read().get(files_hash)
+        return None if entries is None else {name: entry.saved for name, entry in entries.items()}
 
     def save(self, files_hash: str, targets: Mapping[str, SavedTarget], *, keep: str) -> None:
         """Record the targets of these files. Those of the files ``keep`` stay. Raises FilesError."""
-        if not self._keeps_logins:
-            targets = {
-                name: replace(each, target=replace(each.target, login=None)) for name, each in targets.items()
-            }
-        contents = self._read()
-        if contents.get(files_hash) == targets:
+        contents = dict(self._file.read())
+        known = contents.get(files_hash) or contents.get(keep, {})
+        entries = {name: self._entry(each, known.get(name)) for name, each in targets.items()}
+        if contents.get(files_hash) == entries:
             return
         if keep in contents:
             contents[keep] = contents.pop(keep)
         contents.pop(files_hash, None)
-        newest = [*contents.items(), (files_hash, targets)][-self._most :]
-        document = {name: list(map(_dumped, saved.values())) for name, saved in newest}
-        self._files.make_directory(self._folder)
-        self._files.write_unsynced(self._path, json.dumps(document).encode())
+        self._file.write(dict([*contents.items(), (files_hash, entries)][-self._most :]))
 
-    def _read(self) -> dict[str, dict[str, SavedTarget]]:
-        """Return all contents, the oldest first; none if the file is missing or damaged."""
-        state = self._files.read(self._path)
-        try:
-            return {
-                name: {each["target"]["name"]: _parsed(each) for each in saved}
-                for name, saved in (json.loads(state.content) if state else {}).items()
-            }
-        except (ValueError, TypeError, KeyError, AttributeError):
-            return {}
+    def _entry(self, saved: SavedTarget, known: _Entry | None) -> _Entry:
+        """Return the entry for a target, which is ``known`` unless the target has changed or was probed."""
+        if not self._keeps_logins and saved.target.login is not None:
+            saved = replace(saved, target=replace(saved.target, login=None))
+        # Equal probes can differ in fields that are saved.
+        if known and saved.probe is known.saved.probe and saved == known.saved:
+            return known
+        return _entry_of(json.dumps(_dumped(saved)))
+
+
+def _contents_of(text: bytes) -> _Contents:
+    """Return the contents of the file with this text; none if it is damaged."""
+    entry_of = cache(_entry_of)
+    try:
+        return {
+            name: {each["target"]["name"]: entry_of(json.dumps(each)) for each in saved}
+            for name, saved in json.loads(text).items()
+        }
+    except (ValueError, TypeError, KeyError, AttributeError):
+        return {}
+
+
+def _entry_of(text: str) -> _Entry:
+    return _Entry(text, _parsed(json.loads(text)))
 
 
 def _dumped(saved: SavedTarget) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from etcd_agent.disk.manifest import Manifest
 from etcd_agent.disk.ownership import Owners
 from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.disk.saved_acls import SavedAcls
-from etcd_agent.disk.saved_targets import SavedTargets
+from etcd_agent.disk.saved_targets import SavedTargets, TargetsFile
 from etcd_agent.disk.saved_versions import SavedVersions
 from etcd_agent.disk.stage import Stage
 from etcd_agent.errors import FilesError
@@ -64,6 +64,7 @@ class StateFolder:
         self._stored: _Stored | None = None
         self._is_in_pass = False
         self._read_once: Callable[[], _Stored] = self._read_stored
+        self._targets = TargetsFile(files, path)
         self.stage = Stage(files, f"{path}/stage")
         self.destinations = FileCache(files)
         self.generations = Generations(files, f"{path}/generations")
@@ -90,7 +91,7 @@ class StateFolder:
 
     def saved_targets(self, *, most: int = 1, keeps_logins: bool = False) -> SavedTargets:
         """What the latest contents of the files point to. The arguments matter only for saving."""
-        return SavedTargets(self._files, self._path, most=most, keeps_logins=keeps_logins)
+        return SavedTargets(self._targets, most=most, keeps_logins=keeps_logins)
 
     def own(self, files: Mapping[str, _T]) -> Mapping[str, _T]:
         """``files``, by destination, without those that another resource now writes."""
