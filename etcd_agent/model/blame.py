@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcd_agent.model.service import Activity, ServiceState
 
@@ -32,6 +32,8 @@ class Baseline:
     stopped: tuple[str, ...] = ()
     failing_checks: tuple[str, ...] = ()
     """The plugins whose health check failed already. It says nothing about the change."""
+    checked_files: tuple[str, ...] = ()
+    """If not all checks were run: the files whose checks were. Only those can count against the change."""
 
     @property
     def was_stopped(self) -> bool:
@@ -52,7 +54,7 @@ class Baseline:
         """Return the baseline with the services that have started since it was recorded."""
         running = dict.fromkeys((*self.running, *(state.name for state in states if state.is_running)))
         stopped = tuple(name for name in self.stopped if name not in running)
-        return Baseline(tuple(running), stopped, self.failing_checks)
+        return replace(self, running=tuple(running), stopped=stopped)
 
     def new_failures(self, failing: Mapping[str, str]) -> dict[str, str]:
         """Return the failing health checks that say something about the change."""

@@ -170,6 +170,9 @@ class Applied:
     ``files`` are all destinations of the resource, and ``changed`` the new, changed and deleted ones.
     ``rollback``: these are the old files again, and ``keys`` is empty. ``overrides``: the keys that have a
     lease now and had a value without one. They are settings, not registrations.
+
+    ``planned``: for a health check before a change, the files that are about to change. The checks of other
+    files may then be left out. If it is empty, all checks are wanted.
     """
 
     revision: int
@@ -182,6 +185,7 @@ class Applied:
     was_running: tuple[str, ...] = ()
     was_stopped: tuple[str, ...] = ()
     overrides: tuple[str, ...] = ()
+    planned: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

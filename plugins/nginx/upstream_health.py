@@ -6,8 +6,9 @@ With ``probe.compare``, a page that was there before a change must not be missin
 
 from __future__ import annotations
 
+import random
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from etcd_agent import Applied, Problem, Resource, UpstreamCheck, idle, surroundings
@@ -19,6 +20,7 @@ from .check_requests import failure, request_count
 _SERVER = re.compile(r"^\s*server ([^;]*);", re.MULTILINE)
 _MOST_THREADS = 8
 _MOST_CANDIDATES = 3
+_SAMPLE = 8
 
 _pages: set[tuple[str, UpstreamCheck]] = set()
 """The checks that got only pages or redirects before the latest change, with their resources' names."""
@@ -27,6 +29,8 @@ _pages: set[tuple[str, UpstreamCheck]] = set()
 def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
     """Check the upstreams whose files have changed, or before a change all. Each is a check of its own.
 
+    Before a planned change of nothing but lists of servers, a sample stands for the other upstreams.
+
     An upstream without servers passes after a change, since its last instance may have been drained. Before a
     change it fails, so that no rollback leads back to it. One whose site is switched off always passes.
     Registered instances that are broken or gone fail no check, because no rollback would mend that.
@@ -34,7 +38,8 @@ def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
     """
     if not resource.health.upstreams:
         return []
-    files = inclusion.on_disk(applied.changed or applied.files)
+    sample = _sample(applied)
+    files = inclusion.on_disk((*applied.planned, *sample) if sample else applied.changed or applied.files)
     due = inclusion.files_of_checks(resource, files)
     texts = {check: files[dest].decode(errors="replace") for check, dest in due.items()}
     servers = {
@@ -46,9 +51,10 @@ def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
     own = inclusion.own_servers(conf, files) if others else {}
     servers |= {check: own[check.upstream] for check in others if check.upstream in own}
     statuses: dict[UpstreamCheck, set[int]] = {check: set() for check in servers}
+    sampled = {check for check in servers if due.get(check) in sample}
     failed = {
         check: reason
-        for check, reason in _failures(servers, resource.health.timeout_s, statuses).items()
+        for check, reason in _failures(servers, resource.health.timeout_s, statuses, sampled).items()
         if check not in texts or not instance_health.is_fault_of_instances(resource, check, texts[check])
     }
     broken_servers.note_passed(resource, servers.keys() - failed.keys())
@@ -73,6 +79,15 @@ def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
         for check, reason in failed.items()
         if due.get(check) not in unread
     ]
+
+
+def _sample(applied: Applied) -> list[str]:
+    """Choose some of the files that a planned change leaves alone; none if it can affect any upstream."""
+    lists = [dest for dest, text in inclusion.on_disk(applied.planned).items() if inclusion.servers_key(text)]
+    if not lists or len(lists) < len(applied.planned):
+        return []
+    others = list(set(applied.files).difference(lists))
+    return random.sample(others, min(_SAMPLE, len(others)))
 
 
 def _lost_pages(
@@ -114,9 +129,14 @@ def _failures(
     servers: Mapping[UpstreamCheck, Sequence[str]],
     timeout_s: float,
     statuses: Mapping[UpstreamCheck, set[int]],
+    sampled: Collection[UpstreamCheck] = (),
 ) -> dict[UpstreamCheck, str]:
-    """Run the checks of upstreams with these ``server`` lines, and return the reasons of those that fail."""
+    """Run the checks of upstreams with these ``server`` lines, and return the reasons of those that fail.
+
+    The ``sampled`` checks send only one request.
+    """
     counts = {check: request_count(lines) for check, lines in servers.items()}
+    counts |= {check: min(counts[check], 1) for check in sampled}
     ask = surroundings.carried(lambda check: failure(check, counts[check], timeout_s, statuses.get(check)))
     # Side by side, so that the time limits of several dead sites do not add up.
     with idle(), ThreadPoolExecutor(_MOST_THREADS) as threads:

@@ -36,7 +36,7 @@ MANIFESTS = st.builds(
 RECORDS = st.builds(
     ServiceRecord,
     owed=st.sampled_from(Owed),
-    baseline=st.builds(Baseline, NAMES, NAMES, NAMES),
+    baseline=st.builds(Baseline, NAMES, NAMES, NAMES, NAMES),
     checked_by=TEXT,
     loaded_by=st.none() | st.frozensets(TEXT, max_size=2),
     probations=st.dictionaries(

@@ -30,6 +30,7 @@ from etcd_agent.process import workers
 logger = logging.getLogger(__name__)
 
 INTERRUPTED = "interrupted while files were swapped"
+_FEW_CHECKS = 20
 
 
 def replace_files(
@@ -150,7 +151,19 @@ def _evidence(work: Work, seen: Seen, plan: Plan, comparison: Comparison | None)
         prober=work.prober,
         # What the last good state repairs says nothing about the change that is rolled out.
         gate=None if seen.is_restore else work.gate,
+        checked_files=() if _needs_all_checks(work, seen) else plan.changed,
     )
+
+
+def _needs_all_checks(work: Work, seen: Seen) -> bool:
+    """Whether all health checks must run before a change, and not only those of its files and a sample.
+
+    A group wants to know all that fails. A reload that is delayed or owed also covers other files.
+    """
+    if work.gate is not None or len(work.resource.health.upstreams) <= _FEW_CHECKS:
+        return True
+    is_at_rest = work.state.record().owed is Owed.NOTHING and not work.state.manifest().changed
+    return seen.timing is Timing.LATER or not is_at_rest
 
 
 def probe_same_files(work: Work, seen: Seen, plan: Plan, snapshot: Snapshot) -> None:

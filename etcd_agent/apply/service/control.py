@@ -246,13 +246,14 @@ class ManagedService(Service):
         if not self._resource.rollback.enabled or are_down(states):
             return Baseline(running, stopped)
         if is_by_programs:
-            return Baseline(running, stopped, record.baseline.failing_checks)
+            return replace(record.baseline, running=running, stopped=stopped)
         failing = set(
             self._failing_before_change(manifest.current, states, is_old_value_broken, may_wait=may_wait)
         )
         if manifest.changed:  # the service may still run with files that were rolled back
             failing.intersection_update(record.baseline.failing_checks)
-        return Baseline(running, stopped, tuple(sorted(failing)))
+        checked_files = self._evidence.checked_files if self._evidence else ()
+        return Baseline(running, stopped, tuple(sorted(failing)), checked_files)
 
     def _failing_before_change(
         self, content: Content, states: States, is_old_value_broken: Callable[[], bool], *, may_wait: bool

@@ -37,6 +37,7 @@ class Evidence:
     """The evidence about one plan in one pass.
 
     ``replaced``: the proven targets that the plan changes. ``gate``: None if no group is to be told.
+    ``checked_files``: as in ``Baseline``.
     """
 
     resource: Resource
@@ -47,6 +48,7 @@ class Evidence:
     inspector: Inspector
     prober: Prober | None
     gate: Gate | None
+    checked_files: tuple[str, ...] = ()
     _survey: Survey | None = field(default=None, init=False)
     _failed_checks: Collection[str] = field(default=(), init=False)
     _dead_targets: Collection[str] = field(default=(), init=False)
@@ -188,5 +190,6 @@ class Evidence:
             survey.ask_targets(partial(self.prober.unreachable, self.replaced, _CONNECT_S))
         else:
             survey.targets = {}
-        survey.ask_checks(dict if are_down(states) else partial(self.inspector.failing_at_rest, on_disk))
+        checks = partial(self.inspector.failing_at_rest, on_disk, planned=self.checked_files)
+        survey.ask_checks(dict if are_down(states) else checks)
         return survey

@@ -138,10 +138,15 @@ class Inspector:
         """Run each health check once, and return those that fail. Safe from any thread."""
         return self.health_checks().failing(self._as_reloaded(content))
 
-    def failing_at_rest(self, content: Content, only: Collection[str] | None = None) -> Failing:
-        """Run the checks that need no reload before them, for all files or ``only`` some. From any thread."""
+    def failing_at_rest(
+        self, content: Content, only: Collection[str] | None = None, *, planned: tuple[str, ...] = ()
+    ) -> Failing:
+        """Run the checks that need no reload before them, for all files or ``only`` some. From any thread.
+
+        ``planned``: as in ``Applied``.
+        """
         files = tuple(content.files if only is None else (dest for dest in only if dest in content.files))
-        applied = Applied(content.revision, files, (), resources=(self._resource.name,))
+        applied = Applied(content.revision, files, (), resources=(self._resource.name,), planned=planned)
         return self._plugins.failing_checks(self._resource, applied, before_apply=True)
 
     def assume_known_failures(self) -> None:
@@ -176,7 +181,11 @@ class Inspector:
             )
             if not failing:
                 checks.note_started(states)
-        if at_fault := baseline.new_failures(failing):
+        at_fault = baseline.new_failures(failing)
+        if at_fault and baseline.checked_files:  # The checks of other files may have failed before.
+            of_change = replace(self.at_rest(content), changed=baseline.checked_files)
+            at_fault = baseline.new_failures(checks.failing(of_change))
+        if at_fault:
             raise unhealthy(failing, at_fault)
         return failing
 

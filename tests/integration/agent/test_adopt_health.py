@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import signal
 import subprocess
 import threading
 import tomllib
@@ -15,6 +17,7 @@ import pytest
 import requests
 
 from etcd_agent.hooks.builtin import http_problem
+from etcd_agent.model.service import Owed
 from etcd_client import Client
 from tests.limits import REQUEST_S
 from tests.plugin_load import NGINX, TEMPORARY, HttpLoad
@@ -197,6 +200,67 @@ def test_a_site_that_is_down_neither_hides_nor_fails_the_change_of_another(web: 
     web.command("once")
     assert (web.put("shop", 500)[0], web.status_of("shop")) == (5, 200)
     assert (web.put("shop", 201)[0], web.status_of("shop")) == (0, 201)
+
+
+MANY = 40
+
+
+def adopt_many_sites(web: Web) -> Path:
+    """Adopt further sites with two servers each, and return the log of the requests to their backend."""
+    log, backend = web.folder / "requests", f"127.0.0.1:{free_ports(1)[0]}"
+    blocks = [f"server {{ listen {backend}; access_log {log} host; return 200; }}"]
+    for name in (f"app{number}" for number in range(MANY)):
+        blocks.append(f"upstream {name} {{ server {backend}; server {backend}; }}")
+        passing = f"location / {{ proxy_pass http://{name}; }}"
+        blocks.append(f"server {{ listen 127.0.0.1:{web.port}; server_name {name}.test; {passing} }}")
+    write_tree(web.folder, {"sites/many": "\n".join(["log_format host $host;", *blocks])})
+    web.process.send_signal(signal.SIGHUP)
+    wait_until(lambda: web.status_of("app0") == 200 and log.exists() and log.read_text(), "nginx reloads")
+    assert web.adopt("--yes")[0] == 0 and len(web.health()["upstreams"]) == MANY + 2
+    web.hurry()
+    assert web.command("once")[0] == 0
+    log.write_text("")
+    return log
+
+
+def test_among_many_upstreams_only_the_changed_and_a_sample_are_asked(web: Web) -> None:
+    log = adopt_many_sites(web)
+    assert (web.put("shop", 201)[0], web.status_of("shop")) == (0, 201)
+    asked = log.read_text().split()
+    assert len(asked) == len(set(asked)) and 5 <= len(asked) <= 8
+    assert (web.put("shop", 500)[0], web.status_of("shop")) == (5, 201)
+
+    # A file that is no list of servers may affect any upstream.
+    write_tree(web.folder, {"sites/own": ""})
+    with web.resource.open("a") as file:
+        file.write(f'[[template]]\ncontents = "# own"\ndest = "{web.folder}/sites/own"\n')
+    log.write_text("")
+    assert web.put("shop", 200)[0] == 0
+    assert len(set(log.read_text().split())) == MANY
+
+
+def test_an_upstream_that_was_not_asked_before_a_change_does_not_count_against_it(
+    web: Web, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    adopt_many_sites(web)
+    with web.resource.open("a") as file:
+        file.write(f'[health.upstreams.down]\nhttp = "http://127.0.0.1:{web.port}/"\nhost = "down.test"\n')
+    monkeypatch.setattr("random.sample", lambda files, count: sorted(files)[:count])  # never "down"
+    assert web.put("shop", 201)[0] == 0
+    path = web.folder / "state/resources/nginx/service.json"
+    record = json.loads(path.read_text())
+    assert not record["baseline"]["failing_checks"]
+
+    def owe_a_check(**baseline: list[str]) -> tuple[int, str]:
+        """As after someone has restarted nginx during the health check."""
+        owing = {**record, "owed": Owed.HEALTH_CHECK, "baseline": record["baseline"] | baseline}
+        path.write_text(json.dumps(owing))
+        return web.command("once")
+
+    status, said = owe_a_check()
+    assert status == 6 and "as it did before the change: unhealthy: upstream down" in said, said
+    status, said = owe_a_check(checked_files=[])  # If all were asked, it has broken since.
+    assert status == 6 and "unhealthy: upstream down" in said and "as it did before" not in said, said
 
 
 def test_a_second_adopt_takes_new_options_and_adds_missing_checks(web: Web) -> None:
