@@ -26,11 +26,11 @@ MAX_BYTES = 8 * 1024 * 1024
 def changes(resource: Resource, before: Content, after: Content) -> dict[str, Any]:
     """The part of a line that lists the differences: keys and files."""
     keys = changed_keys(before, after)
-    files = {}
+    files, is_sensitive = {}, resource.sensitive
     others = (dest for dest, new in after.files.items() if before.files.get(dest) is not new)
     for dest in sorted([*others, *(before.files.keys() - after.files.keys())]):
         old, new = before.files.get(dest), after.files.get(dest)
-        if old != new and not resource.sensitive:
+        if old != new and not is_sensitive:
             files[dest] = [old.sha256 if old else None, new.sha256 if new else None]
         elif old != new:
             files[dest] = ["sensitive" if old else None, "sensitive" if new else None]

@@ -100,13 +100,20 @@ def moved(path: str, top: str, new_top: str) -> str | None:
     return new_top.rstrip("/") + path[len(top) :] or "/"
 
 
-def seen_by(pid: int, path: str) -> list[str]:
-    """Return the paths at which a process sees this path of the host, which need not exist yet."""
-    origin, theirs = _origin(_of("self"), os.path.realpath(path)), _of(pid)
-    if origin is None:
-        return []
-    places = (moved(origin[1], mount.root, mount.point) for mount in theirs if mount.device == origin[0])
-    return [place for place in places if place and _origin(theirs, place) == origin]
+def seen_by(pid: int, paths: Iterable[str]) -> Iterator[tuple[str, list[str]]]:
+    """Yield each of these paths of the host, which need not exist yet, and where a process sees it."""
+    own, theirs = _of("self"), _of(pid)
+    for path in paths:
+        origin = _origin(own, os.path.realpath(path))
+        places = (
+            moved(origin[1], each.root, each.point) for each in theirs if origin and each.device == origin[0]
+        )
+        yield path, [place for place in places if place and _origin(theirs, place) == origin]
+
+
+def has_other_mounts(pid: int) -> bool:
+    """Whether a process may see other files than this one does."""
+    return _of(pid) != _of("self")
 
 
 def is_replaced(pid: int, source: str, point: str) -> bool:
@@ -155,7 +162,8 @@ def _names(mountinfo: str) -> frozenset[str]:
 
 def _origin(mounts: Sequence[Mount], path: str) -> tuple[str, str] | None:
     """Return the device of a path, and the path within that device."""
-    for mount in sorted(mounts, key=lambda each: len(each.point))[::-1]:  # A later mount hides an earlier.
+    above = [each for each in mounts if path.startswith(each.point)]
+    for mount in sorted(above, key=lambda each: len(each.point))[::-1]:  # A later mount hides an earlier.
         if within := moved(path, mount.point, mount.root):
             return mount.device, within
     return None

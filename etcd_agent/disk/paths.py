@@ -136,12 +136,11 @@ def real(path: str) -> str:
 
     Unlike ``os.path.realpath``, it does not follow another user's link.
     """
-    try:
-        with place(path) as found:
+    above, name = os.path.split(path)
+    if not above or os.path.lexists(above):  # Finding that out step by step is slow.
+        with contextlib.suppress(OSError), place(path) as found:
             return os.path.normpath(found.path)
-    except OSError:
-        above, name = os.path.split(path)
-        return path if above == path else os.path.join(real(above), name)
+    return path if above == path else os.path.join(real(above), name)
 
 
 def changeable(path: str) -> str:

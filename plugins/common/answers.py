@@ -6,7 +6,7 @@ import enum
 import json
 import re
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from urllib.parse import urljoin, urlsplit
 
 OWN_RESOLVER = "dns@"
@@ -59,7 +59,7 @@ class Request:
 
     def dump(self) -> str:
         """Return the form for ``Target.requests``."""
-        return json.dumps(asdict(self))
+        return json.dumps({name: getattr(self, name) for name in self.__dataclass_fields__})
 
     @classmethod
     def load(cls, dumped: str) -> Request:

@@ -44,7 +44,7 @@ class Word:
 class Statement:
     """A directive, or the head of a block. ``end`` is the position after its ``;`` or ``{``.
 
-    ``parent`` is the block around it in the same file.
+    ``parent`` is the block around it in the same file. ``name`` and ``arguments`` are the texts of its words.
     """
 
     words: tuple[Word, ...]
@@ -52,14 +52,8 @@ class Statement:
     line: int
     is_block: bool
     parent: Statement | None
-
-    @property
-    def name(self) -> str:
-        return self.words[0].text
-
-    @property
-    def arguments(self) -> list[str]:
-        return [word.text for word in self.words[1:]]
+    name: str
+    arguments: list[str]
 
     @property
     def start(self) -> int:
@@ -84,7 +78,8 @@ def statements(text: str) -> Iterator[Statement]:
         elif words:
             line += text.count("\n", counted, words[0].start)
             counted = words[0].start
-            statement = Statement(tuple(words), position, line, mark == "{", parent)
+            name, *arguments = (word.text for word in words)
+            statement = Statement(tuple(words), position, line, mark == "{", parent, name, arguments)
             yield statement
             if statement.is_block and statement.name.endswith("_by_lua_block"):
                 position = _end_of_lua(text, position)

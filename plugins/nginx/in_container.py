@@ -61,13 +61,12 @@ def refuse_unnamed(edited: Collection[str], dests: Collection[str]) -> None:
         if not procfs.name(pid).startswith(PROGRAMS) or not procfs.title(pid).startswith(MASTER):
             continue
         # In this order, because a process that ends meanwhile sees nothing.
-        unseen = [dest for dest in dests if not _is_seen(pid, dest)]
-        if unseen and (shared := [path for path in edited if mounts.seen_by(pid, path)]):
+        seen = mounts.seen_by(pid, dests) if mounts.has_other_mounts(pid) else ()
+        unseen = [
+            dest for dest, places in seen if dest not in places and os.path.realpath(dest) not in places
+        ]
+        if unseen and (shared := [path for path, places in mounts.seen_by(pid, edited) if places]):
             raise CheckError(
                 f"an nginx in a container (process {pid}) has {shared[0]} mounted, but not {unseen[0]}, so "
                 "it could not start again: name the container with --container"
             )
-
-
-def _is_seen(pid: int, dest: str) -> bool:
-    return not {dest, os.path.realpath(dest)}.isdisjoint(mounts.seen_by(pid, dest))

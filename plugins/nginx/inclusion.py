@@ -16,7 +16,7 @@ from etcd_agent import CheckError, Resource, UpstreamCheck, surroundings
 
 from ..common import resolver
 from . import fields
-from .configuration import Configuration
+from .configuration import Configuration, real_paths
 
 _SERVERS = re.compile(rb".*\n# The servers of (\S+)\n")
 
@@ -50,7 +50,7 @@ def files_of_checks(resource: Resource, files: Mapping[str, bytes]) -> dict[Upst
 
 def own_servers(conf: str, files: Mapping[str, bytes]) -> dict[str, list[str]]:
     """Return the arguments of the ``server`` lines of each HTTP upstream that a user's own template fills."""
-    paths = set(map(os.path.realpath, files.keys() - _ours(files).keys()))
+    paths = set(map(real_paths(), files.keys() - _ours(files).keys()))
     configuration = _read(conf, files) if paths else None
     servers: dict[str, list[str]] = {}
     filled = set()
@@ -100,8 +100,8 @@ def _ours(files: Mapping[str, bytes]) -> dict[str, bytes]:
 
 
 def _unread(configuration: Configuration, ours: Mapping[str, bytes]) -> Iterator[Unread]:
-    conf = configuration.main.path
-    missing = [dest for dest in ours if os.path.realpath(dest) not in configuration.files]
+    conf, real = configuration.main.path, real_paths()
+    missing = [dest for dest in ours if real(dest) not in configuration.files]
     blocks = {
         f"{fields.FOLDERS.get(each.context)}/{each.arguments[0]}": each
         for each in (configuration.directives() if missing else ())
@@ -128,7 +128,7 @@ def _unread(configuration: Configuration, ours: Mapping[str, bytes]) -> Iterator
 
 def including(conf: str, files: Mapping[str, bytes]) -> list[str]:
     """The administrator's files that include one of the plugin's among ``files``."""
-    ours = {os.path.realpath(dest) for dest, content in files.items() if content.startswith(resolver.HEADER)}
+    ours = set(map(real_paths(), _ours(files)))
     try:
         found = Configuration(conf, files).files.values() if ours else ()
     except CheckError:

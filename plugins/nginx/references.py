@@ -8,7 +8,6 @@ disk records which names were upstreams. Such an upstream gets the registered in
 from __future__ import annotations
 
 import ipaddress
-import os
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -19,7 +18,7 @@ from ..common import resolver, undefined
 from ..common.extra_lines import Extra
 from ..common.registered import Instances
 from . import blocks, fields, grammar, names
-from .configuration import Configuration, Directive, File
+from .configuration import Configuration, Directive, File, real_paths
 
 PASSES = ("proxy_pass", "fastcgi_pass", "uwsgi_pass", "scgi_pass", "grpc_pass", "memcached_pass")
 # These mark a name that never had keys. It may be a host after all, so it is looked up again in each pass.
@@ -54,7 +53,8 @@ def adapt(view: View, conf: str, files: Mapping[str, bytes], previous: Mapping[s
 def _completed(
     view: View, conf: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]
 ) -> Iterator[tuple[str, str]]:
-    dests = {os.path.realpath(dest): dest for dest, each in files.items() if each.startswith(resolver.HEADER)}
+    real = real_paths()
+    dests = {real(dest): dest for dest, each in files.items() if each.startswith(resolver.HEADER)}
     if not dests:
         return
     try:
