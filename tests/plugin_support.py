@@ -83,7 +83,7 @@ def templates_of(plugin: str) -> dict[str, PluginTemplates]:
 @cache
 def renderer_of(plugin: str, host_id: str = HOST_ID) -> Renderer:
     """Shared, because compiling a template takes longer than rendering it."""
-    return Renderer("/nowhere", plugin_templates=templates_of(plugin), host_id=host_id)
+    return Renderer("/nowhere", plugin_templates=templates_of(plugin).get, host_id=host_id)
 
 
 def rendered(

@@ -76,7 +76,7 @@ def one_apply(
         config = replace(
             config, state_dir=folder, runtime_dir=folder, resources=(resource,), noop=False, sync_only=False
         )
-        plugins = PluginSet(config.plugins, [*builtin_plugins(), ("adopt", _OwnFiles(files))])
+        plugins = PluginSet(config.plugins, [*builtin_plugins(), ("adopt", _OwnFiles(files))], [resource])
         applier = make_applier(config, plugins)
         try:
             yield OneApply(applier, resource)

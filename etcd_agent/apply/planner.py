@@ -60,10 +60,11 @@ class Planner:
         self._plugins = plugins
         self._context = context
         self._accepted: dict[str, int] = {}
+        self._templates_of = plugins.template_finder()
         new_renderer = partial(
             Renderer,
             config.template_dir,
-            plugin_templates=plugins.templates(),
+            plugin_templates=self._templates_of,
             host_id=config.host_id,
             labels=config.labels,
             error_on_missing_key=config.safety.error_on_missing_key,
@@ -306,9 +307,9 @@ class Planner:
 
     def _own_templates(self, resource: Resource) -> dict[str, str]:
         """Return the texts of the administrator's template files that the resource uses, by name."""
-        of_plugins = tuple(f"{name}:" for name in self._plugins.templates())
         sources = self._renderers(resource.sources).sources(resource)
-        return {name: text for name, text in sources.items() if not name.startswith(of_plugins)}
+        of_plugins = {name for name in sources if ":" in name and self._templates_of(name.partition(":")[0])}
+        return {name: text for name, text in sources.items() if name not in of_plugins}
 
     def survey(self, resource: Resource, destinations: Iterable[str]) -> dict[str, FileState | None]:
         """Claim the destinations as all files of the resource. Returns them, and those of the manifest, as

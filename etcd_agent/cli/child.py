@@ -11,9 +11,9 @@ from typing import Any
 import click
 
 from etcd_agent.cli.support import common, config_of, with_options
-from etcd_agent.config import converters
+from etcd_agent.config import DEFAULT_PATH, converters
 from etcd_agent.config import toml_table as tables
-from etcd_agent.config.agent_file import DEFAULT_PATH, load
+from etcd_agent.config.agent_file import load
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.supervisor import Exec, Supervisor
 

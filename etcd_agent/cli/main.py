@@ -2,7 +2,7 @@
 
 Exit statuses: those of docs/reference/exit-statuses.md, by the error that ended the command.
 A user never sees a traceback: every AgentError is one line on standard error.
-The applier, the templates and the plugins are slow to import, so only the commands that use them do that.
+Most of a command's time goes to imports, so each command imports what it uses.
 """
 
 from __future__ import annotations
@@ -38,13 +38,7 @@ from etcd_agent.cli.support import (
     store_of,
 )
 from etcd_agent.cli.terminal import echo, json_option, progress
-from etcd_agent.disk.locks import is_locked, state_lock
 from etcd_agent.errors import AgentError, ConfigError, FilesError, Interrupted, StoreError, unexpected
-from etcd_agent.model.results import Entry, PassOutcome, Snapshot, State
-from etcd_agent.model.settings import AgentConfig, Resource
-from etcd_agent.store.follower import Store
-from etcd_agent.store.layers import with_readable_layers
-from etcd_common import textfiles
 from etcd_common.display import printable
 from etcd_common.display.columns import padded
 from etcd_common.display.streams import escape_warnings, write, write_lines
@@ -52,9 +46,14 @@ from etcd_common.display.streams import escape_warnings, write, write_lines
 if TYPE_CHECKING:
     from etcd_agent.apply.applier import ResourceApplier
     from etcd_agent.daemon.status import AgentStatus
+    from etcd_agent.model.results import PassOutcome, Snapshot
+    from etcd_agent.model.settings import AgentConfig, Resource
+    from etcd_agent.store.follower import Store
 
 __all__ = ["CHANGES", "cli", "main"]
 _SYNC_ONLY = click.option("--sync-only", is_flag=True, help="write files; check and reload nothing")
+_OBJECTS_PER_COLLECTION = 10_000
+"""With Python's 700, the garbage collector takes a tenth of the time for a thousand files."""
 FAMILIES = {
     "Set up": ("join", "init", "adopt", "convert", "check-config", "roles", "secret"),
     "Run": ("run", "reload", "once", "exec"),
@@ -180,8 +179,7 @@ def run(
     with _loading_modules():
         from etcd_agent.daemon import logs
         from etcd_agent.daemon.agent import Agent
-        from etcd_agent.daemon.passes import builtin_plugins
-        from etcd_agent.hooks.loader import PluginSet
+        from etcd_agent.daemon.passes import plugins_of
 
     def load_again() -> AgentConfig:
         config = load_config()
@@ -193,7 +191,7 @@ def run(
     try:
         config = load_again()
         with _loading_modules():
-            plugins = PluginSet(config.plugins, builtin_plugins())
+            plugins = plugins_of(config)
         for resource in config.resources:
             plugins.check_settings(resource)
     except ConfigError as error:
@@ -227,6 +225,8 @@ def once(load_config: LoadConfig, names: Sequence[str], sync_only: bool) -> None
     """
     from etcd_agent.cli.without_agent import group_applier
     from etcd_agent.daemon import logs
+    from etcd_agent.disk.locks import state_lock
+    from etcd_agent.store.layers import with_readable_layers
 
     config = load_config()
     config = replace(config, sync_only=config.sync_only or sync_only)
@@ -304,6 +304,7 @@ def status(load_config: LoadConfig, as_json: bool) -> None:
          its service is not running, or the agent has refused a reload for another reason
     """
     from etcd_agent.daemon.status import present_status, read_status, report
+    from etcd_agent.disk.locks import is_locked
 
     config = load_config()
     said, alive = None, is_locked(config.state_dir)
@@ -324,6 +325,8 @@ def status(load_config: LoadConfig, as_json: bool) -> None:
 
 def _status_of(said: AgentStatus) -> int:
     """The exit status of ``status`` for a running agent."""
+    from etcd_agent.model.results import State
+
     if said.store_error:
         return StoreError.exit_status
     well = (
@@ -399,6 +402,8 @@ def render(load_config: LoadConfig, name: str, mock_data: str | None, show_secre
 
 def _mock(path: str) -> Snapshot:
     from etcd_agent.disk.files import FileSystem
+    from etcd_agent.model.results import Entry, Snapshot
+    from etcd_common import textfiles
 
     state = FileSystem().read(path)
     if state is None:
@@ -426,6 +431,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a key, and so a file name, may contain any byte
     escape_warnings()
+    gc.set_threshold(_OBJECTS_PER_COLLECTION)
     atexit.register(gc.freeze)  # Spares the search for cycles in all modules when the process ends.
     try:
         cli.main(args=arguments, prog_name="etcd-py-agent", standalone_mode=False)

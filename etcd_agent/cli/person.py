@@ -20,8 +20,7 @@ import click
 
 from etcd_agent.cli.support import common, config_of, with_options
 from etcd_agent.cli.terminal import echo
-from etcd_agent.config import converters
-from etcd_agent.config.agent_file import DEFAULT_PATH
+from etcd_agent.config import DEFAULT_PATH, converters
 from etcd_agent.errors import AgentError, ConfigError
 from etcd_agent.model.settings import (
     AgentConfig,

@@ -1,4 +1,7 @@
-"""Shared by the commands: common options, the configuration, the selected resources."""
+"""Shared by the commands: common options, the configuration, the selected resources.
+
+The help needs neither the configuration nor the store, and ``status`` no store, so both are imported on use.
+"""
 
 from __future__ import annotations
 
@@ -9,20 +12,20 @@ from contextlib import contextmanager
 from dataclasses import replace
 from graphlib import TopologicalSorter
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from etcd_agent.cli.terminal import progress
-from etcd_agent.config.agent_file import DEFAULT_PATH, instance_path, load, srv_of
-from etcd_agent.config.toml_table import nearest
+from etcd_agent.config import DEFAULT_PATH
 from etcd_agent.errors import ConfigError, printable
-from etcd_agent.model.results import Snapshot
-from etcd_agent.model.settings import AgentConfig, Resource
-from etcd_agent.store.follower import Store
-from etcd_agent.store.layers import read_keys
 
-LoadConfig = Callable[[], AgentConfig]
+if TYPE_CHECKING:
+    from etcd_agent.model.results import Snapshot
+    from etcd_agent.model.settings import AgentConfig, Resource
+    from etcd_agent.store.follower import Store
+
+LoadConfig = Callable[[], "AgentConfig"]
 USAGE, CHANGES, INTERRUPTED = 2, 6, 130
 """Exit statuses without an AgentError; the help of the program lists all. CHANGES: a plan has changes,
 or a host, a fleet or a rollout has a problem.
@@ -117,6 +120,8 @@ class Commands(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         names = self.list_commands(ctx)
         if args[0] not in names and not args[0].startswith("-") and not ctx.resilient_parsing:
+            from etcd_agent.config.toml_table import nearest
+
             near = nearest(args[0], names)
             ctx.fail(f"there is no command {args[0]!r}" + (f"; did you mean {near!r}?" if near else ""))
         return super().resolve_command(ctx, args)
@@ -154,6 +159,8 @@ def _accept(command: click.Command, *, hidden: bool) -> None:
 
 def with_options(config: AgentConfig, context: click.Context) -> AgentConfig:
     """The configuration with the common options that override it. Raises ConfigError."""
+    from etcd_agent.config.agent_file import srv_of
+
     if log_level := common(context, "log_level"):
         config = replace(config, log_level=log_level)
     domain, record = common(context, "srv_domain"), common(context, "srv_record")
@@ -169,6 +176,8 @@ def with_options(config: AgentConfig, context: click.Context) -> AgentConfig:
 
 def config_of(context: click.Context) -> AgentConfig:
     """The configuration that the common options select. Raises ConfigError."""
+    from etcd_agent.config.agent_file import instance_path, load
+
     instance = common(context, "instance")
     return with_options(load(common(context, "config_file") or instance_path(instance), instance), context)
 
@@ -202,6 +211,8 @@ resource_arguments = click.argument(
 
 @contextmanager
 def store_of(config: AgentConfig) -> Iterator[Store]:
+    from etcd_agent.store.follower import Store
+
     store = Store(config)
     try:
         yield store
@@ -211,6 +222,8 @@ def store_of(config: AgentConfig) -> Iterator[Store]:
 
 def read(config: AgentConfig, store: Store, resource: Resource) -> Snapshot:
     """The keys of a resource, and the schemas of their values. Raises StoreError."""
+    from etcd_agent.store.layers import read_keys
+
     with progress(f"reading the keys of {resource.name} from the store"):
         return read_keys(config, store, resource)
 
@@ -226,6 +239,8 @@ def selected(config: AgentConfig, names: Sequence[str]) -> list[Resource]:
 
 def unread(config: AgentConfig, key: str) -> str:
     """The message for a key without readers; it suggests a key that differs by a typing error."""
+    from etcd_agent.config.toml_table import nearest
+
     parts = key.split("/")
     tops = {top for resource in config.resources for top in resource.ranges}
     near = nearest(key, ["/".join([top, *parts[top.count("/") + 1 :]]) for top in tops], cutoff=0.85)

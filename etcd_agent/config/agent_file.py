@@ -11,7 +11,7 @@ import os
 import socket
 from typing import Any
 
-from etcd_agent.config import confd_file, converters
+from etcd_agent.config import DEFAULT_PATH, confd_file, converters
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.resource_file import (
     ResourceDefaults,
@@ -37,7 +37,6 @@ from etcd_agent.model.settings import (
     Wait,
 )
 
-DEFAULT_PATH = "/etc/etcd-py-agent/agent.toml"
 DEFAULT_STATE_DIR = "/var/lib/etcd-py-agent"
 DEFAULT_RUNTIME_DIR = "/run/etcd-py-agent"
 

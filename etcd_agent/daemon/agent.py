@@ -163,7 +163,7 @@ class Agent:
     def _make_applier(
         self, config: AgentConfig, services: Services, store: Store, plugins: PluginSet | None = None
     ) -> ResourceApplier:
-        plugins = plugins or PluginSet(config.plugins, passes.builtin_plugins())
+        plugins = plugins or passes.plugins_of(config)
         if services.gate is not None:
             services.gate.plugins = plugins
         return passes.make_applier(

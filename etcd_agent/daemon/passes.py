@@ -49,6 +49,11 @@ def builtin_plugins() -> list[tuple[str, Any]]:
     return [("builtin", BuiltinPlugin())]
 
 
+def plugins_of(config: AgentConfig) -> PluginSet:
+    """Load the plugins that the configuration's resources need. Raises ConfigError."""
+    return PluginSet(config.plugins, builtin_plugins(), config.resources)
+
+
 def make_applier(
     config: AgentConfig,
     plugins: PluginSet,
@@ -106,7 +111,7 @@ def make_applier(
 
 def applier_of(config: AgentConfig, gate: Gate | None = None, store: Store | None = None) -> ResourceApplier:
     """An applier with plugins of its own. Raises ConfigError."""
-    return make_applier(config, PluginSet(config.plugins, builtin_plugins()), gate=gate, store=store)
+    return make_applier(config, plugins_of(config), gate=gate, store=store)
 
 
 @dataclass(frozen=True, slots=True)

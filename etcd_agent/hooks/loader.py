@@ -19,7 +19,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cache, partial
 from typing import Any, NoReturn
 
 import pluggy
@@ -78,10 +78,21 @@ class PluginRecord:
 class PluginSet:
     """The loaded plugins of one configuration, and the ways to call them."""
 
-    def __init__(self, config: PluginsConfig, builtins: Sequence[tuple[str, Any]] = ()) -> None:
-        """Load all plugins. Raises ConfigError only with ``strict`` and a broken plugin."""
-        self._manager = pluggy.PluginManager(PROJECT)
-        self._manager.add_hookspecs(AgentSpecs)
+    def __init__(
+        self,
+        config: PluginsConfig,
+        builtins: Sequence[tuple[str, Any]] = (),
+        resources: Sequence[Resource] | None = None,
+    ) -> None:
+        """Load the plugins. Raises ConfigError only with ``strict`` and a broken plugin.
+
+        With ``resources`` and without ``strict``, a first-party plugin that none of them attaches is loaded
+        only when one of its templates is used, or when a hook is called for a resource that attaches it,
+        such as a saved definition. Until then its record has no hooks.
+        """
+        self._manager = _new_manager()
+        self._lock = threading.RLock()
+        self._deferred: dict[str, importlib.metadata.EntryPoint] = {}
         # Made once for each hook: making them takes longer than calling them.
         self._callers: dict[str, list[tuple[PluginRecord, Any]]] = {}
         self.open_values: Callable[[Snapshot], Snapshot] = lambda snapshot: snapshot
@@ -95,11 +106,14 @@ class PluginSet:
                 PluginRecord(name, "built-in", is_ours=True, is_builtin=True),
                 lambda instance=instance: instance,
             )
+        attached = {name for resource in resources or () for name in resource.plugins}
+        may_defer = resources is not None and not config.strict
         for entry_point in _entry_points():
             version = entry_point.dist.version if entry_point.dist else ""
             record = PluginRecord(entry_point.name, f"entry point {entry_point.value}", version)
             record.is_ours = entry_point.value.startswith(_OUR_PACKAGE)
-            self._add(record, entry_point.load)
+            is_deferred = may_defer and record.is_ours and record.name not in attached
+            self._add(record, entry_point.load, entry_point if is_deferred else None)
         for record, path in _plugin_files(config.dir):
             self._add(record, lambda path=path, name=record.name: _load_file(name, path))
         broken = [record for record in self.records if record.state == BROKEN]
@@ -127,21 +141,47 @@ class PluginSet:
         ]
 
     def implementing(self, hook: str) -> list[tuple[str, str, int]]:
-        """The plugins with this hook: name, source and, for a file, its modification time in nanoseconds."""
+        """The plugins with this hook: name, source and, for a file, its modification time in nanoseconds.
+
+        The answer is the same whether a plugin is deferred or loaded.
+        """
+        deferred = self._deferred
         return [
             (record.name, record.source, os.stat(record.source).st_mtime_ns if record.source[0] == "/" else 0)
             for record in self.records
-            if record.state == LOADED and hook in record.hooks
+            if record.state == LOADED
+            if (_defines(deferred[record.name], hook) if record.name in deferred else hook in record.hooks)
         ]
 
-    def _add(self, record: PluginRecord, load: Any) -> None:
+    def _add(
+        self, record: PluginRecord, load: Any, deferred: importlib.metadata.EntryPoint | None = None
+    ) -> None:
         self.records.append(record)
         if record.name in self._disabled:
             record.state, record.reason = BLOCKED, "named in plugins.disable"
-            return
-        if any(other.name == record.name and other is not record for other in self.records):
+        elif any(other.name == record.name and other is not record for other in self.records):
             record.state, record.reason = BROKEN, "another plugin has this name"
+        elif deferred is not None:
+            self._deferred[record.name] = deferred
+        else:
+            self._load(record, load)
+
+    def _load_deferred(self, names: Collection[str]) -> None:
+        """Load those of these plugins that were deferred. From any thread."""
+        if self._deferred.keys().isdisjoint(names):
             return
+        with self._lock:
+            # A new manager keeps the order of the plugins, and leaves the running calls alone.
+            self._manager = _new_manager()
+            for record in (each for each in self.records if each.state == LOADED):
+                if record.name not in self._deferred:
+                    self._manager.register(record.instance, record.name)
+                elif record.name in names:
+                    self._load(record, self._deferred[record.name].load)
+            self._callers = {}
+            self._deferred = {name: each for name, each in self._deferred.items() if name not in names}
+
+    def _load(self, record: PluginRecord, load: Any) -> None:
         try:
             if isinstance(record.instance, AgentError):
                 raise record.instance
@@ -246,7 +286,7 @@ class PluginSet:
                 logger.warning("plugin %s: %s raised %s", record.name, hook, _one_line(error))
 
     def templates(self) -> dict[str, PluginTemplates]:
-        """The templates of all plugins, by plugin name."""
+        """The templates of all plugins that are not deferred, by plugin name."""
         found: dict[str, PluginTemplates] = {}
 
         def register(name: str, directory: str, syntaxes: Mapping[str, Syntax] | None = None) -> None:
@@ -254,6 +294,19 @@ class PluginSet:
 
         self.collect("agent_register_templates", register=register)
         return found
+
+    def template_finder(self) -> Callable[[str], PluginTemplates | None]:
+        """Return a function that gives the templates of a plugin, and loads it if it was deferred."""
+        found, deferred = self.templates(), self._deferred
+
+        @cache
+        def find(name: str) -> PluginTemplates | None:
+            if name not in deferred:
+                return found.get(name)
+            self._load_deferred([name])
+            return self.templates().get(name)
+
+        return find
 
     def functions(self, resource: Resource) -> dict[str, Any]:
         """Template functions for one resource."""
@@ -311,6 +364,7 @@ class PluginSet:
 
     def check_settings(self, resource: Resource) -> None:
         """Raise ConfigError for a plugin that is attached but not loaded, or whose settings are refused."""
+        self._load_deferred(resource.plugins)
         for name in resource.plugins:
             if name not in self.names():
                 reasons = [record.reason for record in self.records if record.name == name]
@@ -325,9 +379,12 @@ class PluginSet:
 
     def _each(self, hook: str, arguments: dict[str, Any]) -> Iterator[tuple[PluginRecord, Any]]:
         """Every plugin that implements the hook, in calling order, with a function that calls only it."""
+        if self._deferred and "resource" in arguments:
+            self._load_deferred(arguments["resource"].plugins)
         callers = self._callers
         if hook not in callers:
-            callers[hook] = list(self._single_callers(hook))
+            with self._lock:
+                callers[hook] = list(self._single_callers(hook))
         due = callers[hook]
         if hook in _ABOUT_SERVICES:
             due = [pair for pair in due if pair[0].may_know_service_of(arguments["resource"])]
@@ -367,6 +424,12 @@ class PluginSet:
             record.slowest_s = max(record.slowest_s, took_s)
             if took_s > SLOW_HOOK_S:
                 logger.info("plugin %s: %s took %.1f s", record.name, hook, took_s)
+
+
+def _new_manager() -> pluggy.PluginManager:
+    manager = pluggy.PluginManager(PROJECT)
+    manager.add_hookspecs(AgentSpecs)
+    return manager
 
 
 def _in_surroundings(hook: Any, /, **arguments: Any) -> Any:
@@ -416,6 +479,15 @@ def _may_veto(record: PluginRecord) -> bool:
             return _MAY_VETO.search(file.read().replace(b"\0", b"")) is not None  # also in UTF-16
     except OSError:
         return True
+
+
+def _defines(plugin: importlib.metadata.EntryPoint, hook: str) -> bool:
+    """Whether a first-party plugin has a hook, judged by the text of its module, which is not imported."""
+    specification = importlib.util.find_spec(plugin.module)
+    if specification is None or specification.origin is None:
+        return False
+    with open(specification.origin, "rb") as file:
+        return re.search(rf"^(?:def {hook}\(|{hook} =)".encode(), file.read(), re.MULTILINE) is not None
 
 
 def _explained(refusal: Problem) -> Problem:

@@ -27,7 +27,7 @@ from etcd_agent.errors import SEE_THE_LOG, Message, RenderError, described, fit_
 from etcd_agent.model import omissions
 from etcd_agent.model.results import RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
-from etcd_agent.model.syntax import PluginTemplates
+from etcd_agent.model.syntax import PluginTemplates, Syntax
 from etcd_agent.render import copies
 from etcd_agent.render.render_cache import Basis, ItemName, Offer, Output, Rendered, files_of
 from etcd_agent.render.sandbox import ADDRESS, Item, TemplateSandbox, printed
@@ -44,11 +44,24 @@ MAX_FILE_BYTES = 64 * 1024 * 1024
 _MOST_PARSED = 4096
 _KEY = re.compile(r"""(?<![^\s'"])/[^\s:,;'"]+""")
 
+FindTemplates = Callable[[str], PluginTemplates | None]
+"""Gives the templates of the plugin with a name."""
+
 
 class _PluginLoader(jinja2.PrefixLoader):
     """Compiles a plugin's template under its full name ``PLUGIN:FILE``, which identifies its syntax."""
 
     load = jinja2.BaseLoader.load
+
+    def __init__(self, templates_of: FindTemplates) -> None:
+        super().__init__({}, delimiter=":")
+        self._templates_of = templates_of
+
+    def get_loader(self, template: str) -> tuple[jinja2.BaseLoader, str]:
+        plugin, colon, name = template.partition(":")
+        if not colon or (templates := self._templates_of(plugin)) is None:
+            raise jinja2.TemplateNotFound(template)
+        return _Loader(templates.directory), name
 
 
 class _Loader(jinja2.FileSystemLoader):
@@ -87,7 +100,7 @@ def _pinned(sources: Mapping[str, str]) -> jinja2.BaseLoader:
 
 
 class Renderer:
-    """The templates of one configuration. ``plugin_templates`` maps plugin names to their templates.
+    """The templates of one configuration. ``plugin_templates`` gives those of a plugin.
 
     ``sources``: the texts of templates by name, as ``sources()`` has returned them. No file is read then.
     ``sensitive_keys``: the subtrees that sensitive templates read. No error about their values is public.
@@ -97,7 +110,7 @@ class Renderer:
         self,
         template_dir: str,
         *,
-        plugin_templates: Mapping[str, PluginTemplates] | None = None,
+        plugin_templates: FindTemplates = lambda plugin: None,
         host_id: str = "",
         labels: Mapping[str, str] | None = None,
         error_on_missing_key: bool = True,
@@ -108,21 +121,21 @@ class Renderer:
         self._host_id = host_id
         self._labels = dict(labels or {})
         self._error_on_missing_key = error_on_missing_key
-        packaged = {name: _Loader(each.directory) for name, each in (plugin_templates or {}).items()}
-        syntaxes = {
-            f"{name}:{file}": syntax
-            for name, each in (plugin_templates or {}).items()
-            for file, syntax in each.syntaxes.items()
-        }
+
+        @cache
+        def syntax_of(template: str | None) -> Syntax | None:
+            plugin, colon, name = (template or "").partition(":")
+            templates = plugin_templates(plugin) if colon else None
+            return templates.syntaxes.get(name) if templates else None
 
         @jinja2.pass_context
         def checked(context: jinja2.runtime.Context, value: Any) -> Any:
-            if context.name in syntaxes:
-                return syntaxes[context.name].check(printed(value))
+            if (syntax := syntax_of(context.name)) is not None:
+                return syntax.check(printed(value))
             return value if type(value) is str else printed(value)
 
         own = _Loader(template_dir) if sources is None else _pinned(sources)
-        loaders = [_PluginLoader(packaged, delimiter=":")] if sources is None else []
+        loaders = [_PluginLoader(plugin_templates)] if sources is None else []
         self._loader = jinja2.ChoiceLoader([*loaders, own])
         self._own_names = own.list_templates if sources is None else sources.keys
         self._references = lru_cache(_MOST_PARSED)(_references)
@@ -157,15 +170,17 @@ class Renderer:
 
     def sources(self, resource: Resource) -> dict[str, str]:
         """The text of each template file that the resource can load, by name. Raises RenderError."""
-        found: dict[str, str] = {}
+        # With other delimiters, the same text can name other files.
+        by_delimiters: dict[tuple[str, ...], dict[str, str]] = {}
         for template in _rendering(resource):
             self._load(template)
-            found |= self._run(template.src, partial(self._sources_of, template))
-        return found
+            found = by_delimiters.setdefault(template.delimiters, {})
+            self._run(template.src, partial(self._add_sources, template, found))
+        return {name: text for found in by_delimiters.values() for name, text in found.items()}
 
-    def _sources_of(self, template: Template) -> dict[str, str]:
+    def _add_sources(self, template: Template, found: dict[str, str]) -> None:
         """A name that the template computes can be that of any file in the template folder."""
-        environment, found = self._environment_of(template), {}
+        environment = self._environment_of(template)
         contents = template.contents
         wanted: list[str | None]
         wanted = [template.src] if contents is None else list(self._references(environment, contents, None))
@@ -181,7 +196,6 @@ class Renderer:
                 with suppress(jinja2.TemplateNotFound):  # `ignore missing`, or one of a list
                     found[name] = self._loader.get_source(environment, name)[0]
                     wanted += self._references(environment, found[name], name)
-        return found
 
     def mistakes(self, resource: Resource, functions: Mapping[str, Function]) -> list[str]:
         """Errors in the templates that do not depend on the keys. The templates have passed ``check``."""

@@ -81,6 +81,33 @@ def test_frequent_commands_load_nothing_that_applies_files(tmp_path) -> None:
             assert not modules & (HEAVY | FOR_APPLYING), words
 
 
+def test_the_help_loads_no_configuration_and_status_no_store(tmp_path) -> None:
+    agent, path = "etcd_agent.cli.main", tmp_path / "agent.toml"
+    path.write_text(f'state_dir = "{tmp_path}/state"\n')
+    of_help = imported(RUN.format(module=agent, arguments=["--help"]))
+    assert not of_help & {"etcd_client", "etcd_fleet", "etcd_agent.model", "etcd_agent.config.agent_file"}
+    of_status = imported(RUN.format(module=agent, arguments=["--config", str(path), "status"]))
+    assert "etcd_agent.config.agent_file" in of_status and "etcd_agent.store" not in of_status
+
+
+def test_the_agent_loads_only_the_plugins_that_its_resources_attach(tmp_path) -> None:
+    path, out = tmp_path / "agent.toml", tmp_path / "out"
+    (tmp_path / "conf.d").mkdir()
+    (tmp_path / "conf.d/app.toml").write_text(
+        f'[resource]\nkeys = ["/app"]\n[[template]]\ncontents = "a"\ndest = "{out}"\n[plugins.files]\n'
+    )
+    with EtcdPy(tmp_path) as server:
+        path.write_text(
+            f'nodes = ["{server.url}"]\nstate_dir = "{tmp_path}/state"\nruntime_dir = "{tmp_path}/run"\n'
+        )
+        modules = imported(
+            RUN.format(module="etcd_agent.cli.main", arguments=["--config", str(path), "once"])
+        )
+    assert out.read_text() == "a"
+    plugins = {name.split(".")[1] for name in modules if name.startswith("etcd_agent_plugins.")}
+    assert plugins - {"common"} == {"files"}
+
+
 def test_an_unreachable_endpoint_does_not_load_cryptography() -> None:
     """It would stay in the memory of each agent after the first restart of a member."""
     modules = imported(
@@ -99,7 +126,7 @@ def test_the_daemon_loads_the_interface_of_plugins_at_its_start() -> None:
 
 
 def test_plugins_import_large_libraries_only_for_use() -> None:
-    """Each agent loads all plugins at its start."""
+    """An agent loads the plugins of its resources at its start, and some commands load all."""
     modules = imported(
         "from importlib.metadata import entry_points\n"
         "for each in entry_points(group='etcd_py_agent'): each.load()"

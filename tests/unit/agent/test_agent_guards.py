@@ -3,6 +3,7 @@ only that resource."""
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -40,15 +41,12 @@ class OneStore:
     def read(self, ranges: object) -> Snapshot:
         return self.found
 
-    def close(self) -> None:
-        pass
-
 
 def once(
     config: AgentConfig, found: Snapshot, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> tuple[int, str]:
     """The exit status and standard error of ``etcd-py-agent once``."""
-    monkeypatch.setattr("etcd_agent.cli.support.Store", lambda config: OneStore(found))
+    monkeypatch.setattr(cli, "store_of", lambda config: nullcontext(OneStore(found)))
     monkeypatch.setattr("etcd_agent.daemon.passes.declared_secrets", lambda store: Secrets())
     monkeypatch.setattr("etcd_agent.daemon.logs.set_up", lambda level, form: None)
     with pytest.raises(SystemExit) as ended:

@@ -17,7 +17,7 @@ def render(folder: Path, text: str, value: str) -> str:
     (folder / "a.j2").write_text(text)
     (folder / "own.j2").write_text("{{ getv('/a') }} {% include 'limits:a.j2' %}")
     renderer = Renderer(
-        str(folder), plugin_templates={"limits": PluginTemplates(str(folder), {"a.j2": syntax.NGINX})}
+        str(folder), plugin_templates={"limits": PluginTemplates(str(folder), {"a.j2": syntax.NGINX})}.get
     )
     sources = ("limits:a.j2", "own.j2") if "{% include" not in text else ("limits:a.j2",)
     resource = Resource("r", "r.toml", "", ("",), tuple(Template(src, f"/{src}") for src in sources))
