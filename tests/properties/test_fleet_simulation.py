@@ -56,8 +56,6 @@ KNOWN_FAULTS = {
     # All living hosts run a value whose rollout has not ended. Its key is then held, and goes further back.
     (simulate, 42): "does not run the last good state",
     (fleet_programs.failovers_come_at_any_time, 2): "does not run the last good state",
-    # The canary's own layer hides one key of a transaction.
-    (fleet_parts.anything_happens, 6): "has met no canary",
 }
 """What groups get wrong as long as they do not run bundles: the story, its seed, and the oracle's finding."""
 
@@ -288,6 +286,15 @@ def test_the_advice_spares_other_changes_after_an_undone_key_is_put_back():
     world.settle(8)
     world.follow(*world.advice())
     world.expect(wanted, "the advice takes back another change")
+
+
+def test_a_key_that_the_canarys_own_layer_hides_gets_another_canary():
+    world = fleet_parts.Parts(0, hosts=4, max_concurrent=4)
+    world.put("/hosts/h1/app/a", "own")  # This makes h1 the canary.
+    world.time_until(lambda: world.operator.rollout().exposed == ("h1",), 30)
+    values = world.write(a="good", c="good")
+    world.expect({"c": values["c"]}, "the change does not arrive")
+    assert world.loads[values["c"]][0] == "h1"
 
 
 def test_a_held_transaction_stays_whole_beside_an_older_root():

@@ -61,8 +61,11 @@ class _Tests:
         self._texts: set[str] = set()
         self._last_write: dict[str, int] = {}
         self._last_start: dict[str, int] = {}
+        self._seen_whole: set[str] = set()
+        """The roots of which a tested member's layers hide no changed key."""
         for member in tested:
             status = observed.statuses[member]
+            self._seen_whole.update(set(map(root_of, status.subtrees)).difference(status.shadowed))
             self._texts.add(observed.new_template_text(member))
             for subtree_id, version in status.subtrees.items():
                 root = root_of(subtree_id)
@@ -84,8 +87,9 @@ class _Tests:
 
     def _lacks_write(self, member: str) -> bool:
         """Whether the member and others follow a root with a write that none has baked."""
+        comparable = self._seen_whole.union(self._observed.statuses[member].shadowed)
         return any(
-            self._followers[root] > 1 and not self._may_cover(root, version)
+            self._followers[root] > 1 and not (root in comparable and self._may_cover(root, version))
             for root, version in self._observed.changed_roots(member).items()
         )
 
