@@ -46,7 +46,7 @@ def require_rust() -> None:
     if not found or [*map(int, found.groups())] < [*map(int, needed.split("."))]:
         sys.exit(
             f"etcd-py: expected Rust {needed} or newer, found {found[0] if found else 'no cargo in PATH'}: "
-            "run `apt-get install cargo-web` (Debian 12), `dnf install cargo` or `rustup update stable`"
+            "install rustup, and run `rustup update stable`"
         )
 
 
@@ -61,7 +61,7 @@ class BuildPython(build_py):
         if console:
             # Files of an earlier build may not fit this server.
             shutil.rmtree(Path(self.build_lib, STATIC), ignore_errors=True)
-            tell("installing without the web console: it needs Node.js 20.19 or newer, with npm")
+            tell("installing without the web console: it needs Node.js 26 or newer, with npm")
         if not self.editable_mode:
             source = (ROOT / SCRIPT["MODULE"]).read_text()
             built = SCRIPT["STATEMENT"].sub(f'VERSION = "{VERSION}"', source)

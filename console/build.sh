@@ -14,7 +14,7 @@ installed=node_modules/$(mark package-lock.json)
 built=node_modules/$(mark package-lock.json vite.config.ts index.html src)
 if [ -e "$built" ] && [ -e "$static/index.html.gz" ]; then exit 0; fi
 if ! has_node; then
-    echo "console: expected Node.js 20.19 or newer, with npm" >&2
+    echo "console: expected Node.js 26 or newer, with npm" >&2
     exit 3
 fi
 echo "console: building" >&2

@@ -14,8 +14,6 @@ needs='cc gcc gcc *
 curl curl curl setup,test
 git git git test
 shellcheck shellcheck ShellCheck test
-cargo-clippy rust-web-clippy clippy test-all
-cargo-fmt rustfmt-web rustfmt test-all
 etcdctl etcd-client etcd setup,test-all,bench
 nginx nginx nginx demo,test,bench
 ngx_stream_module.so libnginx-mod-stream nginx-mod-stream test-all
@@ -98,15 +96,12 @@ missing() {
     done
     [ -e /usr/include/stdio.h ] || printf '#include <stdio.h>\n' | cc -E - >/dev/null 2>&1 ||
         printf 'stdio.h libc6-dev glibc-devel\n'
-    # Debian's package `cargo` is too old.
-    has_rust || printf 'cargo cargo-web cargo\n'
     [ -n "$(python_path)" ] || printf 'python3.11 python3-venv python3.11\n'
 }
 
-# The system's own interpreter comes first: the packages run on it, and distributions build it with profile-guided
-# optimisation.
+# The project is developed on Python 3.15. The packages also run on the older Pythons of their distributions.
 python_path() {
-    for candidate in /usr/bin/python3 python3 python3.11 python3.12 python3.13 python3.14; do
+    for candidate in python3.15 /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11; do
         if command -v "$candidate" >/dev/null 2>&1 &&
             "$candidate" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
             command -v "$candidate"
@@ -126,8 +121,11 @@ column() { printf '%s\n' "$lacking" | cut -d' ' -f"$1" | sort -u | paste -s -d' 
 
 lacks() { printf '%s\n' "$lacking" | grep -Eq "^($1) "; }
 
-need_rust() {
-    say "expected Rust $RUST_VERSION or newer; run: $1"
+# The distributions' packages of Rust are too old.
+require_rust() {
+    ! has_rust || return 0
+    if command -v rustup >/dev/null 2>&1 || [ -x "${HOME:-}/.cargo/bin/rustup" ]; then first=; else first='install rustup, and '; fi
+    say "expected Rust $RUST_VERSION or newer; ${first}run: rustup update stable && rustup default stable"
     exit 1
 }
 
@@ -147,16 +145,12 @@ install_as_root() (
         own_policy=/usr/sbin/policy-rc.d
         printf '#!/bin/sh\nexit 101\n' >"$own_policy" && chmod 755 "$own_policy"
     fi
-    # --no-remove: cargo-web would replace Debian's older Rust, which is for the user to decide.
     $command -y -q --no-remove -o Dpkg::Use-Pty=0 | grep --line-buffered -E '^(Need to get|Fetched|Setting up)' >&2
 )
 
 install_missing() {
     lacking=$(missing)
     [ -n "$lacking" ] || return 0
-    if lacks cargo && { command -v rustup >/dev/null 2>&1 || [ -x "${HOME:-}/.cargo/bin/rustup" ]; }; then
-        need_rust 'rustup update stable && rustup default stable'
-    fi
     command=$(installer)
     if [ "$(id -u)" = 0 ] && [ -n "$command" ]; then
         install_as_root || true
@@ -164,14 +158,10 @@ install_missing() {
         [ -n "$lacking" ] || return 0
         command=$(installer)
     fi
-    # An empty list of packages is no proof that the distribution has no cargo-web.
-    if lacks cargo && apt-cache show gcc 2>/dev/null | grep -q ^Filename && ! apt-cache show cargo-web >/dev/null 2>&1; then
-        need_rust 'sudo apt-get install rustup && rustup default stable'
-    fi
-    say "missing: $(column 1 | sed "s/cargo\( \|$\)/cargo (Rust $RUST_VERSION or newer)\1/")${command:+; run: sudo $command}"
+    say "missing: $(column 1)${command:+; run: sudo $command}"
     # The tour, the benchmarks and the other tests do what they can without the other tools. A source RPM needs only some.
     case $purpose in demo | test | packages | selinux | arm) exit 1 ;; esac
-    if lacks 'cc|stdio.h|cargo|python3.11'; then exit 1; fi
+    if lacks 'cc|stdio.h|python3.11'; then exit 1; fi
 }
 
 # once NAME FILE...: succeeds if the step has not been done with this content of the files; `finish` records it.
@@ -186,6 +176,7 @@ finish() { printf '%s\n' "$wanted" >"$mark"; }
 
 install() { .venv/bin/python -m pip install --quiet --disable-pip-version-check "$@"; }
 
+require_rust
 install_missing
 [ "$purpose" != logins ] || exit 0 # It only adds a package to test-all.
 # Without rustup, `make rpm ARCH=aarch64` says what is missing.
@@ -195,7 +186,7 @@ if [ ! -x .venv/bin/pip ]; then
     "$(python_path)" -m venv .venv
 fi
 locks=packaging/rpm
-# Debian 12 has Node.js 18. The wheel has the programs, but not npm's link.
+# The distributions' Node.js is too old. The wheel has the programs, but not npm's link.
 if { [ -d .venv/node ] || ! has_node; } && once node $locks/node-requirements.txt; then
     say "installing Node.js into .venv/node"
     rm -rf .venv/node

@@ -9,8 +9,7 @@ has_rust() {
 }
 
 has_node() {
-    command -v npm >/dev/null 2>&1 &&
-        node -e 'const [a, b] = process.versions.node.split("."); process.exit(a * 100 + +b < 2019 ? 1 : 0)' 2>/dev/null
+    command -v npm >/dev/null 2>&1 && node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)' 2>/dev/null
 }
 
 if ! has_rust && has_rust "${HOME:-}/.cargo/bin/cargo"; then PATH="$HOME/.cargo/bin:$PATH"; fi

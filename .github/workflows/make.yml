@@ -22,7 +22,10 @@ jobs:
       # The tests make namespaces, mount file systems and boot machines. An overlay cannot be the upper layer of another.
       options: --privileged --init --volume /var/tmp
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git make
+      - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates curl git make
+      - uses: dtolnay/rust-toolchain@stable
+        with:
+          components: clippy, rustfmt
       - uses: actions/checkout@v5
         with:
           # The versions of builds and the tests of upgrades need the history.

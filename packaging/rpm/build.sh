@@ -17,7 +17,7 @@ tree=$(cd "$here/../.." && pwd)
 SOURCE=${SOURCE:-$tree}
 OUTPUT=$(realpath -m "${OUTPUT:-$tree/build/rpm${ARCH:+-$ARCH}${UNOPTIMISED:+-unoptimised}}")
 top=$OUTPUT/top
-PYTHONS="3.11 3.12 3.13 3.14"
+PYTHONS="3.11 3.12 3.13 3.14 3.15"
 GLIBC=2.28
 # The project's own wheel needs less than the wheels of its dependencies.
 WHEEL_GLIBC=2.17
@@ -223,7 +223,7 @@ if [ "${1:-}" != source ]; then
 fi
 cd "$tree" && . scripts/toolchains.sh && cd "$OLDPWD"
 if ! has_rust || ! has_node; then
-    say "expected Rust $RUST_VERSION and Node.js 20.19, or newer; run: scripts/setup.sh rpm"
+    say "expected Rust $RUST_VERSION and Node.js 26, or newer; run: scripts/setup.sh rpm"
     exit 1
 fi
 check_architecture

@@ -16,7 +16,7 @@ say() { printf 'site: %s\n' "$*" >&2; }
 install_tools() {
     say "installing Sphinx"
     rm -rf "$tools"
-    for python in python3.11 python3.12 python3.13 python3.14 ''; do
+    for python in python3.15 python3.14 python3.13 python3.12 python3.11 ''; do
         [ -n "$python" ] || { say "expected Python 3.11 or newer, with venv" && exit 1; }
         if "$python" -m venv "$tools" 2>/dev/null; then break; fi
     done

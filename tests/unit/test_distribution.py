@@ -132,7 +132,7 @@ def test_pip_first_says_that_rust_is_missing(sdist: Path, tmp_path: Path, cargo:
     done = build("prepare_metadata_for_build_wheel", sdist, CARGO=str(tmp_path / "cargo"))
     [line] = done.stderr.splitlines()
     assert done.returncode == 1
-    assert f"or newer, found {found}: run `apt-get install cargo-web`" in line
+    assert f"or newer, found {found}: install rustup" in line
 
 
 def test_without_node_the_wheel_has_no_console(sdist: Path, tmp_path: Path) -> None:

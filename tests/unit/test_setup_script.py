@@ -22,7 +22,7 @@ def setup(folder: Path, command: tuple[str, ...] = ("scripts/setup.sh", "demo"),
     (folder / "bin").mkdir()
     for tool in TOOLS:
         (folder / "bin" / tool).symlink_to(shutil.which(tool) or tool)
-    present = {"id": "echo 1000", "cc": "", "nginx": "", "python3": ""}
+    present = {"id": "echo 1000", "cc": "", "cargo": "echo cargo 9.0.0", "nginx": "", "python3": ""}
     for name, text in (present | programs).items():
         program = folder / "bin" / name.replace("_", "-")
         program.write_text(f"#!/bin/sh\n{text}\n")
@@ -40,23 +40,15 @@ def setup(folder: Path, command: tuple[str, ...] = ("scripts/setup.sh", "demo"),
 @pytest.mark.parametrize(
     ("programs", "cure"),
     [
-        ({"apt_get": ""}, "sudo apt-get install --no-install-recommends cargo-web"),
-        (
-            {"apt_get": "", "cargo": "echo cargo 1.65.0"},
-            "sudo apt-get install --no-install-recommends cargo-web",
-        ),
-        ({"dnf": "", "cargo": "echo cargo 1.9.0"}, "sudo dnf install --setopt=strict=0 cargo"),
-        ({"apt_get": "", "rustup": ""}, "rustup update stable && rustup default stable"),
-        (
-            {"apt_get": "", "apt_cache": '[ "$2" = gcc ] && echo Filename: gcc.deb'},
-            "sudo apt-get install rustup && rustup default stable",
-        ),
+        ({"cargo": "exit 127"}, "; install rustup, and run"),
+        ({"cargo": "echo cargo 1.96.0"}, "; install rustup, and run"),
+        ({"cargo": "echo cargo 1.9.0", "rustup": ""}, "; run"),
     ],
 )
 def test_without_a_new_enough_rust_it_gives_the_command(tmp_path: Path, programs: dict, cure: str) -> None:
     line = setup(tmp_path, **programs)
     assert "Rust 1." in line
-    assert line.endswith(f"; run: {cure}")
+    assert line.endswith(f"{cure}: rustup update stable && rustup default stable")
 
 
 @pytest.mark.parametrize("target", ["rpm", "srpm", "deb"])

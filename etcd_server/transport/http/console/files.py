@@ -14,7 +14,7 @@ from etcd_server.transport.answers import NO_SNIFF, Headers, HttpAnswer, error_t
 
 STATIC = Path(__file__).with_name("static")
 INDEX = "index.html"
-NOT_BUILT = "the console was not built: install Node.js 20.19 or newer with npm, and run `make setup`"
+NOT_BUILT = "the console was not built: install Node.js 26 or newer with npm, and run `make setup`"
 
 _TYPES = {
     "html": "text/html; charset=utf-8",

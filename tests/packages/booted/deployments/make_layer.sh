@@ -11,7 +11,7 @@ umask 022
 rm -rf "$layer/opt/wheels"
 rm -f "$layer/etc/systemd/system/multi-user.target.wants/pgbouncer.service"
 "$3" -m pip install --quiet --disable-pip-version-check --root-user-action ignore --no-deps --only-binary :all: \
-    --require-hashes --target "$layer/opt/wheels" -r "$here/requirements.txt"
+    --python-version 3.11 --require-hashes --target "$layer/opt/wheels" -r "$here/requirements.txt"
 echo /opt/wheels >"$layer/usr/lib/python3/dist-packages/wheels.pth"
 sed -i '1c #!/usr/bin/python3' "$layer"/opt/wheels/bin/*
 cp "$layer"/opt/wheels/bin/* "$layer/usr/bin/"
