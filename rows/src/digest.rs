@@ -29,7 +29,7 @@ fn add(part: &mut Vec<u8>, arguments: &Context<'_>) -> Result<bool> {
                 write!(part, "{}:", bytes.len()).and_then(|()| part.write_all(bytes))
             }
             real @ ValueRef::Real(_) => {
-                return Err(Error::InvalidFunctionParameterType(position, real.data_type()));
+                return Err(Error::InvalidParameterType(position, real.data_type()));
             }
         };
         written.expect("a vector takes all bytes");

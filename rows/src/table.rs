@@ -62,17 +62,20 @@ struct Table {
     definition: Definition,
 }
 
-unsafe impl VTab<'_> for Table {
+// Only SQLite uses the pointers of `base`, under the lock of the connection.
+unsafe impl Send for Table {}
+
+unsafe impl VTab for Table {
     type Aux = Definition;
-    type Cursor = Cursor;
+    type Cursor<'a> = Cursor;
 
     fn connect(
         connection: &mut VTabConnection,
         definition: Option<&Definition>,
-        _module: &[u8],
-        _database: &[u8],
-        _table: &[u8],
-        _arguments: &[&[u8]],
+        _module: &str,
+        _database: &str,
+        _table: &str,
+        _arguments: &[&str],
     ) -> Result<(Cow<'static, CStr>, Self)> {
         let definition = *definition.expect("`define` passes one");
         connection.config(VTabConfig::DirectOnly)?;
@@ -95,7 +98,7 @@ unsafe impl VTab<'_> for Table {
         Ok(true)
     }
 
-    fn open(&mut self) -> Result<Cursor> {
+    fn open(&self) -> Result<Cursor> {
         let base = ffi::sqlite3_vtab_cursor::default();
         Ok(Cursor { base, definition: self.definition, rows: Rows::default(), first_cell: 0 })
     }
@@ -111,7 +114,7 @@ struct Cursor {
 }
 
 unsafe impl VTabCursor for Cursor {
-    fn filter(&mut self, _: c_int, _: Option<&str>, arguments: &Filters<'_>) -> Result<()> {
+    fn filter(&mut self, _: c_int, _: Option<&CStr>, arguments: &Filters<'_>) -> Result<()> {
         let argument = arguments.iter().next().expect("`best_index` demands it").as_blob()?;
         self.rows = Rows { cells: Vec::new(), blobs: Vec::with_capacity(argument.len()) };
         self.first_cell = 0;
