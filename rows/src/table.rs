@@ -133,8 +133,8 @@ unsafe impl VTabCursor for Cursor {
     fn column(&self, result: &mut Context, column: c_int) -> Result<()> {
         match self.rows.cells[self.first_cell..][..self.definition.columns.len()].get(column as usize) {
             Some(Cell::Integer(number)) => result.set_result(number),
-            Some(Cell::Blob(range)) => result.set_result(&&self.rows.blobs[range.clone()]),
-            None => result.set_result(&Null),
+            Some(Cell::Blob(range)) => result.set_result(&self.rows.blobs[range.clone()]),
+            None => result.set_result(Null),
         }
     }
 
