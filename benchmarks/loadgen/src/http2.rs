@@ -406,7 +406,7 @@ impl Connection {
     }
 
     fn settings(&mut self, body: &[u8]) -> Result<(), String> {
-        for setting in body.chunks_exact(6) {
+        for setting in body.as_chunks::<6>().0 {
             let value = word(setting, 2)?;
             match u16::from_be_bytes([setting[0], setting[1]]) {
                 INITIAL_WINDOW_SIZE => {
