@@ -53,35 +53,63 @@ impl Pending {
         self.write_up_to(file, self.end())
     }
 
-    /// Reads of other parts must not fail for lack of space: a rollback depends on them.
-    pub fn flush_for_read(&mut self, file: &impl File, offset: u64, size: u64) -> Result {
-        if offset < self.end() && self.offset < offset + size { self.flush(file) } else { Ok(()) }
+    pub fn overlaps(&self, offset: u64, size: u64) -> bool {
+        !self.bytes.is_empty() && offset < self.end() && self.offset < offset + size
     }
 }
 
 /// The writes of one connection to the write-ahead log.
 #[derive(Default)]
 pub struct Journal {
-    pub pending: Pending,
-    /// The last write was the header of a frame without a commit, so its page may wait, too.
-    is_in_frame: bool,
+    pending: Pending,
+    /// The last write, unless it was the header of a frame. SQLite 3.55 writes a page before its header, and
+    /// earlier versions after it.
+    page: Pending,
+    /// The last header was that of a commit.
+    is_committing: bool,
 }
 
 impl Journal {
     /// Only frames without a commit wait, so a commit writes everything and fails if any part does.
     pub fn write(&mut self, file: &impl File, offset: u64, bytes: &[u8]) -> Result {
-        let is_header = bytes.len() == FRAME_HEADER_BYTES;
-        let follows = self.is_in_frame && offset == self.pending.end();
-        let may_wait = if is_header { bytes[4..8] == [0; 4] } else { follows };
-        self.is_in_frame = is_header && may_wait;
-        self.pending.add(file, offset, bytes)?;
-        if may_wait { Ok(()) } else { self.pending.flush(file) }
+        if bytes.len() == FRAME_HEADER_BYTES {
+            self.is_committing = bytes[4..8] != [0; 4];
+            if offset + FRAME_HEADER_BYTES as u64 != self.page.offset {
+                self.append_page(file)?;
+            }
+            self.pending.add(file, offset, bytes)?;
+            self.append_page(file)?;
+        } else {
+            self.append_page(file)?;
+            self.page.offset = offset;
+            self.page.bytes.extend_from_slice(bytes);
+        }
+        // The file's own header is at 0, and a rollback does not take it back.
+        if self.is_committing || offset == 0 { self.flush(file) } else { Ok(()) }
+    }
+
+    fn append_page(&mut self, file: &impl File) -> Result {
+        if !self.page.bytes.is_empty() {
+            self.pending.add(file, self.page.offset, &self.page.bytes)?;
+            self.page.bytes.clear();
+        }
+        Ok(())
+    }
+
+    pub fn flush(&mut self, file: &impl File) -> Result {
+        self.append_page(file)?;
+        self.pending.flush(file)
+    }
+
+    pub fn overlaps(&self, offset: u64, size: u64) -> bool {
+        self.pending.overlaps(offset, size) || self.page.overlaps(offset, size)
     }
 
     /// What still waits was rolled back, and another connection may now write at its place.
     pub fn end_transaction(&mut self) {
         self.pending.bytes.clear();
-        self.is_in_frame = false;
+        self.page.bytes.clear();
+        self.is_committing = false;
     }
 }
 
@@ -152,32 +180,56 @@ mod tests {
         header
     }
 
+    /// The two writes of a frame, in the order of the file.
+    fn parts(number: u64, is_commit: bool) -> [(u64, Vec<u8>); 2] {
+        let offset = number * FRAME_BYTES;
+        [(offset, header(is_commit).to_vec()), (offset + FRAME_HEADER_BYTES as u64, PAGE.to_vec())]
+    }
+
     fn frame(journal: &mut Journal, disk: &Disk, number: u64, is_commit: bool) -> Result {
-        journal.write(disk, number * FRAME_BYTES, &header(is_commit))?;
-        journal.write(disk, number * FRAME_BYTES + FRAME_HEADER_BYTES as u64, &PAGE)
+        parts(number, is_commit)
+            .iter()
+            .rev()
+            .try_for_each(|(offset, bytes)| journal.write(disk, *offset, bytes))
     }
 
     #[test]
-    fn a_commit_of_any_length_is_written_completely_with_few_calls() {
-        for frames in 1..100 {
+    fn a_commit_of_any_length_is_written_completely_with_few_calls_in_both_orders() {
+        for (frames, is_page_first) in (1..100).flat_map(|frames| [(frames, false), (frames, true)]) {
             let (mut journal, disk) = (Journal::default(), Disk::default());
-            let mut expected = Vec::new();
-            for number in 0..frames {
-                frame(&mut journal, &disk, number, number + 1 == frames).unwrap();
-                expected.extend(header(number + 1 == frames).iter().chain(&PAGE));
+            let mut expected = vec![0; FRAME_BYTES as usize];
+            for number in 1..=frames {
+                let mut parts = parts(number, number == frames);
+                expected.extend(parts.iter().flat_map(|(_, bytes)| bytes));
+                if is_page_first {
+                    parts.reverse();
+                }
+                for (offset, bytes) in parts {
+                    journal.write(&disk, offset, &bytes).unwrap();
+                }
             }
             assert_eq!(*disk.bytes.borrow(), expected);
-            assert!(disk.writes.get() <= 3 + expected.len() / BLOCK_BYTES as usize);
+            assert!(disk.writes.get() <= 2 + expected.len() / BLOCK_BYTES as usize);
         }
+    }
+
+    #[test]
+    fn a_page_that_is_overwritten_has_its_later_bytes() {
+        let (mut journal, disk) = (Journal::default(), Disk::default());
+        let offset = FRAME_BYTES + FRAME_HEADER_BYTES as u64;
+        frame(&mut journal, &disk, 1, false).unwrap();
+        journal.write(&disk, offset, &[8; 4096]).unwrap();
+        frame(&mut journal, &disk, 2, true).unwrap();
+        assert_eq!(disk.bytes.borrow()[offset as usize..][..PAGE.len()], [8; 4096]);
     }
 
     #[test]
     fn rewritten_checksums_are_written_with_the_header_of_the_commit() {
         let (mut journal, disk) = (Journal::default(), Disk::default());
-        journal.write(&disk, 0, &header(false)).unwrap();
-        journal.write(&disk, FRAME_BYTES, &header(true)).unwrap();
-        assert_eq!(disk.bytes.borrow()[..FRAME_HEADER_BYTES], header(false));
-        assert_eq!(disk.bytes.borrow()[FRAME_BYTES as usize..], header(true));
+        journal.write(&disk, FRAME_BYTES, &header(false)).unwrap();
+        journal.write(&disk, 2 * FRAME_BYTES, &header(true)).unwrap();
+        assert_eq!(disk.bytes.borrow()[FRAME_BYTES as usize..][..FRAME_HEADER_BYTES], header(false));
+        assert_eq!(disk.bytes.borrow()[2 * FRAME_BYTES as usize..], header(true));
     }
 
     #[test]
@@ -185,8 +237,8 @@ mod tests {
         let (mut journal, disk) = (Journal::default(), Disk::default());
         frame(&mut journal, &disk, 1, false).unwrap();
         disk.is_full.set(true);
-        assert_eq!(journal.pending.flush_for_read(&disk, 0, FRAME_BYTES), Ok(()));
-        assert_eq!(journal.pending.flush_for_read(&disk, FRAME_BYTES, 1), Err(FULL));
+        assert!(!journal.overlaps(0, FRAME_BYTES) && journal.overlaps(FRAME_BYTES, 1));
+        assert_eq!(journal.flush(&disk), Err(FULL));
         disk.is_full.set(false);
         frame(&mut journal, &disk, 2, true).unwrap();
         assert_eq!(disk.bytes.borrow()[2 * FRAME_BYTES as usize - PAGE.len()..][..PAGE.len()], PAGE);
@@ -195,10 +247,11 @@ mod tests {
     #[test]
     fn frames_that_were_rolled_back_are_never_written() {
         let (mut journal, disk) = (Journal::default(), Disk::default());
-        frame(&mut journal, &disk, 0, false).unwrap();
+        frame(&mut journal, &disk, 1, false).unwrap();
+        journal.write(&disk, FRAME_BYTES + FRAME_HEADER_BYTES as u64, &PAGE).unwrap();
         journal.end_transaction();
-        frame(&mut journal, &disk, 1, true).unwrap();
-        assert!(disk.bytes.borrow()[..FRAME_BYTES as usize].iter().all(|&byte| byte == 0));
+        frame(&mut journal, &disk, 2, true).unwrap();
+        assert!(disk.bytes.borrow()[..2 * FRAME_BYTES as usize].iter().all(|&byte| byte == 0));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use std::{ptr, slice, thread};
 
 use rusqlite::ffi::{self, SQLITE_OK, sqlite3_file, sqlite3_vfs};
 
-use crate::coalesce::{self, Database, File, Journal, Pending};
+use crate::coalesce::{self, Database, File, Journal};
 use crate::pace::Pace;
 
 /// File control: the next checkpoint may coalesce. The numbers up to 100 are SQLite's own.
@@ -69,9 +69,22 @@ impl Opened {
         unsafe { &*file.cast() }
     }
 
-    fn with_pending(&self, function: impl FnOnce(&mut Pending) -> coalesce::Result) -> coalesce::Result {
+    fn flush(&self) -> coalesce::Result {
         let Shared { database, journal, .. } = &mut *self.shared.borrow_mut();
-        function(if self.is_journal { &mut journal.pending } else { &mut database.pending })
+        if self.is_journal { journal.flush(&self.below) } else { database.pending.flush(&self.below) }
+    }
+
+    /// Reads of other parts must not fail for lack of space: a rollback depends on them.
+    fn flush_for_read(&self, offset: u64, size: u64) -> coalesce::Result {
+        let overlaps = {
+            let Shared { database, journal, .. } = &*self.shared.borrow();
+            if self.is_journal {
+                journal.overlaps(offset, size)
+            } else {
+                database.pending.overlaps(offset, size)
+            }
+        };
+        if overlaps { self.flush() } else { Ok(()) }
     }
 
     /// The next start finds the state of a crash during a checkpoint, and repeats it.
@@ -165,8 +178,7 @@ unsafe extern "C" fn read(file: *mut sqlite3_file, bytes: *mut c_void, size: c_i
             Instant::now()
         });
     }
-    let flushed =
-        file.with_pending(|pending| pending.flush_for_read(&file.below, offset as u64, size as u64));
+    let flushed = file.flush_for_read(offset as u64, size as u64);
     flushed.err().unwrap_or_else(|| unsafe { call!(file.below.0, xRead, bytes, size, offset) })
 }
 
@@ -208,8 +220,7 @@ macro_rules! forward {
     (flushed $method:ident($argument:ident: $type:ty)) => {{
         unsafe extern "C" fn method(file: *mut sqlite3_file, $argument: $type) -> c_int {
             let file = unsafe { Opened::of(file) };
-            let flushed = file.with_pending(|pending| pending.flush(&file.below));
-            flushed.err().unwrap_or_else(|| unsafe { call!(file.below.0, $method, $argument) })
+            file.flush().err().unwrap_or_else(|| unsafe { call!(file.below.0, $method, $argument) })
         }
         Some(method)
     }};

@@ -122,7 +122,8 @@ from tests.properties.test_coalescing import PUT, coalesce_next_checkpoint, open
 path = Path(sys.argv[1])
 connection = opened(path)
 connection.execute(PUT, (1, b"x" * 100_000))
-resource.setrlimit(resource.RLIMIT_FSIZE, (connection.pragma("page_count") * 4096 - 1, -1))
+most_bytes = connection.pragma("page_count") * 4096 - 1
+resource.setrlimit(resource.RLIMIT_FSIZE, (most_bytes, resource.RLIM_INFINITY))
 coalesce_next_checkpoint(connection)
 connection.wal_checkpoint()
 """
