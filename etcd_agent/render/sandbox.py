@@ -9,7 +9,6 @@ of its text.
 from __future__ import annotations
 
 import hashlib
-import marshal
 import re
 from collections.abc import Iterator, MutableMapping
 from dataclasses import dataclass
@@ -48,6 +47,12 @@ class _Context(Context):
         return super().resolve_or_missing(key)
 
 
+def _content(code: CodeType) -> tuple[Any, ...]:
+    """What decides how the code runs. The bytes of ``marshal`` depend on the process's reference counts."""
+    constants = [_content(each) if isinstance(each, CodeType) else each for each in code.co_consts]
+    return code.co_code, code.co_names, code.co_varnames, constants
+
+
 class _Template(jinja2.Template):
     """``digest`` identifies the code that runs, which can be older than the file."""
 
@@ -56,8 +61,7 @@ class _Template(jinja2.Template):
     @classmethod
     def from_code(cls, environment: jinja2.Environment, code: CodeType, *others: Any, **named: Any) -> Any:
         template = cast(_Template, super().from_code(environment, code, *others, **named))
-        # Later versions of the format depend on the reference counts of the process.
-        template.digest = hashlib.sha256(marshal.dumps(code, 2)).digest()
+        template.digest = hashlib.sha256(repr(_content(code)).encode()).digest()
         return template
 
     def _get_default_module(self, ctx: Context | None = None) -> Any:
