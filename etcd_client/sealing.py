@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+from base64 import b64decode
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -127,7 +128,7 @@ def private_keys(content: bytes, source: str) -> list[PrivateKey]:
 def _private_key(body: str) -> ec.EllipticCurvePrivateKey | None:
     """Return the key with this Base64 of PKCS #8; None unless it is a valid key of P-256."""
     with suppress(ValueError, TypeError, UnsupportedAlgorithm):
-        key = serialization.load_der_private_key(decoded(body.encode()), None)
+        key = serialization.load_der_private_key(b64decode(f"{body}==".encode()), None)
         if isinstance(key, ec.EllipticCurvePrivateKey) and isinstance(key.curve, ec.SECP256R1):
             return key
     return None
