@@ -85,30 +85,26 @@ class JsonWebTokens:
         """method: one of SIGNING_METHODS. Keys: PEM; for HS256 to HS512 any bytes, as the private key.
         Without a private key, tokens are only verified. Raises ValueError with one line."""
         # Imported only when needed, because the import takes longer than the rest of the start.
-        from jwt import PyJWTError
-        from jwt.algorithms import get_default_algorithms
+        from jwt import Key, PyJWTError
 
         if method not in SIGNING_METHODS:
             raise ValueError(f"sign-method {method!r}: expected one of {', '.join(SIGNING_METHODS)}")
         self._method = method
         self._ttl_s = ttl_s
-        algorithm = get_default_algorithms()[method]
         try:
-            private: Any = algorithm.prepare_key(private_key) if private_key else None
-            public: Any = algorithm.prepare_key(public_key) if public_key and method[0] != "H" else None
+            private: Any = Key.load(private_key, method) if private_key else None
+            public: Any = Key.load(public_key, method) if public_key and method[0] != "H" else None
         except (PyJWTError, ValueError, TypeError) as error:
             raise ValueError(f"a key cannot be used for {method}: {error}") from None
         if private is None and public is None:
             raise ValueError("no key is given: expected priv-key, pub-key or both")
         self.can_sign = private is not None
-        if method[0] == "H":
-            self._signing = self._verifying = private
-        else:
-            if private is not None and not hasattr(private, "public_key"):
+        self._signing, self._verifying = private, public or private
+        if private is not None and method[0] != "H":
+            if not hasattr(private.prepared, "public_key"):
                 raise ValueError("priv-key is not a private key")
-            self._signing = private
-            self._verifying = public if private is None else private.public_key()
-            if private is not None and public is not None and public != self._verifying:
+            self._verifying = Key.load(private.prepared.public_key(), method)
+            if public is not None and public.prepared != self._verifying.prepared:
                 raise ValueError("public and private keys don't match")
         if self.can_sign:
             try:

@@ -53,7 +53,7 @@ def test_every_signing_method(method: str) -> None:
     assert tokens.find(token[:-4] + "AAAA", NOW_S) is None
     assert tokens.find("abc.1", NOW_S) is tokens.find("", NOW_S) is None
     other = "HS256" if method != "HS256" else "HS384"
-    forged = jwt.encode({"username": "root", "revision": 9}, "x" * 64, other)
+    forged = jwt.encode({"username": "root", "revision": 9}, jwt.Key.load("x" * 64, other))
     assert tokens.find(forged, NOW_S) is None
     unsigned = jwt.encode({"username": "root", "revision": 9}, None, "none")
     assert tokens.find(unsigned, NOW_S) is None
@@ -76,7 +76,8 @@ def test_every_signing_method(method: str) -> None:
 )
 def test_tokens_without_the_claims(claims: dict[str, Any]) -> None:
     private, _ = pair("HS256")
-    assert JsonWebTokens("HS256", private, b"", 60).find(jwt.encode(claims, private, "HS256"), NOW_S) is None
+    token = jwt.encode(claims, jwt.Key.load(private, "HS256"))
+    assert JsonWebTokens("HS256", private, b"", 60).find(token, NOW_S) is None
 
 
 def test_a_header_that_is_nested_too_deeply() -> None:
