@@ -257,10 +257,10 @@ class Resource:
     allow_no_keys: bool = False
     probe: ProbeSettings | None = None
     urgent_keys: tuple[str, ...] = ()
-    leased_settings: tuple[str, ...] = ()
     parts: tuple[PartPattern, ...] = ()
     held_parts: tuple[str, ...] = ()
     has_full_bake: bool = False
+    leased_settings: tuple[str, ...] = field(default=(), kw_only=True)
     secrecy: Secrecy = field(default_factory=Secrecy, compare=False, repr=False, kw_only=True)
 
     @property

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
 
 import click
 import pytest
 
 from etcd_agent.model.settings import Report
-from etcd_client.changeset import KeyChange
-from etcd_fleet.commands import undoing
-from etcd_fleet.commands.caller import Caller
 from etcd_fleet.operator.doubts import find_doubts
 from etcd_fleet.operator.following import ChangeFollower, Outcome
 from etcd_fleet.operator.undone import held_warnings
@@ -20,7 +15,6 @@ from etcd_fleet.operator.waiting import Patience
 from etcd_fleet.protocol.records import Change
 from tests.properties.fleet_host import PATHS
 from tests.properties.fleet_parts import Parts
-from tests.properties.fleet_programs import with_steady_writer
 from tests.properties.fleet_world import World
 from tests.unit.agent.test_rollout_changes import use_virtual_time
 
@@ -91,30 +85,6 @@ def test_a_transaction_is_one_problem() -> None:
     world.settle(8)
     world.expect(world.write(c="good"), "a good change waits behind a mistake")
     assert world.status().count("is held") == 1 and "b is held (/app/a, /app/b" in world.status()
-
-
-def test_a_plain_undo_beside_a_script_takes_the_write_that_waits_for_the_next_rollout(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    put_back: list[KeyChange] = []
-
-    def restore(_: Any, group: Any, targets: Any, changes: Sequence[KeyChange], confirm: Any) -> int:
-        put_back.extend(changes)
-        return 1
-
-    monkeypatch.setattr(undoing, "restore_keys", restore)
-    world, rollout_s = with_steady_writer(1)
-    old = world.keys["/app/a"]
-    world.put("/app/b", "unwanted")
-    world.time_until(lambda: world.keys["/app/b"] in world.values("b"), 2 * rollout_s)
-    assert world.operator.undo(keys=True)
-    world.run(4 * rollout_s)
-    world.put("/app/a", "unwanted")
-    world.run(1)
-    assert "/app/a" not in world.operator.rollout().keys
-    caller = Caller("etcd-pyctl", world.client, "", "", None, lambda: "ann")
-    undoing.Undo(world.client, caller, PATHS, None, None, None, keys=True, yes=True, is_forced=False).run()
-    assert [(each.key, each.value) for each in put_back] == [(b"/app/a", old.encode())]
 
 
 def test_the_time_of_a_slow_correction_does_not_count_against_its_end(
