@@ -136,8 +136,10 @@ def parse_json(text: str, **options: Any) -> Any:
         reason = look_alike(text[error.pos : error.pos + 1]) or error.msg.removesuffix(" at")
         if text.startswith(("//", "/*", "#"), error.pos):
             reason = "JSON has no comments"
-        elif text.startswith(("]", "}"), error.pos) and text[: error.pos].rstrip().endswith(","):
-            reason = "a comma stands before this bracket"
+        # Python points to the comma since 3.13, and to the bracket before that.
+        position = len(text) - len(text[error.pos :].removeprefix(",").lstrip())
+        if text.startswith(("]", "}"), position) and text[:position].rstrip().endswith(","):
+            raise error_at(text, position, "not JSON: a comma stands before this bracket") from None
         raise error_at(text, error.pos, f"not JSON: {reason}") from None
     except RecursionError:
         raise TextError("not JSON: nested too deeply") from None

@@ -20,7 +20,7 @@ from etcd_agent.model.service import Owed
 from tests.properties.agent_world import Killed, MemoryFiles
 
 FOLDER = "/state/resources/app"
-TEXT = st.text(max_size=4)
+TEXT = st.text(st.characters(codec="utf-8", exclude_characters="\0"), max_size=4)  # also paths
 NUMBER = st.integers(1, 9)
 TIME = st.floats(0, 2e9)
 NAMES = st.lists(TEXT, max_size=2).map(tuple)

@@ -14,8 +14,8 @@ from tests.waiting import WAIT_S
 TOOLS = ("cut", "dirname", "grep", "paste", "sed", "sort")
 
 
-def setup(folder: Path, command: tuple[str, ...] = ("scripts/setup.sh", "demo"), **programs: str) -> str:
-    """The one line of a setup that stops, as a user who is not root."""
+def setup(folder: Path, command: tuple[str, ...] = ("scripts/setup.sh", "demo"), **programs) -> str:
+    """The one line of a setup that stops, as a user who is not root. A program that is None is missing."""
     for name in ("Makefile", "scripts/setup.sh", "scripts/toolchains.sh", "wire/Cargo.toml"):
         (folder / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, folder / name)
@@ -24,6 +24,8 @@ def setup(folder: Path, command: tuple[str, ...] = ("scripts/setup.sh", "demo"),
         (folder / "bin" / tool).symlink_to(shutil.which(tool) or tool)
     present = {"id": "echo 1000", "cc": "", "cargo": "echo cargo 9.0.0", "nginx": "", "python3": ""}
     for name, text in (present | programs).items():
+        if text is None:
+            continue
         program = folder / "bin" / name.replace("_", "-")
         program.write_text(f"#!/bin/sh\n{text}\n")
         program.chmod(0o755)
@@ -53,7 +55,7 @@ def test_without_a_new_enough_rust_it_gives_the_command(tmp_path: Path, programs
 
 @pytest.mark.parametrize("target", ["rpm", "srpm", "deb"])
 def test_the_targets_that_build_packages_ask_for_their_tools(tmp_path: Path, target: str) -> None:
-    line = setup(tmp_path, (shutil.which("make"), target), apt_get="")
+    line = setup(tmp_path, (shutil.which("make"), target), apt_get="", cc=None)
     packages = line.partition("--no-install-recommends")[2].split()
     assert {"rpm", "createrepo-c", "gnupg"} <= set(packages) and "chromium" not in packages
     assert ("apt-utils" in packages) == (target == "deb")

@@ -94,7 +94,12 @@ def _more_of_process() -> Iterator[tuple[str, str, str, float]]:
     limit = resource.getrlimit(resource.RLIMIT_AS)[0]
     unlimited = 2**64 - 1
     text = "Largest size of virtual memory in bytes."
-    yield "process_virtual_memory_max_bytes", "gauge", text, unlimited if limit < 0 else limit
+    yield (
+        "process_virtual_memory_max_bytes",
+        "gauge",
+        text,
+        unlimited if limit == resource.RLIM_INFINITY else limit,
+    )
     found = _network_bytes(NETWORK_STATISTICS.read_text("ascii")) if NETWORK_STATISTICS.exists() else None
     if found is not None:
         received, sent = found

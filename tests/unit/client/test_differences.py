@@ -47,7 +47,7 @@ def test_a_diff_gives_the_new_text() -> None:
 @pytest.mark.parametrize("old", ["", "a", "abcdefghijkl"])
 def test_plain_changes_are_written_as_by_difflib(old: str, new: str) -> None:
     assert list(unified_diff(old, new, "a", "b", "")) == list(
-        difflib.unified_diff(old, new, "a", "b", lineterm="")
+        difflib.unified_diff(list(old), list(new), "a", "b", lineterm="")
     )
 
 

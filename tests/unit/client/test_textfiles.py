@@ -88,7 +88,6 @@ def test_a_slip_in_toml_is_named_with_its_line(text: str, expected: str) -> None
         ('\u673a\u623f = "a"', {"\u673a\u623f": "a"}),
         ('a = "b"\u00a0', {"a": "b"}),
         ('a = "\x1b[0m" # \x0c', {"a": "\x1b[0m"}),
-        ('a = [{b = 1,\n c = "d"}]', {"a": [{"b": 1, "c": "d"}]}),
         ("a = {b = 1}\na.c = 2", {"a": {"b": 1, "c": 2}}),
     ],
 )
@@ -98,6 +97,11 @@ def test_older_toml_is_read_with_a_warning(text: str, expected: dict[str, Any]) 
     assert [each.reason.partition(",")[0] for each in warnings] == ["not TOML 1.0"]
     with pytest.raises(TextError):
         parse_toml(text)
+
+
+def test_an_inline_table_may_have_several_lines() -> None:
+    """It is TOML 1.1, which Python reads since 3.15; before that, it gets a warning."""
+    assert parse_toml('a = [{b = 1,\n c = "d"}]', lambda _: None) == {"a": [{"b": 1, "c": "d"}]}
 
 
 @SEEDED

@@ -156,7 +156,6 @@ WRONG = [
     (b'{"serializable":1}', "serializable: expected true or false, got a number"),
     (b'{"sort_order":"2"}', "sort_order: expected one of NONE, ASCEND, DESCEND, got '2'"),
     (b'{"sort_order":"descend"}', "sort_order: expected one of NONE, ASCEND, DESCEND, got 'descend'"),
-    (b"[" * 9_000, "nested too deeply"),
     (b'{"key":"Zm9v","key":"YQ=="}', "'key' is given twice"),
     (b'{"range_end":"","rangeEnd":""}', "rangeEnd: range_end is given as well, and only one of them can be"),
 ]
@@ -168,6 +167,13 @@ def test_bodies_that_etcd_refuses(body: bytes, text: str) -> None:
     assert answer.status == 400
     said = f"request body: {text}"
     assert json.loads(answer.body) == {"error": said, "code": 3, "message": said}
+
+
+def test_a_body_of_thousands_of_brackets_is_refused() -> None:
+    """Python 3.15 parses this depth, and 3.11 does not."""
+    answer = refused("/v3/kv/range", b"[" * 9_000)
+    assert answer.status == 400
+    assert json.loads(answer.body)["error"].startswith(("request body: nested too", "request body: not JSON"))
 
 
 def test_an_error_has_the_full_path_of_its_field() -> None:
