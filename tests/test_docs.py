@@ -238,6 +238,12 @@ def test_the_manual_and_the_help_use_the_standard_terms() -> None:
     assert {name: words for name, text in texts.items() if (words := unusual_words(text))} == {}
 
 
+def test_no_guide_sends_its_reader_to_a_design_note() -> None:
+    guides = [path for path in MANUAL if re.match(r"docs/(how-|tutorials/|troubleshooting)", path)]
+    links = [(path, link) for path in guides for link in markdown.links(read(path))]
+    assert links and [each for each in links if re.search(r"adr/|DESIGN\.md", each[1])] == []
+
+
 def test_releases_are_named_by_version() -> None:
     commits = re.findall(r"\| `([0-9a-f]{7})\w*` \|", read("docs/upgrading.md"))
     named = [(path, commit) for path in MANUAL for commit in commits for _ in re.findall(commit, read(path))]
