@@ -43,7 +43,11 @@ _USER = b"etcd-py-agent:{PLAIN}rehearsal\n"
 
 
 def main() -> None:
-    """Print a result with ``obstacle``, with ``status`` and ``output``, or with ``answers``."""
+    """Read a job from standard input, run the web server in isolation, and print the result as JSON.
+
+    The result has ``answers`` if the requests were sent, ``status`` and ``output`` if the server was only
+    checked or did not start, and ``obstacle`` if the isolation could not be set up.
+    """
     job = json.load(sys.stdin)
     program = Program(**job["program"])
     try:
@@ -70,7 +74,10 @@ def main() -> None:
 
 
 def _present_resolvers() -> bytes:
-    """Return the host's settings for DNS, which may be behind a link into /run."""
+    """Return the content of the host's DNS resolver file; empty if there is none.
+
+    It must be read early, because it may be a link into /run, which a rehearsal empties.
+    """
     return Path(_RESOLVERS).read_bytes() if os.path.exists(_RESOLVERS) else b""
 
 
@@ -143,9 +150,10 @@ def _control(program: Program) -> None:
 async def _visit_all(
     visitor: Visitor, requests: Sequence[Request], served: Collection[int], deadline_s: float
 ) -> list[Answer]:
-    """Return the answers to as many requests as the time permits.
+    """Send the requests in order until ``deadline_s``, and return the answers received by then.
 
-    A request that the old files have ``served`` is repeated if it may only have met a rate limit.
+    ``served`` has the indexes of the requests that succeeded with the old files. Those are repeated if their
+    answer may only come from a rate limit.
     """
     answers = []
     for request in requests:
@@ -165,9 +173,10 @@ async def _visit_all(
 
 
 class _VisitorOfStubs(Visitor):
-    """Sends one request at a time, so that whatever reaches a stub belongs to that request.
+    """The HTTP client of a rehearsal, in which stubs take the place of the web server's backends.
 
-    Each comes from another address, which no rule of the server trusts and no rate limit knows.
+    It sends one request at a time, so whatever reaches a stub belongs to that request. Each request comes
+    from a new address, so that no access rule trusts it and no rate limit has counted it.
     """
 
     def __init__(
@@ -189,10 +198,14 @@ class _VisitorOfStubs(Visitor):
     async def examine_logins(
         self, requests: Sequence[Request], answers: list[Answer], deadline_s: float
     ) -> None:
-        """Amend the answers by what is behind each login, and by the logins that a silent stub has hidden.
+        """Repeat the requests that involve a login, and update ``answers`` in place with what is found.
 
-        Both change the server's later answers, so they come last. From the first answer that is still in
-        doubt at the deadline, all are dropped.
+        Requests that got 401 are repeated with a test user in the password files, to learn the status after a
+        login. Requests that reached a stub which did not answer are repeated to see if that backend was only
+        asked for permission; they then count as 401.
+
+        Both steps change the server's later answers, so call this last. If the second step meets the
+        deadline, the first answer that it has not examined is dropped, with all later ones.
         """
         self._has_login = True
         for path in filter(os.path.isfile, self._program.password_files):
@@ -217,7 +230,11 @@ class _VisitorOfStubs(Visitor):
                 answers[at] = answers[at]._replace(status=status, end=401, backend="")
 
     async def send(self, request: Request, further_headers: str = _LOGIN) -> Response:
-        """A request that a backend had to permit counts as refused, as it would be without a login."""
+        """Send one request, and return the response together with the stub backend that has received it.
+
+        If the server asked another backend for permission, the response is 401: a stub permits everything,
+        but a real backend would refuse a visitor who has not logged in.
+        """
         stubs, first = self._stubs, len(self._stubs.answered)
         stubs.has_silent.clear()
         sending = asyncio.create_task(super().send(request, further_headers))

@@ -34,7 +34,11 @@ _KEPT_CAPABILITIES = (0, 1, 3, 5, 6, 7, 10, 18)
 
 
 def enter(limit_s: int) -> None:
-    """Go on as the first process of new namespaces, whose end kills all others. The caller only waits."""
+    """Fork into new mount, PID, IPC and host name namespaces. Only the child returns from this call.
+
+    The child is process 1 there, so its end kills all that it has started. The parent waits and exits with
+    the child's status, or dies after ``limit_s`` seconds, which kills the child.
+    """
     kernel.call("unshare", kernel.NEW_MOUNTS | kernel.NEW_PIDS | kernel.NEW_IPC | kernel.NEW_HOST_NAME)
     if child := os.fork():
         signal.alarm(limit_s)
@@ -46,7 +50,11 @@ def enter(limit_s: int) -> None:
 
 
 def copy_files(hidden: Collection[str], written: Collection[str]) -> None:
-    """Change to the private copy, which lacks the ``hidden`` paths. The ``written`` paths are empty."""
+    """Switch this process's root directory to a private, writable overlay of the host's file systems.
+
+    The ``hidden`` files are missing there, and the ``hidden`` directories are empty. The ``written`` files
+    and directories, such as the server's logs, start empty.
+    """
     emptied = {path: os.stat(path) for top in _EMPTIED for path in _upper_folders(top)}
     emptied |= {
         path: os.stat(path) for path in sorted(written) if os.path.isfile(path) or os.path.isdir(path)
@@ -80,7 +88,9 @@ def copy_files(hidden: Collection[str], written: Collection[str]) -> None:
 
 
 def put(path: str, content: bytes, mode: int = 0o644, uid: int = 0, gid: int = 0) -> None:
-    """Replace a file of the copy."""
+    """Create or replace a file, with this mode and owner, in the rehearsal's private copy of the
+    file system.
+    """
     remove(path)
     os.makedirs(os.path.dirname(path), exist_ok=True)
     Path(path).write_bytes(content)
@@ -116,7 +126,10 @@ def _mount_points() -> list[str]:
 
 
 def _overlay(path: str, name: str) -> None:
-    """Show one file system below the new root."""
+    """Mount a writable overlay of the file system at ``path`` below the rehearsal's new root directory.
+
+    A mounted single file is copied instead. ``name`` is unique, and names the overlay's scratch directories.
+    """
     if os.path.isfile(path):  # as /etc/hosts in a container
         shutil.copyfile(path, _ROOT + path)
         return

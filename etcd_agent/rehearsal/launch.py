@@ -47,11 +47,11 @@ Files = Mapping[str, FileState | None]
 
 
 class NoRehearsalError(Exception):
-    """The server cannot be rehearsed here. The text says why, and anyone may read it."""
+    """A rehearsal is not possible on this host. The message says why, and has no secrets."""
 
 
 def hide(paths: Iterable[str]) -> None:
-    """Keep these files and folders of the agent out of all rehearsals."""
+    """Register files and directories of the agent that the server must not see in any later rehearsal."""
     _hidden.update(map(os.path.abspath, paths))
 
 
@@ -64,9 +64,11 @@ def answers(
     served: Collection[int] | None,
     start_s: float,
 ) -> list[Answer]:
-    """Return the answers to the first requests, as many as time permits. Raises NoRehearsalError.
+    """Start an isolated copy of the web server with ``files``, send it the requests, and return its answers.
 
-    ``served``: the indexes of the requests that the old files have served; None if these are the old files.
+    If time runs out, only the first requests have answers. ``served`` has the indexes of the requests that
+    succeeded with the old files, and is None if these are the old files. ``start_s`` is the time allowed for
+    starting. Raises NoRehearsalError.
     """
     job = {"listeners": listeners, "requests": requests, "served": list(served or ()), "asking_s": _ASKING_S}
     result = _run(program, files, job, start_s + 2 * _ASKING_S)
@@ -78,7 +80,10 @@ def answers(
 
 
 def check(program: Program, staged: Staged, timeout_s: float) -> commands.Result | None:
-    """Run the server's own check with the staged files at their real paths; None if that is impossible."""
+    """Run the server's configuration test, such as ``nginx -t``, on the new files in an isolated file system.
+
+    There the files are at the paths that they will really have. Returns None if isolation is not possible.
+    """
     files: dict[str, FileState | None] = dict.fromkeys(staged.removed)
     try:
         for file in (each for each in staged.files if each.changed):
@@ -91,7 +96,7 @@ def check(program: Program, staged: Staged, timeout_s: float) -> commands.Result
 
 
 def variables_of(pid: int) -> Mapping[str, str]:
-    """Return the variables with which a process was started; none if they cannot be read."""
+    """Return the environment variables with which a process was started; empty if they cannot be read."""
     return _variables_of(pid, procfs.start_ticks(pid))
 
 
@@ -113,7 +118,10 @@ def _access_of(path: str) -> tuple[int, int, int]:
 
 
 def _masked(output: str, program: Program) -> str:
-    """Return the output without the values of the server's variables, which may be secrets."""
+    """Return the server's output with the values of its environment variables replaced by ``${NAME}``.
+
+    Those values may be secrets. Words of up to three characters are left as they are.
+    """
     words = {word: name for name, value in program.variables.items() for word in value.split()}
     for word in sorted((word for word in words if len(word) > 3), key=len, reverse=True):
         output = output.replace(word, f"${{{words[word]}}}")

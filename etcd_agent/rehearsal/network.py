@@ -32,7 +32,10 @@ _NO_DUPLICATE_DETECTION = 2
 
 
 class Network:
-    """Moves the process into the server's network. Raises OSError."""
+    """Creates the two linked network namespaces of a rehearsal, and moves this process into the server's.
+
+    The other one stands for the outside world, with the visitors and backends. Raises OSError.
+    """
 
     def __init__(self) -> None:
         self._outside, self._inside = _new_namespace(), _new_namespace()
@@ -64,7 +67,12 @@ class Network:
 
     @contextlib.contextmanager
     def outside(self) -> Iterator[None]:
-        """Create sockets behind the gateway."""
+        """Run the ``with`` block in the network namespace that stands for the outside world, then switch
+        back.
+
+        Sockets created in the block stay in that namespace, so the rehearsed server sees them as remote
+        machines.
+        """
         kernel.call("setns", self._outside, kernel.NEW_NETWORK)
         try:
             yield
@@ -73,7 +81,7 @@ class Network:
 
 
 def own(addresses: str) -> None:
-    """Let the present network take the packets for an address or a range."""
+    """Add a local route, so that the current network namespace treats an IP address or range as its own."""
     _add_route(addresses, "lo", _LOCAL_TABLE, _LOCAL, _HOST_SCOPE)
 
 

@@ -22,7 +22,11 @@ _UNREADABLE = (ValueError, TypeError, UnsupportedAlgorithm)
 
 
 def without_secrets(contents: Mapping[str, bytes], secret: Collection[str]) -> dict[str, bytes]:
-    """Return the files by path, with stand-ins for the ``secret`` ones."""
+    """Return the contents by path, with the secrets of the ``secret`` paths replaced or removed.
+
+    Private keys become a throwaway key, and their certificates are reissued for it, also in the other files.
+    Of a secret file, only the PEM keys and certificates remain.
+    """
     blocks = {path: list(_BLOCK.finditer(contents[path])) for path in contents.keys() & secret}
     replaced_keys = set()
     for block in (each for found in blocks.values() for each in found if each[1] != b"CERTIFICATE"):

@@ -29,9 +29,11 @@ _WILDCARDS, _LOOPBACKS = ("0.0.0.0", "::"), ("127.0.0.1", "::1")
 
 
 class Stubs:
-    """Needs a running loop. ``answered`` has the address and the path of each request so far.
+    """Fake backends and a fake DNS server for a rehearsal, which record what the web server sends them.
 
-    ``silent`` has the addresses of the others. With ``hangs_up``, their connections are closed at once.
+    ``answered`` has the address and the path of each HTTP request so far. ``silent`` has the addresses of
+    connections in other protocols, which get no answer; if ``hangs_up`` is set, they are closed at once.
+    Needs a running event loop.
     """
 
     def __init__(self) -> None:
@@ -45,7 +47,9 @@ class Stubs:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def listen(self, ports: Collection[int]) -> None:
-        """Take these ports in the present network, as far as the server has not."""
+        """Listen as a stub backend on these TCP ports in the current network namespace. Skips addresses in
+        use.
+        """
         for port in ports:
             for hosts in zip(_WILDCARDS, _LOOPBACKS, strict=True):
                 for host in hosts:
@@ -64,7 +68,9 @@ class Stubs:
                 os.chmod(path, 0o666)
 
     def resolve_names(self) -> None:
-        """Be each name server of the present network, and give each name an address of its own."""
+        """Start a fake DNS server on port 53 of all local addresses, which gives each name its own IP
+        address.
+        """
         server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         server.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
         server.bind(("", 53))

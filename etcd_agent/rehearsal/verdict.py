@@ -14,7 +14,11 @@ from etcd_common.expected_answers import CERTIFICATE, OTHER_SITE, Expectation
 
 
 class Loss(enum.Enum):
-    """The value is the word that a declaration needs beside the status."""
+    """How a change makes the answer to a request worse: by its status, the answering site, or the
+    certificate.
+
+    The value is the word that an author writes after the status to declare that this is intended.
+    """
 
     OF_STATUS = ""
     OF_SITE = OTHER_SITE
@@ -34,7 +38,10 @@ class Change:
     """The new files were in use before. Nothing is then a loss, but the declared URLs are still tested."""
 
     def undeclared_loss(self, request: Request, before: Answer, after: Answer) -> Loss | None:
-        """Return what visitors lose with this request, unless the author has declared it."""
+        """Return how the answer to a request has become worse by the change.
+
+        Returns None if it has not, or if a line of ``expected`` declares the new answer as intended.
+        """
         loss = None if self.is_return else self._loss(request, before, after)
         lines = (each for each in self.expected if loss and each.covers(request.url))
         status = _lost_status(before, after)
@@ -90,7 +97,11 @@ class Change:
 
 
 def _lost_status(before: Answer, after: Answer) -> int:
-    """Return the status that a declaration must have: that after the login if the page has broken there."""
+    """Return the new status that an author must declare to accept a worse answer.
+
+    Usually that is the final status after redirects. If the page worked after a login and no longer does, it
+    is the status after the login.
+    """
     if before.after_login is None or after.after_login is None:
         return after.end
     return (
@@ -101,17 +112,23 @@ def _lost_status(before: Answer, after: Answer) -> int:
 
 
 def word_for(status: int) -> str:
-    """Return a status as a declaration has it."""
+    """Return an HTTP status as it is written in a list of expected answers: the number, "none" or "loop"."""
     return {NO_ANSWER: "none", LOOP: "loop"}.get(status, str(status))
 
 
 def declaration(url: str, before: Answer, after: Answer, loss: Loss) -> str:
-    """Return the line that declares a loss."""
+    """Return the line, "URL STATUS [WORD]", by which an author can declare that a worse answer is
+    intended.
+    """
     return f"{url} {word_for(_lost_status(before, after))} {loss.value}".rstrip()
 
 
 def described(sites: Sites, request: Request, answer: Answer, loss: Loss | None = None) -> str:
-    """Return an answer in words. They have nothing that the server has sent, except for statuses."""
+    """Describe a web server's answer for a message, such as "301 to https://example.com, then 404".
+
+    The text quotes no body or header of the response. With ``loss``, it also names a wrong site or
+    certificate.
+    """
     if answer.status == NO_ANSWER:
         return "no answer"
     text = str(answer.status)

@@ -36,7 +36,11 @@ class Response:
 
 
 class Visitor:
-    """``listeners`` is as from ``listeners_by_name``. Redirects are followed to these ``hosts`` only."""
+    """An HTTP client that visits one web server like a browser, and sums up each answer.
+
+    ``listeners`` has the addresses on which the server listens, as from ``listeners_by_name``. Redirects to
+    another origin are followed only if they lead to one of ``hosts``.
+    """
 
     def __init__(
         self,
@@ -133,9 +137,10 @@ class Visitor:
         return following if is_here and url.scheme in ("http", "https") else None
 
     async def _fitness_of(self, certificate: bytes, request: Request) -> Fitness:
-        """If the host's CAs have not accepted a certificate, shake hands as a client that trusts just it.
+        """Return whether the server's certificate is trusted, valid but from an unknown CA, or wrong.
 
-        Raises OSError if that connection fails for another reason.
+        If the host's CAs have rejected it, this connects again and trusts just that certificate, which tests
+        its name and dates. Raises OSError if that connection fails for another reason.
         """
         if (request.listener, request.host) not in self._distrusted:
             return Fitness.TRUSTED
@@ -185,7 +190,7 @@ def _location(request: Request, response: Response) -> str:
 
 
 async def _read_head(reader: asyncio.StreamReader) -> Response:
-    """Raises ValueError if no HTTP comes."""
+    """Read the status line and the headers of an HTTP response. Raises ValueError if it is not HTTP."""
     found = _STATUS.match(await reader.readline())
     if found is None:
         raise ValueError("no HTTP")

@@ -34,14 +34,22 @@ def _fingerprint(key: bytes, value: bytes | None) -> str:
 
 
 def _is_sealed_anew(recorded: str, fingerprint: str) -> bool:
-    """Whether both are of sealed values with different key pairs, as after `secret reseal --files`."""
+    """Whether two fingerprints are of values that were sealed (encrypted) with different key pairs.
+
+    That is the case after `secret reseal --files`.
+    """
     old_pair, new_pair = (each.partition("/")[2] for each in (recorded, fingerprint))
     return bool(old_pair and new_pair) and old_pair != new_pair
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What was applied. Without a revision, nothing is known."""
+    """What the last `etcd-pyctl apply` to a prefix has written: hashes of its keys and values, and its
+    commit.
+
+    The next apply uses it to tell changes in the files from changes that others have made in the store.
+    Revision 0 means that there is no record.
+    """
 
     revision: int = 0
     """That of the apply's write, or else of the newest key that it has found."""
@@ -96,11 +104,15 @@ class Record:
         )
 
     def has_applied(self, key: bytes) -> bool:
-        """Whether the key came from the files."""
+        """Whether the files of the last apply contained this key."""
         return self.values.get(hash_of(key), _ABSENT) != _ABSENT
 
     def is_changed_by_others(self, change: KeyChange) -> bool | None:
-        """Whether the key was written or deleted since the last apply; None without a record."""
+        """Whether somebody else has written or deleted the key of ``change`` in the store since the last
+        apply.
+
+        Returns None if no apply is recorded.
+        """
         if not self.revision:
             return None
         recorded = self.values.get(hash_of(change.key))
@@ -112,7 +124,10 @@ class Record:
         return is_newer or _fingerprint(change.key, change.old_value) not in recorded.split(">")
 
     def has_applied_value(self, key: bytes, value: bytes | None) -> bool:
-        """Whether the files gave the key this value; for None, whether they lacked the key."""
+        """Whether the files of the last apply gave the key this value; for None, whether they lacked the key.
+
+        A sealed value that now uses another key pair counts as the same value.
+        """
         recorded = self.values.get(hash_of(key), _ABSENT).rpartition(">")[2]
         if recorded == _UNKNOWN:
             return value is not None
@@ -120,7 +135,11 @@ class Record:
         return recorded == fingerprint or _is_sealed_anew(recorded, fingerprint)
 
     def takes_back_others(self, change: KeyChange) -> bool:
-        """Whether the change only takes back what somebody else did: the files have not changed that key."""
+        """Whether a planned change would only undo somebody else's write to the store.
+
+        That is so if the files have the same value for the key as at the last apply, but the key was written
+        since.
+        """
         return self.has_applied_value(change.key, change.value) and bool(self.is_changed_by_others(change))
 
     def differs_by_others(self, key: bytes, stored: KeyValue | None) -> bool:
@@ -130,7 +149,12 @@ class Record:
         return not is_as_applied and bool(self.is_changed_by_others(change))
 
     def lineage_before(self, lineage: Sequence[str], times: tuple[int, ...]) -> Sequence[str]:
-        """Return the recorded commits, and a shallow clone's own if only its time shows it to be earlier."""
+        """Return the IDs of the commits that are known to be applied already, to detect the apply of an older
+        one.
+
+        These are the recorded commit and its ancestors. A shallow clone may show no relation to them. Its
+        commit, ``lineage[0]``, is then added if its ``times`` are earlier than those of the recorded commit.
+        """
         return (
             (*self.commits, lineage[0])
             if self._is_unrelated(lineage) and times < self.times
@@ -138,20 +162,31 @@ class Record:
         )
 
     def is_order_unknown(self, lineage: Sequence[str], times: tuple[int, ...]) -> bool:
-        """Whether neither a shallow clone's lineage nor its times tell if it follows the recorded commit."""
+        """Whether it is impossible to tell if a shallow clone's commit is newer than the last applied commit.
+
+        That is so if the known ancestors (``lineage``) show no relation, and both have the same timestamps.
+        """
         return self._is_unrelated(lineage) and times == self.times
 
     def _is_unrelated(self, lineage: Sequence[str]) -> bool:
         return bool(self.commits) and self.commits[0] not in lineage
 
     def lineage_after(self, lineage: Sequence[str], most: int) -> tuple[str, ...]:
-        """Return a commit's lineage with the recorded ancestors, which a shallow clone lacks."""
+        """Return the commit IDs to record for this apply: ``lineage``, then older recorded ones, up to
+        ``most``.
+
+        ``lineage`` is the new commit with its known ancestors, of which a shallow clone has few. The recorded
+        IDs are added only if the last applied commit is among them, or if ``lineage`` is empty.
+        """
         earlier = self.commits if not lineage or (self.commits and self.commits[0] in lineage) else ()
         return tuple(dict.fromkeys((*lineage, *earlier)))[:most]
 
 
 def fingerprints(files: Mapping[bytes, bytes | None], proposed: Iterable[KeyChange] = ()) -> dict[str, str]:
-    """Return `Record.values` for what the files say about these keys. A proposal may never be approved."""
+    """Return a map from the hash of each key to a short hash of its value in the files, for `Record.values`.
+
+    A change that is only ``proposed`` gets "OLD>NEW" with both hashes, because it may never be approved.
+    """
     values = {hash_of(key): _fingerprint(key, value) for key, value in files.items()}
     for each in proposed:
         values[hash_of(each.key)] = ">".join(

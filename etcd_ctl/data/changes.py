@@ -26,9 +26,10 @@ _FIRST_PROBE_BYTES = 4 << 20
 
 
 def require_one_transaction(client: Client, changes: Sequence[KeyChange], remedy: str) -> None:
-    """Raise Failure if the changes do not fit into one transaction. Call it before a diff is made.
+    """Raise Failure if the changes do not fit into one transaction. ``remedy`` is the advice in its message.
 
-    The store does not tell its limit. Growing requests find it without the memory for one that has it all.
+    The store does not tell its size limit, so this tries requests of growing size, which write nothing. That
+    takes less memory than building the whole request first. Call it before a diff is made.
     """
     if len(changes) > MAX_CHANGES:
         raise too_large(changes, remedy)
@@ -49,7 +50,10 @@ def require_one_transaction(client: Client, changes: Sequence[KeyChange], remedy
 
 
 def fits_one_request(client: Client, key: bytes, size_bytes: int) -> bool:
-    """Whether the store takes a request of this size. The probes grow, so a refusal needs little memory."""
+    """Whether the store would accept a put of ``size_bytes`` bytes to this key. Nothing is written.
+
+    The test requests double in size, so a size far above the limit is refused without using much memory.
+    """
     probe_bytes = 0
     while probe_bytes < size_bytes:
         probe_bytes = min(2 * probe_bytes or _FIRST_PROBE_BYTES, size_bytes)

@@ -32,7 +32,9 @@ class _GitError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """The commit that is checked out. lineage: its ID, and those of the ancestors that the clone knows."""
+    """The git commit that is checked out. ``lineage`` has its ID, then those of the ancestors in
+    the clone.
+    """
 
     folder: Path
     lineage: tuple[str, ...]
@@ -46,10 +48,12 @@ class Commit:
         return self.lineage[0]
 
     def overrides(self, applied: Sequence[str]) -> frozenset[Override]:
-        """Return the overrides in the messages of the commits that are new since the applied lineage.
+        """Return the options for overriding safety checks that are given in the messages of newly applied
+        commits.
 
-        If the clone cannot tell which those are, they are this commit and what it merges. Raises Failure
-        for a mistyped line in these alone: a message cannot be mended once it is merged.
+        ``applied`` has the IDs of the last applied commit and its ancestors. If the clone has none of them,
+        only this commit and those that it merges are read. A mistyped line in the latter raises Failure. One
+        in an earlier commit does not, because a merged message cannot be fixed.
         """
         known = set(applied).intersection(self.lineage) if self.id not in applied else ()
         try:
@@ -75,7 +79,11 @@ def _words(text: str) -> list[str]:
 
 
 def _refuse_mistyped(line: str) -> None:
-    """Raise Failure unless the line gives options, and only valid ones. Other words may explain them."""
+    """Raise Failure unless an override line of a commit message names at least one option, and only valid
+    ones.
+
+    Words that do not look like options are allowed, as an explanation.
+    """
     found = _TRAILER_LINE.match(line)
     options = [word for word in _words(found[1] if found else "") if re.match(r"-+\w|allow-", word)]
     if not options or not set(options) <= set(_OF_COMMITS):
@@ -87,7 +95,10 @@ def _refuse_mistyped(line: str) -> None:
 
 
 def commit_of(path: Path) -> Commit | None:
-    """Return the commit of a folder in a checkout, or of a tracked file. It warns if git cannot tell."""
+    """Return the git commit that is checked out for a directory or a tracked file; None if there is none.
+
+    If git fails, this prints a warning and returns None.
+    """
     path = path.resolve()
     folder, name = (path, ".") if path.is_dir() else (path.parent, path.name)
     if not any(os.path.lexists(each / ".git") for each in (folder, *folder.parents)):

@@ -28,12 +28,16 @@ class Listing:
     seen: int = 0
 
     def count(self, paths: int) -> None:
-        """Note further files and subfolders that were met. Raises OSError if there are too many."""
+        """Add ``paths`` to the number of files and directories seen. Raises OSError if that exceeds the
+        limit.
+        """
         self.seen += paths
         limits.check_count(self.top, self.seen)
 
     def name_hash(self, path: Path) -> str:
-        """Return what stands for a path in the record of the apply."""
+        """Return the hash of a path, relative to the applied directory, by which the record of the apply
+        names it.
+        """
         return hash_of(os.fsencode(path.relative_to(self.top)))
 
     def key_folder(self, folder: Path) -> bytes:
@@ -105,7 +109,10 @@ def _add_folder(
 
 
 def is_emptied(folder: Path) -> bool:
-    """Whether a folder has only what keeps it in git. A submodule that is not checked out has nothing."""
+    """Whether a directory contains files, but only placeholders such as `.gitkeep`.
+
+    That shows that it was emptied on purpose. A submodule that is not checked out has no files at all.
+    """
     names = [path.name for path in _files_below(folder)]
     return bool(names) and all(_PLACEHOLDER.fullmatch(name) for name in names)
 

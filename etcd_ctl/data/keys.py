@@ -118,7 +118,10 @@ def get(settings: Settings, /, **options: Any) -> None:
 
 
 def _stopped_among(settings: Settings, client: Client, found: Json) -> list[str]:
-    """Return a line for each stopped write with one of these values, since no host runs what is printed."""
+    """Return a warning for each stopped write to any of the keys that `get` has ``found``.
+
+    The user would otherwise take the printed value for the one that the hosts run.
+    """
     keys = {kv["key"].decode("utf-8", "surrogateescape") for kv in found["kvs"]}
     problems = Delivery(settings).held_beside(client, keys) if keys else []
     stopped = (each for each in problems if each.part.is_stopped and not keys.isdisjoint(each.part.keys))

@@ -71,7 +71,12 @@ class LastApply:
         self._shifted: Mapping[bytes, bytes] = {}
 
     def spare_others(self, planned: Sequence[KeyChange], of_lists: Verdict | None = None) -> list[KeyChange]:
-        """Return the changes to make, and set `staying`. The guard refuses what `of_lists` cannot spare."""
+        """Return the planned changes without those that would only undo somebody else's write to the store.
+
+        The omitted changes are saved in `staying`. Nothing is omitted if the user asks to overwrite, or if
+        all keys of the prefix were deleted. `of_lists` is the result of `judge_lists`; its conflicts are kept
+        for `guard`.
+        """
         if not self._is_kept or Override.OVERWRITE in self.delivery.overrides or self._is_emptied(planned):
             return list(planned)
         of_lists = of_lists or Verdict()
@@ -82,7 +87,11 @@ class LastApply:
         return [each for each in planned if each.key not in keys]
 
     def _is_emptied(self, planned: Sequence[KeyChange]) -> bool:
-        """Whether all keys of the prefix were deleted. The files are then the way to get them back."""
+        """Whether the prefix was applied before, but all its keys without a lease have since been deleted.
+
+        The apply then restores them from the files, instead of respecting the deletions as other people's
+        changes.
+        """
         is_new = bool(self.record.revision and planned) and not any(each.mod_revision for each in planned)
         with suppress(PermissionDenied):
             return is_new and not self._permanent_keys()
@@ -99,7 +108,11 @@ class LastApply:
         *,
         dry_run: bool,
     ) -> None:
-        """Ask the guard. A dry run may compare any commit with the store. Raises Failure."""
+        """Run the safety checks on the planned changes, and raise Failure if they refuse them.
+
+        One check refuses a commit that is older than the last applied one. A dry run skips it, so that any
+        commit can be compared with the store.
+        """
         known, is_order_unknown = self.record.commits, False
         if self._commit and self._commit.is_shallow:
             known = self.record.lineage_before(self._commit.lineage, self._commit.times)
@@ -119,7 +132,9 @@ class LastApply:
         )
 
     def show(self, changes: Sequence[KeyChange]) -> None:
-        """Print the plan, with the keys that stay."""
+        """Print the planned changes, and the keys that are left alone because somebody else has
+        changed them.
+        """
         for each in self.staying:
             text = f"! {printable(each.key)}  (changed by someone else since the last apply; it stays)"
             echo(styled(text, bold=True))
@@ -156,12 +171,20 @@ class LastApply:
         )
 
     def in_force(self, wanted: Mapping[bytes, bytes]) -> list[KeyChange]:
-        """Return the values of the files that --wait expects on the hosts."""
+        """Return the keys and values that --wait expects on the hosts: ``wanted`` without the keys left
+        alone.
+
+        `apply` leaves a key alone if somebody else has changed it in the store.
+        """
         staying = {each.key for each in self.staying}
         return [KeyChange(key, value) for key, value in wanted.items() if key not in staying]
 
     def note(self, given: str) -> str:
-        """Return the note of the write: the given one and the commit, if the store keeps notes."""
+        """Return the note to store with the write: the user's note, followed by the git commit's ID and
+        subject.
+
+        The commit is left out if the store keeps no notes, or if the note would be too long.
+        """
         if self._commit is None or not changelog.records_authors(self._client):
             return given
         note = f"{given} ({self._commit.title})" if given else self._commit.title
@@ -169,7 +192,11 @@ class LastApply:
 
     @property
     def conditions(self) -> list[Compare]:
-        """What makes the write fail if the job of another commit has run since the plan."""
+        """The transaction conditions that make the write fail if another apply has changed the record since
+        the plan.
+
+        There are none unless the files come from a git commit and a record is kept.
+        """
         return (
             [compare.mod_revision(self._key) == self._mod_revision] if self._is_kept and self._commit else []
         )
@@ -210,7 +237,12 @@ class LastApply:
             self._warn(error.text)
 
     def _values_of_other_files(self, own: Collection[str]) -> dict[str, str]:
-        """Return the recorded values of the keys that remain beside ours. Several jobs may share a prefix."""
+        """Return the entries of the last apply's record for keys that are not in our files, but are still in
+        the store.
+
+        Several jobs may apply different files to one prefix, and each must keep the others' entries. ``own``
+        has the hashes of the keys in our files.
+        """
         others = {name: value for name, value in self.record.values.items() if name not in own}
         with suppress(PermissionDenied):
             remaining = set(map(hash_of, self._permanent_keys())) if others else set()
@@ -225,9 +257,10 @@ class LastApply:
 
 
 def commits_by_revision(client: Client, prefix: bytes) -> dict[int, str]:
-    """Return the commit of each write of `apply`, from the history of the records.
+    """Return a map from the revision of each write by `apply` to a description of its git commit.
 
-    A user who may not read all records gets those of this prefix, or none.
+    It is read from the history of the records that `apply` keeps. A user who may not read all records gets
+    those of this prefix, or none.
     """
     for start in (record_key(b""), record_key(prefix)):
         with suppress(PermissionDenied):

@@ -49,7 +49,10 @@ def main() -> int:
 
 
 def _end_at_loss(holder: int, ending: threading.Lock) -> None:
-    """Wait for the loss of the lock, and then end all descendants."""
+    """Wait until the socket ``holder`` shows that the lock is lost, and then end all descendant processes.
+
+    They get SIGTERM, and SIGKILL after a grace period.
+    """
     with suppress(ConnectionError):
         os.read(holder, 1)
     with ending:

@@ -60,7 +60,9 @@ def lock(settings: Settings, *, name: str, command: tuple[str, ...], ttl_s: int)
 
 
 def _refuse_other_keys(client: Client, name: str) -> None:
-    """Raise Failure for a name with keys that never expire. Each would count as the holder of the lock."""
+    """Raise Failure if a key below the lock's name has no lease. It would count as a holder that never
+    leaves.
+    """
     for kv in client.get_prefix(f"{name}/", keys_only=True).kvs:
         if not kv.lease:
             cause = f"the lock would wait for ever for the key {printable(kv.key)}"
@@ -120,7 +122,11 @@ def _run(client: Client, command: tuple[str, ...], held: Lock) -> None:
 
 
 def _was_held_throughout(client: Client, held: Lock) -> bool:
-    """Ask the store whether the key is still there. After a pause of this process, `lost` is set late."""
+    """Whether the lock has been held without interruption until now.
+
+    It asks the store whether the lock's key is still there, because `held.lost` is set late if this process
+    was suspended. If the store does not answer, `held.lost` decides.
+    """
     with suppress(EtcdError):  # Then the time of the last renewal decides.
         return not held.lost.is_set() and client.txn([held.fence]).succeeded
     return not held.lost.is_set()

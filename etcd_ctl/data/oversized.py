@@ -35,7 +35,10 @@ _SAME_FORMS = {"yml": "yaml", "jsonc": "json"}
 
 
 def scan(top: Path, files: Sequence[Path]) -> Amount:
-    """Return how much the files have at least. Raises InputError if that is too much for any `apply`."""
+    """Return a lower bound for the number of keys and bytes in the files, without parsing them.
+
+    Small files are not scanned, and give zero. Raises InputError if there are more keys than `apply` accepts.
+    """
     keys = size_bytes = 0
     with suppress(OSError):  # Reading the file reports it.
         is_large = any(total > _QUICKLY_PARSED_BYTES for total in accumulate(map(os.path.getsize, files)))
@@ -48,7 +51,10 @@ def scan(top: Path, files: Sequence[Path]) -> Amount:
 
 
 def refuse_too_large_commit(client: Client, selection: Selection, amount: Amount) -> None:
-    """Raise Failure if the files have so much more than the store that one transaction cannot add it."""
+    """Raise Failure if the files would add more keys or bytes to the store than fit into one transaction.
+
+    ``amount`` is the lower bound for the files' content that `scan` returns.
+    """
     if amount.keys <= MAX_CHANGES and amount.size_bytes <= _QUICKLY_READ_BYTES:
         return
     with suppress(PermissionDenied):  # The user needs no more than the keys of the files.

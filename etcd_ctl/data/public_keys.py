@@ -61,7 +61,10 @@ def public_key_for(key: bytes, keys: Published, pinned: PublicKey | None = None)
 
 
 def key_for_files(settings: Settings, key: str, pinned_text: str | None) -> PublicKey:
-    """Return the public key for a line in a file: that of --public-key, or the store's. Raises Failure."""
+    """Return the public key with which to seal (encrypt) the value of ``key`` for use in a file.
+
+    It is that of --public-key (``pinned_text``), or else the one published in the store. Raises Failure.
+    """
     if (public := pinned_key(pinned_text)) is None:
         with settings.client() as client:
             public = public_key_for(to_bytes(key), published(client))
@@ -70,7 +73,10 @@ def key_for_files(settings: Settings, key: str, pinned_text: str | None) -> Publ
 
 
 def _refuse_replaced(client: Client, key: str, public: PublicKey) -> None:
-    """Raise Failure if the hosts know a newer pair. In git, the line would leak before `apply` refuses it."""
+    """Raise Failure if the hosts report that ``public`` belongs to a key pair which has been replaced.
+
+    `apply` would refuse the value too, but only after it is in git, where the old private key can open it.
+    """
     try:
         guard(client, f"{AGENTS}/status", Write([KeyChange(to_bytes(key), public.seal(key, ""))]))
     except Refused as error:

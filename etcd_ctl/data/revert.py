@@ -140,7 +140,10 @@ def revert(
 
 
 def is_revert_of_one_change(client: Client, proposal: Proposal) -> bool:
-    """Whether `revert --change` has made a proposal. Its note names the change, and the history proves it."""
+    """Whether a proposal does nothing but revert one earlier change, as `revert --change` would.
+
+    The proposal's note names that change. Its keys and values are verified against the store's history.
+    """
     number = proposal.note.removeprefix(REVERT_NOTE + _OF_CHANGE)
     if number == proposal.note or not number.isdecimal() or not 1 < int(number) < proposal.number:
         return False
@@ -203,7 +206,10 @@ def has_lease(event: Event, present: Mapping[bytes, KeyValue]) -> bool:
 
 
 def has_changed(event: Event, present: Mapping[bytes, KeyValue]) -> bool:
-    """Whether the key is neither as the change left it, nor as it was before."""
+    """Whether the key of a past ``event`` now has a third value: neither the one before nor the one after it.
+
+    ``present`` has the keys as they are in the store now.
+    """
     now, before, after = present.get(event.kv.key), event.prev_kv, event.kv
     values = (after.value if event.kind is EventKind.PUT else None, before.value if before else None)
     return (now.value if now else None) not in values

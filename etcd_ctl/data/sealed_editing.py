@@ -170,7 +170,9 @@ def _refuse_options_of_writes(delivery: Delivery, note: str, *, propose: bool) -
 
 
 def _edited(key: str, secret: bytes, delivery: Delivery) -> bytes | None:
-    """Return the secret as the person has edited it; None if it is the same. Raises Failure."""
+    """Open a secret in the user's editor, and return the new content; None if it is unchanged. Raises
+    Failure.
+    """
     try:
         old = secret.decode()
     except UnicodeDecodeError:
@@ -191,7 +193,11 @@ def _edited(key: str, secret: bytes, delivery: Delivery) -> bytes | None:
 
 @contextmanager
 def _keeping(key: str, line: bytes) -> Iterator[None]:
-    """Keep the sealed text in a file if it cannot be saved, because it may be the only copy."""
+    """If the ``with`` block fails, save the sealed value ``line`` to a temporary file and tell the user its
+    path.
+
+    The value may be the only copy of what the user has just edited.
+    """
     try:
         yield
     except click.exceptions.Exit:  # --wait has followed a proposal, which has the text.
@@ -212,7 +218,9 @@ def _replace(texts: SealedFiles, key: bytes, line: bytes) -> None:
 def _write(
     client: Client, delivery: Delivery, changes: Sequence[KeyChange], note: str, *, propose: bool
 ) -> int:
-    """Guard the changes, and write or propose them. Return the revision; 0 for a proposal."""
+    """Run the safety checks on the changes, then write or propose them. Return the revision; 0 for a
+    proposal.
+    """
     delivery.guard(client, changes)
     if propose:
         submit(delivery, client, changes, note)

@@ -44,7 +44,9 @@ class SealedFiles:
         ]
 
     def line_of(self, key: bytes) -> bytes:
-        """Return the line that is sealed for this key. The files must have exactly one."""
+        """Return the sealed (encrypted) value of ``key`` in the files. Raises InputError unless there is
+        exactly one.
+        """
         lines: dict[bytes, set[bytes]] = {}
 
         def note(name: bytes, line: bytes) -> bytes:

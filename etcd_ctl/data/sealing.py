@@ -269,7 +269,11 @@ class _Resealer:
         return line
 
     def _is_replaced(self, key: bytes, line: bytes) -> bool:
-        """Whether the store may have another secret than this line of a file, as after an emergency."""
+        """Whether the store's value of ``key`` is another secret than the sealed ``line`` from a file.
+
+        That happens if the secret was replaced in an emergency. A stored value that cannot be decrypted
+        counts too.
+        """
         stored, secret = self._stored.get(key), self._keyring.open(key, line)
         try:
             return (

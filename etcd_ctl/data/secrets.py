@@ -37,7 +37,10 @@ def secrets_of(client: Client, show_secrets: bool) -> Secrets:
 
 
 def declared_secrets(client: Client) -> Secrets:
-    """Return the store's declarations; none, with a warning, if the user may not read them."""
+    """Read from the store which keys are declared as secret, so that their values can be masked.
+
+    If the user may not read the declarations, this prints a warning and returns none.
+    """
     try:
         return read_secrets(client)
     except PermissionDenied:

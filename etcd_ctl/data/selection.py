@@ -49,12 +49,12 @@ class Selection:
 
     @property
     def _start(self) -> bytes:
-        """What the keys below the prefix begin with."""
+        """The bytes with which all selected keys begin: usually the prefix with a slash at its end."""
         return self.prefix if self.is_raw or self.exact else below(self.prefix)
 
     @property
     def _folder(self) -> Span:
-        """The keys below the prefix, with the internal keys; with `exact`, the one key."""
+        """The range of all keys below the prefix, including internal ones; with `exact`, just the one key."""
         return Span(self.prefix) if self.exact else Span(*prefix_of(self._start))
 
     @property
@@ -82,7 +82,10 @@ class Selection:
     def permanent_keys(
         self, client: Client, is_excluded: Callable[[bytes], bool] = lambda key: False
     ) -> dict[bytes, list[bytes]]:
-        """Read the keys without a lease, for the guard, which compares their number with the deletions."""
+        """Return ``{prefix: keys}`` with the selected keys that have no lease and are not excluded.
+
+        The check against mass deletions compares their number with the number of deleted keys.
+        """
         kvs = self.values(client).kvs
         return {self.prefix: [kv.key for kv in kvs if not kv.lease and not is_excluded(kv.key)]}
 

@@ -25,7 +25,9 @@ _Item = dict[bytes, bytes]
 
 @dataclass(slots=True)
 class Verdict:
-    """What follows for the keys that others have changed in the lists of a commit."""
+    """The result of comparing the lists in the files with list items that others have changed in
+    the store.
+    """
 
     lost: dict[bytes, bytes] = field(default_factory=dict)
     """The keys whose changes could be lost or end up in another item, each with its list."""
@@ -40,7 +42,13 @@ def judge_lists(
     present: Mapping[bytes, KeyValue],
     wanted: Mapping[bytes, bytes],
 ) -> Verdict:
-    """Judge each list in which the plan changes a key. present: the stored keys without a lease."""
+    """Find out whether applying the files would damage changes that others have made to list items in the
+    store.
+
+    An item's key is its position, so moving items can overwrite such a change or attach it to another item.
+    Only lists in which ``planned`` changes a key are examined. ``lists`` has the keys that name lists,
+    ``present`` the stored keys without a lease, and ``wanted`` the keys and values of the files.
+    """
     touched = {top for top, _, _ in _places((each.key for each in planned), lists if record.revision else ())}
     found = {top: _List(record, top, present) for top in touched}
     names = {name for name, _ in found}
@@ -59,9 +67,9 @@ def judge_lists(
 def _places(
     keys: Iterable[bytes], lists: Collection[bytes]
 ) -> Iterator[tuple[tuple[bytes, bytes], int, bytes]]:
-    """Yield the list, the position and the key for each list that a key lies in.
+    """Yield (list, position of the item, key) for each of ``lists`` that each key belongs to.
 
-    A list is given by its name and the form of its positions, which are in brackets in a .properties file.
+    A list is given as its name and the format of its positions: "/%d", or "[%d]" in a .properties file.
     """
     for key in keys if lists else ():
         for found in _POSITION.finditer(key):
@@ -70,7 +78,11 @@ def _places(
 
 
 class _List:
-    """One list. Its items of the last apply are known only by their fingerprints."""
+    """Three versions of one list: as last applied, as in the store now (``stored``), and as in the files
+    (``new``).
+
+    Of the last applied version, only hashes are known.
+    """
 
     def __init__(self, record: Record, top: tuple[bytes, bytes], present: Mapping[bytes, KeyValue]) -> None:
         self._record, (self._name, self._form), self._present = record, top, present
@@ -81,7 +93,11 @@ class _List:
         items.setdefault(position, {})[key.removeprefix(self._start(position))] = value
 
     def judge(self, verdict: Verdict) -> None:
-        """Add the items that others have changed to the verdict, except those that can stay key by key."""
+        """Add to ``verdict`` each item that somebody else has changed in the store, and whose position is
+        affected.
+
+        It is ``settled`` if the files adopt the change or just remove the item, and otherwise ``lost``.
+        """
         for at in sorted({*self._old, *self.stored}):
             names = {*self._old.get(at, ()), *self.stored.get(at, ()), *self.new.get(at, ())}
             keys = sorted(self._start(at) + name for name in names)
@@ -98,7 +114,10 @@ class _List:
 
     @cached_property
     def _old(self) -> dict[int, set[bytes]]:
-        """The names in each item of the last apply. The record has only hashes, so known names are tried."""
+        """The field names that each item had at the last apply, by position.
+
+        The record has only hashes of keys, so this tries the names that occur in the store or in the files.
+        """
         known: defaultdict[int, set[bytes]] = defaultdict(set)
         for at, item in (*self.stored.items(), *self.new.items()):
             known[at].update(item)
@@ -118,30 +137,42 @@ class _List:
         return self._record.differs_by_others(key, self._present.get(key))
 
     def _was(self, at: int, item: _Item) -> bool:
-        """Whether the last apply had this item at this position."""
+        """Whether the list had exactly ``item`` at position ``at`` when the files were last applied."""
         return self._old.get(at, set()) == item.keys() and all(
             self._record.has_applied_value(self._start(at) + name, value) for name, value in item.items()
         )
 
     @cached_property
     def _edited(self) -> set[int]:
-        """The positions at which the files differ from the last apply."""
+        """The positions at which the list in the files differs from the list at the last apply."""
         return {at for at in (*self._old, *self.new) if not self._was(at, self.new.get(at, {}))}
 
     def _keeps_its_place(self, at: int) -> bool:
-        """Whether the position means the same item in all three versions, and no gap arises beside it."""
+        """Whether position ``at`` refers to the same list item at the last apply, in the store and in the
+        files.
+
+        Somebody else's change there can then simply stay. If they have added or deleted the item, the files
+        must still have the same positions as at the last apply, or the list could get a gap.
+        """
         if at in self._edited:
             return self._edited == {at} and at in self._old and at in self.new
         is_added_or_deleted = (at in self._old) != (at in self.stored)
         return not is_added_or_deleted or self._old.keys() == self.new.keys()
 
     def _is_taken_over(self, at: int) -> bool:
-        """Whether the files have the stored item, and bring the one that it has replaced back nowhere."""
+        """Whether the files have adopted the change that somebody else made in the store to the list item at
+        ``at``.
+
+        Two things must hold. The store's item, unless it was deleted, appears at some position in the files.
+        And the files would not write the item's old version back to any position.
+        """
         returns = any(self._was(at, item) and self.stored.get(to) != item for to, item in self.new.items())
         return not returns and (at not in self.stored or self.stored[at] in self.new.values())
 
     def _is_removed(self, at: int) -> bool:
-        """Whether the commit does nothing to the list but remove items, and this is one of them."""
+        """Whether the files only remove items from the last applied list, including the item at position
+        ``at``.
+        """
         others = iter(sorted(self._old.keys() - {at}))
         items = (self.new[to] for to in sorted(self.new))
         return at in self._old and all(any(self._was(old, item) for old in others) for item in items)

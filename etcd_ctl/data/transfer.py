@@ -416,7 +416,7 @@ def apply(
 
 
 def _stored_lists(client: Client, selection: Selection, lists: Collection[bytes]) -> list[KeyValue]:
-    """Read the keys of these lists, as far as the user may."""
+    """Read the keys that belong to these lists from the store, skipping lists that the user may not read."""
     found: list[KeyValue] = []
     try:
         found += selection.values(client).kvs if lists else ()
@@ -430,7 +430,10 @@ def _stored_lists(client: Client, selection: Selection, lists: Collection[bytes]
 def _unread_sources(
     listing: Listing, prefix: bytes, keys: set[bytes], *, recursive: bool
 ) -> dict[bytes, list[Path]]:
-    """Return, for each of the keys that has any, the unread subfolders and skipped files that may hold it."""
+    """Map each of ``keys`` to the skipped files and unread subdirectories in which it may be defined.
+
+    Keys without such a path are left out. A key with one may only seem to be missing from the files.
+    """
     top, found = as_folder(prefix), dict[bytes, list[Path]]()
     for folder in listing.unread_folders:
         start = top + listing.key_folder(folder)

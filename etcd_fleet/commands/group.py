@@ -164,7 +164,9 @@ def group_set(caller: Caller, name: str, unset: Sequence[str], note: str, yes: b
 
 
 def _own_settings(records: Group) -> set[Rollout]:
-    """Return the settings that the running hosts have in their own files."""
+    """Return the distinct rollout settings that the group's running hosts have in their own configuration
+    files.
+    """
     return {status.policy for name in records.resources for status in records.living(name).values()}
 
 

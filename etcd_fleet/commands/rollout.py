@@ -292,7 +292,7 @@ def rollout_resume(
 
 
 def _end_halt(client: Client, caller: Caller, paths: Paths) -> None:
-    """End the halt, and say what goes on and what stays stopped."""
+    """End a group's halt, and print which changes now continue and which remain stopped."""
     was_halted = actions.end_halt(client, paths)
     with suppress(PermissionDenied):
         records = read_group(client, paths)
@@ -312,7 +312,7 @@ def _end_halt(client: Client, caller: Caller, paths: Paths) -> None:
 
 
 def _retry_all(client: Client, caller: Caller, paths: Paths) -> None:
-    """End the halt and each undo, and send out all stopped writes."""
+    """End a group's halt and all its undos, and make the hosts try all stopped writes again."""
     undone = undos_in_force(client, paths)
     for each in undone:
         echo(resume_warning(paths, each), err=True)
@@ -335,7 +335,10 @@ def _open_rollouts(group: Group) -> list[Progress]:
 
 
 def _list_released(client: Client, caller: Caller, rollouts: list[Progress]) -> None:
-    """List the changes that go on. It asks no question, because scripts end a halt."""
+    """Print the changes of these rollouts, which continue when a halt ends.
+
+    It asks for no confirmation, because scripts run this command too.
+    """
     review(caller, changes_to_review(client, rollouts), "Release", is_sure=True)
 
 

@@ -93,7 +93,11 @@ class Undo:
         return shlex.join([*words, *options])
 
     def _ask_what_is_meant(self, group: Group, changes: Sequence[Change], undone: Sequence[Progress]) -> None:
-        """List what would go back, and what else could be meant. Raises NotApplicable without a yes."""
+        """Print the changes that an undo would take back and recent ones that would stay, and ask for
+        confirmation.
+
+        Raises NotApplicable if the user declines, or if there is no terminal to ask at.
+        """
         echo("this undo would take back:", *map(change_line, changes), err=True)
         others = [each for each in undoable_rollouts(group) if each not in undone]
         others = sorted(others, key=_recency)[-_EARLIER_ROLLOUTS:]
@@ -135,9 +139,10 @@ class Undo:
         )
 
     def _undo_earlier(self, group: Group, resource: str, number: int) -> None:
-        """Put back the keys of a completed rollout, and leave the later ones.
+        """Undo a completed rollout that later ones have followed, by writing its keys' earlier values to the
+        store.
 
-        No host has run that combination of values, so it goes through the stages.
+        The later rollouts stay. No host has run that combination of values, so it goes to the canary first.
         """
         rollout = next(each for each in group.resources[resource].rollouts() if each.number == number)
         review(self.caller, changes_to_review(self.client, [rollout]), "Undo", is_sure=self.yes)
@@ -223,7 +228,9 @@ class Undo:
             ) from None
 
     def _put_back(self, group: Group, targets: UndoTargets, changes: Sequence[KeyChange]) -> bool:
-        """Show the keys of an undo and restore them. Returns False if the operator declines."""
+        """Show the key changes of an undo, and write them to the store. Returns False if the operator
+        declines.
+        """
         if not changes:
             echo("no key without a lease differs from the last good state")
             return True
@@ -241,7 +248,10 @@ class Undo:
 
 
 def _recency(rollout: Progress) -> tuple[int, float]:
-    """Order rollouts by their writes. New templates have none of their own."""
+    """Return the sort key that orders rollouts from old to new: the revision, then the start time.
+
+    The time is needed because a rollout of new templates has no revision of its own.
+    """
     return rollout.revision, rollout.started
 
 

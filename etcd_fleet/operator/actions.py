@@ -30,9 +30,10 @@ def halt_group(client: Client, paths: Paths, *, by: str, reason: str, now: float
 
 
 def end_halt(client: Client, paths: Paths) -> bool:
-    """End the group's halt, and send no stopped value out. Returns whether there was a halt.
+    """End the group's halt, without retrying any stopped value. Returns whether the group was halted.
 
-    Raises NotApplicable if the halt is all that keeps a failed change from further hosts.
+    Raises NotApplicable if a failed rollout has caused the halt, and would spread to further hosts without
+    it.
     """
     with needing(f"read and write {paths.halt}", "--group", paths.group):
         stored = client.get(paths.halt)

@@ -55,7 +55,10 @@ NO_READER = Doubt(
 
 
 def doubt_about_twin(host: str) -> Doubt:
-    """Return the doubt about a name that two agents have. After a power failure, one soon proves dead."""
+    """Return the reason not to trust a host's reports when two agents use its id.
+
+    It may pass by itself: after a power failure, one of the two is the dead agent from before.
+    """
     reason = f"two agents have the id {host}, and only one shows here; give each its own [host] id"
     return Doubt(reason, _TWIN_S)
 

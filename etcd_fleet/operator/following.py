@@ -157,7 +157,10 @@ class ChangeFollower:
         views: Sequence[GroupView],
         hosts: Sequence[HostReports],
     ) -> Outcome:
-        """Replace the outcome if the reports show that no template reads the new key."""
+        """Return the outcome UNREAD if the hosts' reports show that no template reads the newly created key.
+
+        Such a key is probably mistyped. In all other cases, ``outcome`` is returned unchanged.
+        """
         if not self._new_key:
             return outcome
         reports = self._reports_of_readers(hosts)
@@ -174,7 +177,9 @@ class ChangeFollower:
         return outcome._replace(result=Result.UNREAD, reason=reason, advice=advice, warnings=())
 
     def _reports_of_readers(self, hosts: Sequence[HostReports]) -> dict[tuple[str, str], ResourceReport]:
-        """Return the reports of the living resources that follow the keys, by host and resource."""
+        """Return the reports of the resources on running hosts that read the changed keys, by (host,
+        resource).
+        """
         return {
             (host.name, resource): report
             for host in hosts
@@ -274,7 +279,9 @@ class ChangeFollower:
     def _stopped_readers(
         self, views: Sequence[GroupView], hosts: Sequence[HostReports]
     ) -> list[tuple[str, bool]]:
-        """Return the host of each stopped resource that reads the keys, and whether it lacks their values."""
+        """Return (host, whether it lacks the new values) for each resource that reads the keys but has no
+        running agent.
+        """
         in_groups = _members_of(views)
         return [
             (host, self._stopped.lacks(report))
@@ -328,7 +335,7 @@ class ChangeFollower:
 
 
 def _members_of(views: Sequence[GroupView]) -> set[tuple[str, str]]:
-    """Return the host and the resource of each living member's status."""
+    """Return (host, resource) for each resource that a running member of these groups reports on."""
     return {
         (view.group.members[member].host, resource)
         for view in views
@@ -338,7 +345,10 @@ def _members_of(views: Sequence[GroupView]) -> set[tuple[str, str]]:
 
 
 def _without_v2(host: HostReports) -> HostReports:
-    """Leave out the resources that read v2 keys. Their index says nothing about a revision."""
+    """Return a host's reports without the resources that read keys through the v2 API.
+
+    Those report a v2 index, which cannot be compared with a revision.
+    """
     resources = {name: report for name, report in host.resources.items() if not is_of_v2(report)}
     return replace(host, resources=resources)
 

@@ -44,7 +44,10 @@ _REPORT_S = 1.0
 
 
 class Refused(FleetError):
-    """The guard has refused a write. The text has the first refusal of each rule, and the overrides."""
+    """The safety checks have refused a write.
+
+    The message has the first refusal of each rule, and the options that override those rules.
+    """
 
     def __init__(self, found: Sequence[Refusal], *, is_of_commit: bool = False) -> None:
         self.refusals = found
@@ -63,7 +66,7 @@ class Refused(FleetError):
 
 
 class NotPermitted(FleetError):
-    """The user may not write the permit that the hosts need for a deletion."""
+    """The user may not write the permit key, which tells the hosts that a large deletion is intended."""
 
     def __init__(self, folder: bytes) -> None:
         grant = ["etcd-pyctl", "role", "grant-permission", "ROLE", "readwrite", printable(folder), "--prefix"]
@@ -81,9 +84,10 @@ def guard(
     read_prefixes: Callable[[], Prefixes] | None = None,
     commits: Mapping[bytes, Sequence[str]] | None = None,
 ) -> None:
-    """Raise Refused unless the guard accepts the write, or EtcdError.
+    """Run the safety checks on a write, such as against mass deletion, and raise Refused if any objects.
 
-    read_prefixes: returns `Stored.prefixes`, for a command that works on a prefix. commits: as in `Stored`.
+    ``read_prefixes`` returns the stored keys by prefix, for a command that works on a prefix. ``commits`` has
+    the IDs of the git commits that were already applied to each prefix. Also raises EtcdError.
     """
     deleted = [each.key for each in write.changes if each.value is None]
     values = [each.value for each in write.changes if each.value and each.value != each.old_value]
@@ -106,10 +110,13 @@ def guard(
 
 
 def permits(client: Client, report_prefix: str, write: Write, undone_group: str = "") -> list[KeyChange]:
-    """Return the keys to write in the same transaction, so that the hosts accept its deletions.
+    """Return the permit keys that tell the hosts that the deletions in ``write`` are intended.
 
-    Raises NotPermitted if the user may not write them. A restore that no host minds goes without them then.
-    undone_group: its hosts go back to these keys anyway.
+    They must be written in the same transaction. Raises NotPermitted if the user may not write them.
+
+    There is one exception: if the write restores earlier values and no host would refuse its deletions, such
+    a user gets an empty list. The hosts of ``undone_group`` are not considered for that, because an undo
+    takes them back to these values anyway.
     """
     found = permits_for(write.changes) if write.permits_deletions else []
     try:
@@ -125,7 +132,11 @@ def permits(client: Client, report_prefix: str, write: Write, undone_group: str 
 def _may_hosts_refuse(
     client: Client, report_prefix: str, changes: Sequence[KeyChange], undone_group: str
 ) -> bool:
-    """Whether the changes delete most keys of a resource; without reports, most keys of their folder."""
+    """Whether a host might refuse the changes because they delete most keys of one of its resources.
+
+    The hosts of ``undone_group`` are ignored. If there are no host reports, the common directory of the
+    deleted keys stands in for a resource.
+    """
     deleted = [each.key for each in changes if each.value is None]
     hosts = _hosts(client, report_prefix)
     others = (host for host in hosts if not undone_group or host.group != undone_group)
@@ -143,9 +154,12 @@ def _may_hosts_refuse(
 
 
 def _top_folders(client: Client, deleted: Iterable[bytes]) -> Prefixes:
-    """Read the widest folders around these keys that the caller may read, such as /shop/.
+    """Return the stored keys without a lease, by top-level directory such as /shop/, where many keys are
+    deleted.
 
-    They stand for the prefix of a change that names none. The narrowest would refuse each removed subfolder.
+    The check against mass deletion uses these if a command names no prefix. If the user may not read a
+    top-level directory, the widest readable one is used. The narrowest would make each removal of a
+    subdirectory look like a mass deletion.
     """
     by_top: dict[bytes, list[bytes]] = {}
     for key in deleted:

@@ -13,13 +13,17 @@ from etcd_fleet.state.group import Group
 
 
 def command_to_go_on(group: Group, program: str) -> str:
-    """Return the command with which a group stops waiting for its old agents."""
+    """Return the command line that lets a group's rollouts continue without the agents of an
+    earlier release.
+    """
     words = ["etcd-py-agent", "rollout", "promote", group.paths.group, "--without-old-agents"]
     return advice_for(program, shlex.join(words))
 
 
 def check_is_upgraded(group: Group, program: str) -> None:
-    """Raise NotApplicable if the coordinator would not act on a request now."""
+    """Raise NotApplicable if the group's rollouts are paused until agents of an earlier release are
+    upgraded.
+    """
     if group.awaits_upgrade:
         raise NotApplicable(
             f"group {group.paths.group}: {group.old_agents_text}. Nothing was done. "

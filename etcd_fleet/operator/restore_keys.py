@@ -52,9 +52,10 @@ def plan_restore(client: Client, group: Group, targets: UndoTargets) -> list[Key
 
 
 def plan_earlier_restore(client: Client, group: Group, rollout: Progress) -> list[KeyChange]:
-    """Return the writes that take back one completed rollout, and its writes in other resources.
+    """Return the key changes that take back one completed rollout, and leave later rollouts in place.
 
-    Raises KeysNotRestored if that would reach a later change, or if the records do not tell enough.
+    If its transactions also changed keys of other resources, those go back too. Raises KeysNotRestored if a
+    key was written again later, or if the rollout's records are not sufficient.
     """
     name, revisions = f"{rollout.resource} #{rollout.number}", {each.revision for each in rollout.changes}
     if rollout.templates or not rollout.has_all_keys or not is_undoable(group, rollout):

@@ -19,20 +19,22 @@ from etcd_fleet.protocol.records import TEMPLATES
 
 
 class StoppedWrite(NamedTuple):
-    """Keys that stay out together, and the hold that tells why."""
+    """The keys of a stopped write and of the writes that share keys with it, and the report of why it is
+    stopped.
+    """
 
     keys: frozenset[str]
     problem: Problem
 
     @property
     def failure(self) -> Hashable:
-        """What the writes that have failed together have in common."""
+        """A value for grouping: it is equal for stopped writes that were rolled back together."""
         part = self.problem.part
         return (self.problem.place, part.cause) if part.is_among_others else self.keys
 
 
 def stopped_writes(problems: Iterable[Problem]) -> list[StoppedWrite]:
-    """Return each write of these holds that is stopped, with the writes that share its keys."""
+    """Return the stopped writes in these reports of held writes. Writes that share a key form one entry."""
     found = {
         frozenset(key for write in writes for key in write.keys): problem
         for problem in problems
@@ -43,11 +45,18 @@ def stopped_writes(problems: Iterable[Problem]) -> list[StoppedWrite]:
 
 
 def requests_for(client: Client, stopped: Sequence[Set[str]], written: Collection[str]) -> list[KeyChange]:
-    """Return the keys that retry the writes to these keys. Raises FleetError without the permission."""
+    """Return the puts of the request keys that tell the hosts to retry stopped writes.
+
+    ``stopped`` has the keys of each stopped write, and ``written`` those of the new write that the requests
+    accompany. Raises FleetError if the user may not write a request key.
+    """
     first = min(written)
 
     def nearest(keys: Iterable[str]) -> str:
-        """The writer's permission is most likely to cover the key that is nearest to its own."""
+        """Return the key that shares the most parent directories with the first key of the new write.
+
+        The user's permissions are most likely to cover that one.
+        """
         return max(
             sorted(keys), key=lambda key: len(set(tops_of(key)).intersection(tops_of(first))), default=first
         )

@@ -64,10 +64,11 @@ def is_plainly_meant(
     changes: Sequence[Change],
     user: str | None,
 ) -> bool:
-    """Whether an undo takes back just the newest change, and that is stopped, waits, or is the user's write.
+    """Whether it is obvious which change the user wants to undo, so that no confirmation is needed.
 
-    ``undone`` are the rollouts that it takes back, with their ``changes``. One write can be in several.
-    A write without an author is meant only if there is no other.
+    The undo must include the ``newest`` rollout. And all that it takes back must be stopped or waiting, or be
+    a single write by ``user``, or be the group's only write and have no recorded author. ``undone`` has the
+    rollouts that it takes back, and ``changes`` their writes.
     """
     if newest not in undone:
         return False
@@ -80,7 +81,9 @@ def is_plainly_meant(
 
 
 def _is_only_write(group: Group, undone: Sequence[Progress], changes: Sequence[Change]) -> bool:
-    """Whether the changes are one write without an author, and the group has no other that could be meant."""
+    """Whether ``changes`` is a single write without an author, and the group has nothing else to undo or
+    held.
+    """
     has_held_write = any(state.held.parts for state in group.resources.values())
     is_alone = not has_held_write and list(undone) == undoable_rollouts(group)
     return is_alone and [change.author for change in changes] == [""]

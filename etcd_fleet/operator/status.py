@@ -274,7 +274,9 @@ def lacks_canary(group: Group) -> bool:
 
 
 def former_hosts(group: Group) -> set[str]:
-    """Return the hosts that have templates in the last good state, and are no members now."""
+    """Return the hosts that the group's last good state records, but that have no running agent in the group
+    now.
+    """
     hosts: set[str] = set()
     for state in group.resources.values():
         hosts.update(host_of_templates_root(root) for root in state.last_good if is_templates_root(root))

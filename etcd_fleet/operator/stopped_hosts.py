@@ -25,7 +25,10 @@ def stopped_reports(hosts: Iterable[HostReports]) -> Iterator[tuple[str, str, Re
 
 
 def doubt_about_stopped(hosts: Collection[str]) -> Doubt:
-    """Return the doubt about stopped hosts that lack a change. It leaves them the time for a restart."""
+    """Return the reason why a change is not complete while these hosts lack it and have no running agent.
+
+    It has a short grace period, in case the agents are just restarting.
+    """
     names = sorted(hosts)
     listed = ", ".join(names[:MOST_NAMES]) + f" and {len(names) - MOST_NAMES} more" * (
         len(names) > MOST_NAMES
@@ -39,9 +42,10 @@ def doubt_about_stopped(hosts: Collection[str]) -> Doubt:
 
 
 class StoppedHosts:
-    """Compares the keys that stopped hosts have applied with those of ``revision``.
+    """Finds out whether hosts without a running agent had applied the values that the store has at
+    ``revision``.
 
-    ``scope`` has the keys and subtrees that matter; None for all that a resource reads.
+    ``scope`` has the keys and subtrees to compare; None means all that a resource reads.
     """
 
     def __init__(self, client: Client, revision: int, scope: Collection[str] | None = None) -> None:
@@ -51,7 +55,10 @@ class StoppedHosts:
         self._known: dict[tuple[frozenset[str], int], Entries | None] = {}
 
     def lacks(self, report: ResourceReport) -> bool:
-        """Whether the reported resource reads any of the keys, and is not known to run their values."""
+        """Whether a stopped host may be missing a change, judging by its last report about a resource.
+
+        It is false if the resource reads none of the keys in scope, or is known to run their present values.
+        """
         roots = frozenset(roots_read(report))
         wanted = roots if self._scope is None else _common(roots, self._scope)
         if not wanted:
@@ -73,7 +80,11 @@ class StoppedHosts:
         return self._may_have_deleted_key(report, roots) if wanted - present.keys() else False
 
     def _may_have_deleted_key(self, report: ResourceReport, roots: frozenset[str]) -> bool:
-        """Whether a key of the resource may have been deleted since the report, which is compacted."""
+        """Whether a key below ``roots`` may have been deleted since the host wrote this report.
+
+        The history of that time is compacted, so this compares the report's number of keys with the number of
+        stored keys that are at least as old.
+        """
         entries = self._entries(roots, self._revision) or {}
         kept = sum(
             not entry.leased and entry.mod_revision <= report["revision"] for entry in entries.values()

@@ -154,7 +154,10 @@ def held_beside(
     keys: Collection[str],
     revision: int = 0,
 ) -> Iterator[tuple[str, Problem]]:
-    """Yield the held writes in the parts of these keys, each with its group; "" if hosts hold it."""
+    """Yield the held writes that are in the same parts, such as an upstream, as any of ``keys``.
+
+    Each comes as (group name, description). The name is "" if hosts hold the write on their own.
+    """
     yield from _held_in_groups(client, prefix, user, keys, revision)
     yield from _held_on_hosts(client, report_prefix, user, keys, revision)
 

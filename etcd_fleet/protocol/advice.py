@@ -22,7 +22,11 @@ def revert(revisions: Sequence[int]) -> str:
 
 
 def retry_alone(part: HeldPart) -> str:
-    """Return the command that retries the first of the writes that have failed together, or ""."""
+    """Return the `put --retry` command that retries just the first of several writes that were rolled back
+    together.
+
+    Returns "" if the write was rolled back alone, or if the hold is about templates or only deletions.
+    """
     puts = (key for change in part.changes for key in change.keys if key not in part.deleted)
     if not part.is_among_others or part.templates or (key := next(puts, None)) is None:
         return ""
@@ -35,7 +39,9 @@ def is_revert(advice: str) -> bool:
 
 
 def takes_keys_back(advice: str) -> bool:
-    """Whether the advised command does nothing but write earlier values."""
+    """Whether the command line in ``advice`` only writes earlier values back: a revert, or an undo with
+    --keys.
+    """
     return is_revert(advice) or advice.endswith(" --keys")
 
 

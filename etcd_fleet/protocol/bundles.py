@@ -19,7 +19,10 @@ from etcd_fleet.protocol.records import TEMPLATES, Change, HeldPart
 
 @dataclass(frozen=True)
 class Keys:
-    """The keys of a resource in the stable bundle and in the store. Both count `TEMPLATES` as a key."""
+    """A resource's keys and values as they are in use (`stable`) and as they are in the store (`stored`).
+
+    In both, the pseudo-key `TEMPLATES` can stand for the resource's templates.
+    """
 
     stable: Entries
     stored: Entries
@@ -33,7 +36,7 @@ class Keys:
 
     @cached_property
     def pending(self) -> set[str]:
-        """The keys that have other values in the store."""
+        """The keys whose values in the store differ from those in use, including added and deleted keys."""
         return set(keys_with_other_values(self.stable, self.stored))
 
     def is_staged(self, write: Change) -> bool:
@@ -41,14 +44,18 @@ class Keys:
         return not self.urgent >= set(write.keys)
 
     def name_of(self, keys: Collection[str]) -> str:
-        """Return the name of the part that has all of these keys, or else a name for any write."""
+        """Return the name of the part, such as an upstream, that contains all of these keys; else
+        `SINGLE_PART`.
+        """
         names = list(keys_by_part((key for key in keys if key != TEMPLATES), self.patterns))
         return names[0] if len(names) == 1 else SINGLE_PART
 
 
 @dataclass(frozen=True, slots=True)
 class Log:
-    """The pending writes of a resource, and the values among them that wait or are stopped."""
+    """The writes to a resource that are in the store but not yet in use, and the holds that keep
+    some back.
+    """
 
     writes: tuple[Change, ...] = ()
     holds: Holds = ()
@@ -61,13 +68,15 @@ class Log:
 
     @property
     def left_out(self) -> set[str]:
-        """The keys that keep their stable values in the next bundle."""
+        """The keys that keep their old values in the next apply: held ones, and those tied to them by a
+        transaction.
+        """
         held = keys_of(self.holds)
         return held.union(*(write.keys for write in linked(self.writes, held)))
 
     @property
     def free(self) -> list[Change]:
-        """The writes that go into the next bundle."""
+        """The pending writes that may be applied next, because no hold keeps back any of their keys."""
         left_out = self.left_out
         return [write for write in self.writes if left_out.isdisjoint(write.keys)]
 
@@ -80,15 +89,19 @@ class Log:
         return replace(self, holds=tuple(part for part in self.holds if part not in holds))
 
     def whole(self, part: HeldPart) -> HeldPart:
-        """Return a hold with all the writes that stay out because of it."""
+        """Return the hold ``part`` with its list of writes extended to all that are held because they share
+        its keys.
+        """
         return replace(part, changes=tuple(linked(self.writes, part.keys)) or part.changes)
 
 
 def take_writes(log: Log, keys: Keys, rewritten: Set[str]) -> Log:
-    """Log the new writes, and drop those that are stable or overwritten.
+    """Return the log brought up to date with the store: new writes are added, applied or overwritten ones
+    dropped.
 
-    `rewritten`: the logged keys that have got other values. A stop ends with its last suspected value.
-    A wait ends with each new write to its part, because the two may pass together.
+    `rewritten` has the keys that were overwritten since they were logged. A write stops being stopped when
+    all its suspected values are replaced. A waiting write is released by any new write to its part, because
+    the two may pass the tests together.
     """
     holds = without_keys(log.holds, rewritten | (keys_of(log.holds) - keys.pending))
     new = _writes_to(keys.pending - (log.keys - rewritten), keys)
@@ -128,9 +141,10 @@ def _without(write: Change, keys: Collection[str]) -> Change:
 
 
 def retry(log: Log, requests: Mapping[str, int]) -> Log:
-    """End the stops that a person wants tried again. `requests`: a key of each, with the revision.
+    """Return the log with those stopped writes released for which a person has requested a retry.
 
-    Templates have no key in the store, and belong to each part. So each request ends their stop.
+    `requests` maps a key of each such write to the revision of the request, which must be later than the
+    stop. Templates have no key in the store, so any such request releases stopped templates too.
     """
     requests = {**requests, TEMPLATES: max(requests.values(), default=0)}
     stopped = (part for part in log.holds if part.is_stopped)
@@ -157,7 +171,11 @@ def suspects(writes: Sequence[Change], keys: Keys, failing: Collection[str], spa
 
 
 def stops_of(log: Log, keys: Keys, suspected: Set[str], common: HeldPart) -> Iterator[HeldPart]:
-    """Yield a hold for each write with suspected values, so that each can be corrected or retried alone."""
+    """Yield one hold that stops each logged write to the `suspected` keys.
+
+    Separate holds let each write be corrected or retried alone. `common` has the fields that all of them
+    share.
+    """
     last = {key: write for write in log.writes for key in write.keys if key in suspected}
     writes = dict.fromkeys(last.values())
     are_several = len(independent(linked(log.writes, suspected))) > 1
@@ -175,9 +193,10 @@ def stops_of(log: Log, keys: Keys, suspected: Set[str], common: HeldPart) -> Ite
 
 
 def separable(writes: Sequence[Change], keys: Keys) -> Holds:
-    """Divide writes into the smallest sets that can wait by themselves: those of a part, with their links.
+    """Group writes by part, such as an upstream, so that each group can be tested and held on its own.
 
-    Urgent writes stand apart, so that a failover does not wait with a person's mistake.
+    Each group also has the writes that share a key with it. Urgent writes get separate groups, so that a
+    failover does not wait because of a person's mistake.
     """
     urgent = [write for write in writes if not keys.is_staged(write)]
     staged = [write for write in writes if keys.is_staged(write)]

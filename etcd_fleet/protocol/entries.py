@@ -93,7 +93,10 @@ def is_leased(key: str, *tables: Entries) -> bool:
 
 
 def is_setting(key: str, good: Entries, present: Entries) -> bool:
-    """Whether an undo may put the key back: it has no lease in ``good``, or is new and has none."""
+    """Whether a key is a lasting setting that an undo may restore, and not a key with a lease.
+
+    The last good state ``good`` decides. For a key that it lacks, the store's ``present`` keys do.
+    """
     return not is_leased(key, good if key in good else present)
 
 

@@ -81,7 +81,7 @@ def linked(writes: Sequence[Change], keys: Iterable[str]) -> list[Change]:
 
 
 def independent(writes: Sequence[Change]) -> list[list[Change]]:
-    """Divide writes into the sets that can go out without each other."""
+    """Divide writes into groups that share no key, so that each group can be applied without the others."""
     found, remaining = [], [write for write in writes if write.keys]
     while remaining:
         found.append(together := linked(remaining, remaining[0].keys))
@@ -99,10 +99,10 @@ def after_writes(holds: Holds, written: Revisions, patterns: Patterns) -> Holds:
 def after_corrections(
     holds: Holds, corrected: Collection[str], later: Sequence[Change], patterns: Patterns
 ) -> Holds:
-    """Return the holds after these keys have got other values, by the ``later`` writes.
+    """Return the holds that remain after the ``later`` writes have given the ``corrected`` keys new values.
 
-    A stopped write ends with the last of its suspected values, which are those in the part of its hold.
-    Until then, the later writes to its keys stay out with it.
+    A write remains stopped until all its suspected keys are corrected. Those are its keys in the part that
+    the hold names. Until then, later writes to any of its keys are held with it.
     """
     stopped = [part for part in holds if part.is_stopped]
     writes = [*dict.fromkeys(change for part in stopped for change in part.changes), *later]
@@ -116,12 +116,14 @@ def after_corrections(
 
 
 def with_blamed(holds: Holds, blamed: Holds) -> Holds:
-    """Add new holds. They take their keys from the earlier holds."""
+    """Return ``holds`` plus the new holds ``blamed``. A key that is in both is removed from the
+    older hold.
+    """
     return (*without_keys(holds, keys_of(blamed)), *blamed)
 
 
 def as_stopped(holds: Holds, keys: Collection[str]) -> Holds:
-    """Stop the waiting writes to these keys, as after a person's undo."""
+    """Return the holds, with each that has any of these keys marked as stopped, as after a person's undo."""
     return tuple(
         part if set(part.keys).isdisjoint(keys) else replace(part, state=State.ROLLED_BACK) for part in holds
     )
@@ -199,5 +201,5 @@ def _held_digest(
 
 
 def digest_of(entry: Entry | None) -> str:
-    """Return what tells a value from others; "" for a key that does not exist."""
+    """Return a hash of a key's value, for detecting changes; "" for a key that does not exist."""
     return "" if entry is None else hashlib.sha256(entry.value).hexdigest()[:32]

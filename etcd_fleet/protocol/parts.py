@@ -31,7 +31,7 @@ class HeldParts:
 
 
 def load_held(value: bytes) -> HeldParts:
-    """Read a group's record of holds."""
+    """Parse the stored record of a group's held writes, also in the format of release 0.7.0."""
     record = load(HeldParts, value)
     return HeldParts((*record.parts, *record.going_along), record.patterns)
 

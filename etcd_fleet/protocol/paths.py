@@ -28,7 +28,9 @@ PLAN_PARTS = 4
 
 
 def plan_part(request_key: bytes, number: int) -> bytes:
-    """Return the key of one part of a request for plans."""
+    """Return the key that stores piece ``number`` of a request for plans (previews) that is split across
+    keys.
+    """
     return b"%b.part%d" % (request_key, number)
 
 
@@ -174,7 +176,10 @@ class Paths:
 
     @property
     def protocol(self) -> str:
-        """The key of the protocol that the group has upgraded to. The coordinator writes it too."""
+        """The key that stores the version of the rollout protocol to which the group has upgraded.
+
+        The group's coordinator writes it too.
+        """
         return f"{self.top}protocol"
 
     # --- written by operators; after failures, the first two also by the coordinator ---

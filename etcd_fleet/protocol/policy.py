@@ -92,7 +92,10 @@ EVERY_HOST = Wave(100, is_percent=True)
 
 
 def stages_of(policy: Rollout) -> tuple[Wave, ...]:
-    """Return the stages: the canaries, the waves, and all hosts unless the last wave is that already."""
+    """Return the stages of a rollout in order: the canaries, the configured waves, and finally all hosts.
+
+    The final stage is not added if the last wave is already 100%.
+    """
     stages = []
     if policy.canary:
         stages.append(Wave(1))  # The size counts only if another host stands in for the named ones.

@@ -100,7 +100,7 @@ class HostReports:
 
     @property
     def has_twin(self) -> bool:
-        """Whether another running agent writes the same reports, so that they show only one of the two."""
+        """Whether two running agents use this host's name, so that they overwrite each other's reports."""
         return (self.about or {}).get("has_twin") is True
 
     @property

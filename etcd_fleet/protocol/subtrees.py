@@ -133,13 +133,18 @@ def split_urgent(entries: Entries, patterns: tuple[str, ...]) -> SplitKeys:
 
 
 def staged_despite_lease(key: str) -> str:
-    """Return the pattern that excepts one key from ``LEASED``."""
+    """Return the pattern that makes one key go through the canary even though it has a lease.
+
+    It is an exception to the pattern ``LEASED``, which makes all keys with a lease urgent.
+    """
     return f"!{key}"
 
 
 @lru_cache(maxsize=1 << 14)
 def is_urgent_if_leased(key: str, patterns: tuple[str, ...]) -> bool:
-    """Whether a lease makes the key urgent."""
+    """Whether ``key`` is urgent when it has a lease: the patterns include ``LEASED``, and no exception for
+    it.
+    """
     return LEASED in patterns and staged_despite_lease(key) not in patterns
 
 

@@ -29,9 +29,10 @@ def may_render_differently(one: str, other: str) -> bool:
 
 
 def is_among(deployed: str, good: str, names: Iterable[str]) -> bool:
-    """Whether a host's deployed templates are new, and stem from the deployment of any of these names.
+    """Whether a host's ``deployed`` templates differ from its last ``good`` ones, and match one of ``names``.
 
-    Settings can differ between hosts, so they are compared only if the text is the last good one.
+    All arguments are template names, which consist of hashes. If the template text has changed, only the text
+    is compared, because the settings can differ between hosts. Otherwise the settings are compared too.
     """
     if not good or not may_render_differently(deployed, good):
         return False

@@ -12,7 +12,7 @@ _MOST_NAMES = 5
 
 
 class Phrase(str):
-    """An English sentence that remembers its code and its values."""
+    """An English message that also carries its code and its values, so that the console can translate it."""
 
     code: Wording
     values: Mapping[str, object]
@@ -20,7 +20,10 @@ class Phrase(str):
 
 @unique
 class Wording(Enum):
-    """The name of each sentence is its code. Call it with the values; a list is joined by commas."""
+    """The templates of translatable messages. A member's name is the message's code.
+
+    Call a member with the values to get a `Phrase`. A list among them is joined by commas.
+    """
 
     def __call__(self, **values: object) -> Phrase:
         texts = {
@@ -112,7 +115,7 @@ class Wording(Enum):
 
 
 def listed(names: Sequence[str], most: int = _MOST_NAMES) -> Phrase:
-    """Return the first names, and the number of the others."""
+    """Return a phrase that lists up to ``most`` names, and says how many more there are."""
     if len(names) > most:
         return Wording.FIRST_NAMES(names=list(names[:most]), count=len(names) - most)
     return Wording.NAMES(names=list(names))

@@ -17,7 +17,10 @@ from etcd_fleet.protocol.subtrees import split_urgent, subtree_of
 
 
 def tried_template(attempt: Exposure | HostFailure, status: HostStatus) -> str:
-    """Return the templates that a host has tried. If the record names none, the present ones are assumed."""
+    """Return the name of the templates with which a host has tried a rollout.
+
+    Records of old agents lack it. The name in the host's present status is then used.
+    """
     return attempt.template or status.template
 
 
@@ -27,9 +30,10 @@ def needs_takeover(progress: Progress) -> bool:
 
 
 def take_over(progress: Progress, stage_size: int) -> Progress:
-    """Fill in how many hosts are exposed in a rollout that counted only the living ones with the change.
+    """Return a rollout record of release 0.2.0 with the host counts filled in that later releases need.
 
-    If hosts were missing, they may fill the whole stage. Each records its exposure when it returns.
+    That release counted only running hosts as having the change. If hosts were down, the whole stage is
+    assumed to have it. Each of them records that itself when it returns.
     """
     were_hosts_missing = progress.hosts < progress.followers
     inherited = max(progress.done, stage_size) if were_hosts_missing else progress.done
@@ -39,7 +43,12 @@ def take_over(progress: Progress, stage_size: int) -> Progress:
 
 
 def exposure_before_upgrade(host: str, running: Iterable[Version], progress: Progress) -> Exposure | None:
-    """Return the exposure of a newly upgraded host, if its old agent has taken the open rollout."""
+    """Return a record that ``host`` already runs the open rollout's change, if its agent took that before an
+    upgrade.
+
+    ``running`` has the versions of the keys that the host runs. Returns None if none is a target of the
+    rollout.
+    """
     if not progress.is_open or progress.inherited == 0:
         return None
     names = {version.name for version in running}
@@ -49,7 +58,11 @@ def exposure_before_upgrade(host: str, running: Iterable[Version], progress: Pro
 
 
 def with_unrecorded_urgent_keys(version: Version, entries: Entries, present: Entries) -> Entries:
-    """Give the entries of a last good version the present urgent keys, if its record names none."""
+    """Return the ``entries`` of a last good version, with its urgent keys taken from the store's ``present``
+    keys.
+
+    This is for old records that did not save their urgent keys. Other entries are returned unchanged.
+    """
     patterns = subtree_of(version.subtree).urgent
     if version.urgent or not patterns:
         return entries

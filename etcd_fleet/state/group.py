@@ -137,23 +137,27 @@ class Group:
 
     @property
     def awaits_upgrade(self) -> bool:
-        """Whether rollouts stand still until the old agents are upgraded, or a person leaves them out."""
+        """Whether rollouts are paused until the agents of an earlier release are upgraded, or a person skips
+        them.
+        """
         return bool(self.old_members) and self.protocol < PROTOCOL
 
     @property
     def old_hosts(self) -> set[str]:
-        """The hosts of the old agents."""
+        """The hosts in the group that run an agent of an earlier release."""
         return {member.host for member in self.old_members.values()}
 
     @property
     def old_hosts_text(self) -> str:
-        """The first of those hosts, as a list for people."""
+        """The names of the first few hosts that run an agent of an earlier release, joined by commas."""
         hosts = sorted(self.old_hosts)
         return ", ".join(hosts[:MOST_NAMES]) + (", ..." if len(hosts) > MOST_NAMES else "")
 
     @property
     def old_agents_text(self) -> str:
-        """The line that names the old agents, and says what follows from them."""
+        """A message that names the hosts with agents of an earlier release, and says which changes wait for
+        them.
+        """
         if self.awaits_upgrade:
             return f"changes wait until the agents of these hosts are upgraded: {self.old_hosts_text}"
         return f"these hosts get no changes until their agents are upgraded: {self.old_hosts_text}"

@@ -31,9 +31,11 @@ class Instance:
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """What is below a prefix at one revision.
+    """The service instances that are registered below a prefix at one revision, and the marks that drain
+    them.
 
-    ``leased`` has the keys with a lease. A mark among them is an agent's, which is restarting that instance.
+    ``leased`` has the keys with a lease. A drain mark with a lease is from an agent that is restarting the
+    instance.
     """
 
     prefix: str
@@ -51,7 +53,10 @@ class Listing:
         ]
 
     def serving(self, folder: str, *, without: Collection[Mark] = ()) -> list[Instance]:
-        """Return the instances of a folder that get requests, and that these marks would not drain."""
+        """Return the instances below the directory ``folder`` that get requests.
+
+        Instances that the drain marks in ``without`` would take out of the traffic are left out.
+        """
         return [
             instance
             for instance in self.instances

@@ -23,7 +23,11 @@ from etcd_fleet.protocol.records import TEMPLATES
 
 @dataclass(slots=True, kw_only=True)
 class Engine:
-    """The applies of one pass. ``wanted`` would apply all keys of the store, which ``keys`` has."""
+    """Applies or tests bundles for one resource during one pass, and collects the results.
+
+    A bundle is one value for each key, plus the templates: everything that the files are rendered from.
+    ``keys`` has all present keys of the store, and ``wanted`` is the pass that would apply them all.
+    """
 
     wanted: Pass
     keys: UrgentKeys
@@ -53,7 +57,12 @@ class Engine:
         return self.wanted.installer.work.state.record().owed is Owed.WITHHELD_RELOAD
 
     def apply(self, bundle: HostVersion | None, *, at_once: bool = False) -> PassResult:
-        """Apply a bundle, and note the result. With None, only finish what an earlier apply has left."""
+        """Write the files for a bundle of values and reload the service. Returns the result, and adds it to
+        ``results``.
+
+        With None, apply no new values, and only finish what an earlier apply has left undone. ``at_once``
+        asks for an immediate apply, whatever timing the pass has.
+        """
         self.keys.memory.held_parts = self.host.reported
         if bundle is None:
             one_pass = replace(self.wanted, snapshot=None)
@@ -66,20 +75,27 @@ class Engine:
         return self.results[-1]
 
     def dry_run(self, log: Log) -> AgentError | None:
-        """Render, check and probe the bundle of a log. Returns the error that its apply would have."""
+        """Render, check and probe the values that ``log`` lets through, without changing the service's files.
+
+        Returns the error that applying them would cause, or None if they pass.
+        """
         if (bundle := self.host.bundle(log)) is None:
             return AgentError("the values in use were not saved")
         result = self.test(*self._inputs(bundle))
         return result if isinstance(result, AgentError) else None
 
     def has_failed_with(self, bundle: HostVersion) -> bool:
-        """Whether the files of a bundle are known to break the service."""
+        """Whether the files rendered from these values have broken the service before, and so may not be
+        applied.
+        """
         return self.is_held(*self._inputs(bundle))
 
     def last_failed_bundle(self) -> HostVersion | None:
-        """Return the bundle of the latest rollback, if nothing has come since that could go out instead.
+        """Return the values and templates that were last rolled back, so that the pass can reconsider them.
 
-        The service's record still judges those files: it holds them, or finds that another cause was at work.
+        Returns None if nothing is stopped, or if newer writes are ready to be applied instead. The agent's
+        record of the service then decides: it keeps those files out, or has found that they were not to
+        blame.
         """
         log, record = self.host.log, self.wanted.installer.work.state.record()
         stopped = [part for part in log.holds if part.is_stopped]
@@ -97,7 +113,10 @@ class Engine:
         return bundle if self.has_failed_with(bundle) else None
 
     def withdrawn_keys(self) -> set[str]:
-        """Return the stored values that the files had before a rollback by hand, if one is in force."""
+        """Return the keys whose present values in the store were in use until a person rolled the files back.
+
+        The set is empty unless such a manual rollback is in force.
+        """
         state, stored = self.wanted.installer.work.state, self.keys.version.seen
         for number in state.generations.numbers()[-1:] if state.record().is_held_by_hand else ():
             with contextlib.suppress(FilesError):  # It is damaged, and only the record holds those values.
@@ -108,7 +127,11 @@ class Engine:
         return set()
 
     def _inputs(self, bundle: HostVersion) -> tuple[Resource, Snapshot]:
-        """Return what renders a bundle. The values in use have passed the schemas of their time."""
+        """Return the resource definition and the snapshot of keys from which to render a bundle's files.
+
+        Only values that differ from those in use are marked for validation. The others have already passed
+        the schemas that applied when they were written.
+        """
         new = keys_with_other_values(self.host.stable.entries, bundle.entries)
         resource = self.resource if bundle.template == self.keys.version.template else bundle.resource
         return resource, self.keys.snapshot.with_entries(bundle.entries, checked=new)

@@ -17,7 +17,7 @@ from etcd_fleet.protocol.records import Change, HeldPart
 
 @dataclass(frozen=True, slots=True)
 class _EarlierHold:
-    """A hold in format 1, which 0.6.0 has written."""
+    """One held write as release 0.6.0 saved it in ``held.json`` (format 1)."""
 
     report: HeldPart = field(default_factory=HeldPart)
     is_urgent: bool = False
@@ -26,7 +26,10 @@ class _EarlierHold:
 
 @dataclass(frozen=True, slots=True)
 class _Content(SparseRecord):
-    """The file in format 3. Format 2 has ``parts`` and ``values``, and format 1 has ``holds``."""
+    """The content of ``held.json``, with the fields of all its formats.
+
+    The present format is 3. Format 2 has ``parts`` and ``values``, and format 1 has ``holds``.
+    """
 
     parts: tuple[HeldPart, ...] = ()
     writes: tuple[Change, ...] = ()
@@ -37,7 +40,10 @@ class _Content(SparseRecord):
 
 
 def _upgraded(content: _Content) -> _Content:
-    """Convert an earlier format. There each hold lists its whole writes, and all their keys are suspected."""
+    """Convert the content of a ``held.json`` in format 1 or 2 to the present format.
+
+    The earlier formats do not say which keys of a held write are to blame, so all of them are suspected.
+    """
     if content.digests is not None:
         return content
     first = (
@@ -55,7 +61,10 @@ def _upgraded(content: _Content) -> _Content:
 
 
 class HeldFile:
-    """The file of one resource, which exists only while a write is held. A damaged file holds nothing."""
+    """Reads and writes ``held.json``, which lists the writes to one resource that this host does not apply.
+
+    The file exists only while a write is held. A damaged file counts as empty.
+    """
 
     def __init__(self, files: FileSystem, folder: str) -> None:
         self._files, self._path = files, f"{folder}/held.json"
@@ -69,7 +78,11 @@ class HeldFile:
         """The digest of each logged value. It tells a correction from a put of the same value."""
 
     def save(self, log: Log, digests: Mapping[str, str]) -> None:
-        """Keep a log, and write what stays out of it. On a full disk, the next call writes that."""
+        """Remember the log of pending writes, and write those that are held to ``held.json``.
+
+        The file is removed if none is held. If writing fails, as on a full disk, the next call tries again.
+        ``digests`` has a hash of the value of each logged key.
+        """
         self.log, self.digests = log, dict(digests)
         held = keys_of(log.holds)
         writes = tuple(linked(log.writes, held))

@@ -33,7 +33,9 @@ _LOST = b"\0lost"
 
 @dataclass(frozen=True, slots=True)
 class Disk:
-    """What the state directory knows of a resource."""
+    """Access to what the agent has saved about a resource: its held writes, earlier values and
+    written files.
+    """
 
     file: HeldFile
     versions: SavedVersions
@@ -41,7 +43,12 @@ class Disk:
 
 
 class HostLog:
-    """The log against the keys and templates ``newest``. A group decides on the templates of its hosts."""
+    """Tracks which writes to a resource are not yet in this host's files, and which of them are held.
+
+    ``newest`` has the store's present keys and the deployed templates. ``stable`` has those from which the
+    files on disk were rendered. New templates count as a write only outside a group, since a group decides on
+    the templates of its hosts.
+    """
 
     def __init__(self, disk: Disk, newest: HostVersion, *, is_in_group: bool) -> None:
         self._disk, self._newest, self._is_in_group = disk, newest, is_in_group
@@ -53,7 +60,9 @@ class HostLog:
             self.follow()
 
     def follow(self) -> None:
-        """Compare the store with the files as they are now, and log the writes that those lack."""
+        """Update the log, so that it lists the writes that are in the store but not yet in the
+        files on disk.
+        """
         self.stable = stable = self._version_of(self._disk.manifest().on_disk)
         newest = self._newest
         staged = stable.staged.keys() | newest.staged.keys()
@@ -69,7 +78,11 @@ class HostLog:
         self._digests = {key: digest_of(self.keys.stored.get(key)) for key in self.log.keys}
 
     def _version_of(self, content: Content) -> HostVersion:
-        """Return what these files were made from. If that was not saved, only its revisions are known."""
+        """Return the keys, values and templates from which these files were rendered.
+
+        If they were not saved, only each key's revision is known. Its value is then taken from another
+        version that has the same revision of the key, or else is the placeholder ``_LOST``.
+        """
         newest, versions = self._newest, self._disk.versions
         if version := versions.of(content):
             sources = version.resource.sources or newest.resource.sources  # 0.7.0 has not always saved them.
@@ -87,9 +100,11 @@ class HostLog:
         return replace(newest, entries=entries, revision=content.revision, seen=content.keys)
 
     def _values_of(self, version: HostVersion) -> Entries:
-        """Return a version's keys, with its templates as a further key. No upgrade changes that one.
+        """Return the keys and values of a version in the form in which two versions are compared.
 
-        A trigger only says when a bundle is cut, so its put is no write.
+        Outside a group, the pseudo-key ``TEMPLATES`` is added, whose value names the templates and is the
+        same after an upgrade of the agent. The trigger key is left out, because it only releases other
+        writes. So are keys that only one of the old and the new resource file reads.
         """
         values, ranges = dict(version.entries), {self.stable.resource.ranges, self._newest.resource.ranges}
         for each in ranges - {version.resource.ranges}:  # Other keys come and go with the resource file.
@@ -100,7 +115,13 @@ class HostLog:
         return values
 
     def _rewritten_keys(self) -> set[str]:
-        """Return the logged keys that have got other values. A put of the same value is no write."""
+        """Return the keys of pending writes that have been overwritten or deleted in the store since they
+        were logged.
+
+        Putting the same value again does not count, except for an urgent key that was logged together with
+        ordinary keys. A stopped urgent key that has disappeared does not count either: its lease may just
+        have ended.
+        """
         stored = self.keys.stored
         rewritten = {key for key, logged in self._digests.items() if logged != digest_of(stored.get(key))}
         # Any put shows that a program still means its value, whatever has become of an earlier transaction.
@@ -115,7 +136,12 @@ class HostLog:
     # --- what goes out ---
 
     def bundle(self, log: Log | None = None) -> HostVersion | None:
-        """Return the version to apply, by this log or another. None if it needs a value that is lost."""
+        """Return the keys and templates to render: the store's, but with the values in use for all held
+        writes.
+
+        ``log`` says which writes are held, and is this host's own log by default. Returns None if one of the
+        values in use is needed but was not saved.
+        """
         newest, left_out = self._newest, (log or self.log).left_out
         if not left_out:
             return newest
@@ -130,41 +156,54 @@ class HostLog:
         return replace(newest, resource=resource, template=self.stable.template, entries=entries)
 
     def bundle_after(self, written: Collection[str]) -> HostVersion | None:
-        """Return the bundle for the plan of a write. Held values that it repeats count as retried."""
+        """Return the values that this host would render after a write to the ``written`` keys, for a preview.
+
+        Held writes to any of those keys are treated as retried, so they are included.
+        """
         repeated = (part for part in self.log.holds if not set(part.keys).isdisjoint(written))
         return self.bundle(self.log.releasing(list(repeated)))
 
     @property
     def reported(self) -> Holds:
-        """The holds as people see them: each with all writes that stay out because of it."""
+        """The holds for status reports. Each also lists the writes that are held because they share keys with
+        it.
+        """
         return tuple(map(self.log.whole, self.log.holds))
 
     # --- what stays out ---
 
     def hold(self, holds: Iterable[HeldPart]) -> None:
-        """Keep these values out."""
+        """Add these holds to the log, so that their writes are not applied."""
         self.log = self.log.holding(holds)
 
     def release(self, holds: Collection[HeldPart]) -> None:
-        """End these holds."""
+        """Remove these holds from the log, so that their writes can be applied."""
         self.log = self.log.releasing(holds)
 
     def suspects(self, among: Set[str], outcome: PassOutcome | None = None) -> set[str]:
-        """Return those of these keys that a rollback speaks against. The keys of programs never go back."""
+        """Return the keys of ``among`` whose new values may have caused a rollback.
+
+        If ``outcome`` has health checks that name the failing parts, the keys of those parts are chosen. Keys
+        that programs maintain, such as a database's leader, are never blamed.
+        """
         spared = self._newest.keys_of_programs(self.stable) | (self.keys.pending - among)
         failing = list(map(part_checked_by, outcome.findings.failing_checks)) if outcome else []
         return bundles.suspects(self.log.free, self.keys, failing, spared)
 
     def taken_back(self, before: HostVersion) -> set[str]:
-        """Return the stored values that the files have lost. ``before``: the stable bundle until then."""
+        """Return the keys whose present values in the store were in the files, until a rollback removed them.
+
+        ``before`` has the values from which the files were rendered before that rollback.
+        """
         return self.keys.pending.difference(keys_with_other_values(self._values_of(before), self.keys.stored))
 
     def stop(
         self, suspected: Set[str], cause: str, *, is_in_doubt: bool = False, is_meant: bool = False
     ) -> None:
-        """Stop these values. ``is_meant``: a person has rolled each of them back.
+        """Mark the pending writes to the ``suspected`` keys as stopped, so that they are not applied again.
 
-        ``is_in_doubt``: the service may be unwell for another reason.
+        ``cause`` is the error to report. ``is_meant`` says that a person has rolled back each of the writes.
+        ``is_in_doubt`` says that the service may be failing for another reason.
         """
         common = HeldPart(cause=self.public(cause), old_value_fails=is_in_doubt, is_among_others=not is_meant)
         is_urgent = self._newest.entries.keys() - self._newest.staged.keys()
@@ -172,7 +211,10 @@ class HostLog:
         self.hold(replace(part, is_urgent=is_urgent.issuperset(part.keys)) for part in stops)
 
     def withdraw(self, cause: str) -> None:
-        """Stop the keys that a person's rollback has just changed in the files."""
+        """After a manual rollback, mark the writes that it has removed from the files as stopped.
+
+        Keys that programs maintain, such as a database's leader, are not stopped.
+        """
         before = self.stable
         self.follow()
         changed = keys_with_other_values(self._values_of(before), self.keys.stable)
@@ -180,25 +222,35 @@ class HostLog:
         self.stop(withdrawn, cause, is_meant=True)
 
     def keep_earlier_holds(self) -> None:
-        """Add the saved log again. Without the store's keys, nothing shows that its holds have ended."""
+        """Merge the writes and holds that are saved in ``held.json`` back into the log in memory.
+
+        This is for a pass without the store's keys, which cannot tell whether those holds have ended.
+        """
         saved = self._disk.file
         own = without_keys(self.log.holds, keys_of(saved.log.holds))
         self.log = Log((*self.log.writes, *saved.log.writes), (*saved.log.holds, *own))
         self._digests |= saved.digests
 
     def stop_urgent_writes(self, outcome: PassOutcome) -> None:
-        """In a group: stop the values of a rollback if all are urgent. The group decides on the others."""
+        """After a rollback on a host in a group, stop the suspected writes if all of them are puts of urgent
+        keys.
+
+        Otherwise stop nothing, because the group's coordinator decides about ordinary writes.
+        """
         self.follow()
         suspected = self.suspects(self.keys.pending, outcome)
         if self._newest.staged.keys().isdisjoint(suspected) and suspected <= self._newest.entries.keys():
             self.stop(suspected, outcome.error)
 
     def public(self, error: str) -> str:
-        """Return an error as reports may show it."""
+        """Return an error message without the details that readers of status reports must not see."""
         return public_error(error, sensitive=self._newest.resource.sensitive, is_store_replaced=False)
 
     def save(self, find_writes: FindWrites) -> None:
-        """Store the log, with the authors of the writes that have begun to stay out."""
+        """Save the held writes to ``held.json``.
+
+        ``find_writes`` is asked for the author and the note of each write that is newly held.
+        """
         saved = self._disk.file.log
         left_out, known = (
             self.log.left_out,

@@ -20,17 +20,22 @@ from etcd_fleet.protocol.records import HeldPart
 
 
 class Results(NamedTuple):
-    """The result of a pass. If that is the failure of held writes, ``others`` is the outcome of the rest."""
+    """The result of one pass over a resource.
+
+    If writes are held, ``result`` usually reports their failure, and ``others`` is the outcome of the writes
+    that were not held.
+    """
 
     result: PassResult
     others: PassOutcome | None = None
 
 
 def run_pass(engine: Engine, retries: Mapping[str, int]) -> Results:
-    """Apply all writes that neither wait nor are stopped. ``retries``: as in ``bundles.retry``.
+    """Apply all writes to a resource that neither wait nor are stopped, on a host without a group.
 
-    Each failure holds further writes, and the rest is applied again. The writes that earlier passes have
-    held without a verdict come last, so that no good change waits for their tests.
+    After each failure, the writes at fault are held and the rest is applied again. Writes whose earlier
+    rollback had no clear cause are tried last, so that they delay no good change. ``retries`` has the
+    requests to retry stopped writes: a key of each, with the revision of the request.
     """
     host = engine.host
     refusals = Refusals(host, engine.dry_run)
@@ -67,7 +72,11 @@ def run_pass(engine: Engine, retries: Mapping[str, int]) -> Results:
 
 
 def _next_bundle(engine: Engine, host: HostLog) -> HostVersion | None:
-    """Return the bundle with all free writes; None if the files must stay as they are."""
+    """Return the values to apply next, which include all writes that are not held; None to leave the files
+    alone.
+
+    If the old values of held keys were not saved, the waiting writes are released and tested with the rest.
+    """
     if host.bundle() is None:  # Without the old values, a waiting write can only be tested with all others.
         host.release([part for part in host.log.holds if not part.is_stopped])
     # The stable bundle would look like the return of the keys, which brings a withheld reload.
@@ -86,9 +95,10 @@ def _hold_what_failed(
     result: PassResult,
     before: HostVersion,
 ) -> bool:
-    """Hold the writes that a failure speaks against. Returns whether they explain the result.
+    """After a failed apply, mark the writes that may have caused it as waiting or stopped.
 
-    ``before``: the stable bundle before the apply. A late crash takes values out of it, whatever the result.
+    Returns whether the failure could be blamed on particular writes. ``before`` has the values that were in
+    use before the apply. A service that crashes some time after a reload can get those rolled back too.
     """
     if bundle is None or not _has_failed(result):
         return False
@@ -104,13 +114,22 @@ def _hold_what_failed(
 
 
 def _is_more_to_apply(engine: Engine, host: HostLog) -> bool:
-    """Whether writes are left for the next bundle, or the put of a trigger has yet to be noted as done."""
+    """Whether the pass needs another apply: a write is neither applied nor held, or the resource has a
+    trigger.
+
+    The further apply records the trigger's put as handled. That is put off while the cause of a rollback is
+    unclear.
+    """
     is_trigger_due = bool(engine.resource.trigger) and not any(part.lacks_verdict for part in host.log.holds)
     return bool(host.log.free) or is_trigger_due
 
 
 def _apply_urgent_writes(engine: Engine, host: HostLog) -> None:
-    """Apply the urgent writes alone, after a failure that is not known to be that of single writes."""
+    """Apply only the pending urgent writes, after an apply has failed and no particular write could be
+    blamed.
+
+    So a failover is not blocked by a broken ordinary change. Urgent writes that are rolled back get stopped.
+    """
     staged = tuple(filter(host.keys.is_staged, host.log.free))
     log = host.log.holding([HeldPart(changes=staged)])
     if not (staged and log.free and engine.files_hash) or (bundle := host.bundle(log)) is None:
@@ -123,7 +142,11 @@ def _apply_urgent_writes(engine: Engine, host: HostLog) -> None:
 
 
 def _with_effects(engine: Engine, result: PassResult) -> PassResult:
-    """Return a result with the files and reloads that all applies of the pass have left."""
+    """Return ``result`` with the hash of the files now on disk, and with whether any apply of the pass
+    reloaded.
+
+    One pass can apply several times. An error is returned unchanged.
+    """
     if isinstance(result, AgentError) or engine.results == [result]:
         return result
     has_reloaded = any(isinstance(each, PassOutcome) and each.reloaded for each in engine.results)
@@ -131,7 +154,9 @@ def _with_effects(engine: Engine, result: PassResult) -> PassResult:
 
 
 def _with_holds(result: PassResult, held: Holds) -> PassResult:
-    """Let a failure of the whole resource name the writes that were held before it."""
+    """Return ``result`` with the list of held writes attached, so that the report of a failure still names
+    them.
+    """
     if isinstance(result, AgentError):
         result.held_parts = held
         return result
@@ -139,7 +164,11 @@ def _with_holds(result: PassResult, held: Holds) -> PassResult:
 
 
 def _results_of(engine: Engine, host: HostLog, refusals: Refusals) -> Results:
-    """Return what stands for a pass. While writes are held, that is their failure."""
+    """Return the result to report for a whole pass, which may have applied several times.
+
+    Without held writes, it is that of the last apply. Otherwise it is the error of a waiting write, or else a
+    successful write of the files, or else the rollback of a stopped write.
+    """
     held, results = host.reported, engine.results
     if not held:
         return Results(_with_effects(engine, results[-1]))
@@ -160,6 +189,9 @@ def _results_of(engine: Engine, host: HostLog, refusals: Refusals) -> Results:
 
 
 def _held_outcome(held: Holds, revision: int) -> PassOutcome:
-    """Return the outcome for writes that were rolled back earlier. Its verdict asks for their retry."""
+    """Return the outcome HELD, which reports writes that an earlier pass has rolled back.
+
+    If the cause of a rollback is still unclear, the outcome has the verdict SUSPECT, which asks for a retry.
+    """
     verdict = Verdict.SUSPECT if any(part.lacks_verdict for part in held) else None
     return PassOutcome(HELD, revision, error=fit_for_all(held[-1].cause), verdict=verdict)

@@ -20,7 +20,10 @@ _MOST_PAIRED = 4
 
 
 class Refusals:
-    """The waiting writes during one pass. ``dry_run`` returns the error of a log's bundle, if it has one."""
+    """Finds the writes that fail rendering, the check or the probe during one pass, and retests waiting ones.
+
+    ``dry_run`` tests the values that a log of writes lets through, and returns the error or None.
+    """
 
     def __init__(self, host: HostLog, dry_run: Callable[[Log], AgentError | None]) -> None:
         self._host, self._dry_run = host, dry_run
@@ -28,7 +31,11 @@ class Refusals:
         """The error of each waiting key that this pass has tested."""
 
     def hold_refused(self, error: AgentError) -> bool:
-        """Let the writes wait that have caused the error. Returns false if it is not known to be theirs."""
+        """Find the pending writes that have caused a rendering, check or probe error, and mark them as
+        waiting.
+
+        Returns False if the error cannot be blamed on particular writes.
+        """
         free = self._host.log.free
         writes = bundles.separable(free, self._host.keys)
         if not isinstance(error, _OF_PARTS) or not writes:
@@ -47,7 +54,11 @@ class Refusals:
     def _search(
         self, untested: list[HeldPart], suspects: Sequence[HeldPart], error: AgentError
     ) -> Iterator[tuple[HeldPart, AgentError]]:
-        """Halve the suspects, which fail with ``error``. Yields the refused; the rest leave ``untested``."""
+        """Find by bisection which of the ``suspects`` fail a dry run, and yield each with its error.
+
+        The suspects are known to fail together with ``error``. ``untested`` has the writes to leave out of
+        the dry runs. Writes that pass are removed from that list, so the later dry runs include them.
+        """
         if len({tuple(part.keys) for part in suspects}) == 1:
             yield from ((part, error) for part in suspects)
             return
@@ -62,7 +73,9 @@ class Refusals:
         return self._dry_run(self._host.log.holding(writes))
 
     def _waiting(self, part: HeldPart, error: AgentError) -> HeldPart:
-        """Return the hold of writes that cannot be rendered, or fail a check or a probe."""
+        """Return ``part`` marked as waiting because of ``error``: WAITING_PROBE for a failed probe, otherwise
+        FAILED.
+        """
         if not isinstance(error, ProbeError):
             return replace(part, state=State.FAILED, cause=self._host.public(str(error)))
         own = [": ".join(filter(None, rest)) for name, *rest in error.failures if name == part.name]
@@ -89,7 +102,9 @@ class Refusals:
 
     @property
     def next_error(self) -> AgentError | None:
-        """The error that stands for all waiting writes: the one whose test is due first."""
+        """The error to report for all waiting writes: of the probe that is repeated soonest, or else the
+        first one.
+        """
         waiting = keys_of(part for part in self._host.log.holds if not part.is_stopped)
         errors = [error for key, error in self._errors.items() if key in waiting]
         probes = [error for error in errors if isinstance(error, ProbeError)]
@@ -97,7 +112,11 @@ class Refusals:
 
 
 def _with_failed_targets(writes: Sequence[HeldPart], error: AgentError) -> list[HeldPart]:
-    """Return the writes to the parts whose probes have failed; urgent writes only if there is no other."""
+    """Return the writes to those parts, such as upstreams, that ``error`` names as having failed their
+    probes.
+
+    If there are both ordinary and urgent writes among them, only the ordinary ones are returned.
+    """
     names = [name for name, _, _ in error.failures] if isinstance(error, ProbeError) else []
     named = [part for part in writes if part.name in names]
     return [part for part in named if not part.is_urgent] or named
