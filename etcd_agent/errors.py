@@ -38,10 +38,10 @@ SEE_THE_LOG = "the agent's log on the host has the details"
 
 
 class Message(str):
-    """A text for the host's log. ``public`` is what may leave the host even if the resource has secrets.
+    """A string for the host's log, with a second version, ``public``, that is safe to show outside the host.
 
-    ``public`` never depends on the text of a secret, so it needs no mask. Any operation of ``str`` drops it,
-    and reports then only refer to the log.
+    ``public`` never depends on a secret, so it needs no masking. Any string operation returns a plain ``str``
+    without it, and reports then only refer to the log.
     """
 
     public: str
@@ -56,28 +56,33 @@ class Message(str):
 
 
 def fit_for_all(text: str) -> Message:
-    """Return a text that has no value of a key and no output of a program, so that anyone may read it."""
+    """Mark a string as safe to show in reports outside the host, and return it as a ``Message``.
+
+    The caller must make sure that it contains no value of a key and no output of a program.
+    """
     return Message(text, text)
 
 
 def public_part(text: str) -> str:
-    """Return what anyone may read of a text; "" for nothing."""
+    """Return the version of a ``Message`` that is safe to show outside the host; "" for a plain string."""
     return text.public if isinstance(text, Message) else ""
 
 
 def reworded(text: str, change: Callable[[str], str]) -> str:
-    """Return the text with a change made to it, and to its public part."""
+    """Apply the function ``change`` to a message, and also to its public version if it has one."""
     public = public_part(text)
     return Message(change(text[:]), change(public)) if public else change(text)
 
 
 def extended(text: str, note: str) -> str:
-    """Return the text with a note that anyone may read."""
+    """Append "; " and ``note`` to a message and to its public version. The note must contain no secret."""
     return reworded(text, lambda start: f"{start}; {note}")
 
 
 def joined(texts: Iterable[str], start: str = "") -> Message:
-    """Return several texts as one, after ``start``, with the public parts of those that have one."""
+    """Join messages with "; " after the prefix ``start``. Their public versions are joined in the
+    same way.
+    """
     texts = list(texts)
     public = "; ".join(filter(None, map(public_part, texts)))
     return Message(start + "; ".join(texts), public and start + public)

@@ -23,7 +23,12 @@ AskRange = Callable[[Json], Awaitable[Json]]
 
 
 def ranges_of(path: str, body: Json) -> list[Json]:
-    """Return the ranges of a request that does nothing but read them; none for any other request."""
+    """Return the range requests in a read-only request: a single range, or a transaction of nothing but
+    ranges.
+
+    Returns an empty list for any other request. ``path`` is the API endpoint, and ``body`` the request's
+    JSON.
+    """
     if path == RANGE:
         return [body]
     operations = body.get("success", ()) if path == TXN and not body.get("compare") else ()
@@ -32,7 +37,11 @@ def ranges_of(path: str, body: Json) -> list[Json]:
 
 
 async def answer_in_pages(ask: AskRange, path: str, ranges: list[Json]) -> Json:
-    """Return the answer to the request that has these `ranges_of`. Raises EtcdError."""
+    """Read ``ranges`` in several smaller requests, and return the answer that the original request would have
+    had.
+
+    ``ranges`` is the result of `ranges_of`, and ``ask`` sends one range request. Raises EtcdError.
+    """
     for _ in range(_ATTEMPTS - 1):
         with suppress(OutOfRange):  # The revision was compacted meanwhile, or another member lacks it yet.
             return await _answer(ask, path, ranges)
@@ -58,7 +67,10 @@ def _revision(request: Json, header: Json) -> str:
 
 
 async def _range(ask: AskRange, request: Json) -> Json:
-    """Read one range. Pages follow the order of the keys, so any other order is made here."""
+    """Read one range of keys page by page, halving the page size whenever an answer is too large.
+
+    Pages come in the order of the keys, so any other requested order is sorted here.
+    """
     plain = {name: value for name, value in request.items() if name not in ("sort_order", "sort_target")}
     count = int((await ask({**plain, "limit": "0", "count_only": True})).get("count", 0))
     target, is_descending = request.get("sort_target", "KEY"), request.get("sort_order") == "DESCEND"

@@ -15,10 +15,17 @@ _SIZE_BYTES = 16
 
 
 class Tenure:
-    """The time for which a process holds something. Only the process that has begun it can change it."""
+    """The expiry time of a lease or lock, kept in shared memory so that forked children can see whether it is
+    held.
+
+    Only the process that has acquired the lease or lock can change it.
+    """
 
     def __init__(self, clock: Callable[[], float], *, is_lost_in_children: bool) -> None:
-        """clock: the same in all processes. is_lost_in_children: a child sees it as over from the start."""
+        """`clock` must give the same time in all processes.
+
+        With `is_lost_in_children`, a forked child sees the lease or lock as lost from the start.
+        """
         self._clock = clock
         self._is_lost_in_children = is_lost_in_children
         self._owner = 0
@@ -26,7 +33,7 @@ class Tenure:
 
     @property
     def is_inherited(self) -> bool:
-        """Whether it was begun before this process was forked."""
+        """Whether the lease or lock was acquired by a parent process, before this process was forked."""
         return self._shared is not None and self._owner != os.getpid()
 
     def begin(self, ends_at_s: float) -> None:
@@ -38,11 +45,15 @@ class Tenure:
         self._write(_ENDS_AT_S, ends_at_s)
 
     def end(self) -> None:
-        """Ends it for good: a renewal that is still under way does not bring it back."""
+        """Mark the lease or lock as lost for good. A renewal that is still under way does not bring
+        it back.
+        """
         self._write(_IS_OVER, True)
 
     def is_over_for_child(self) -> bool:
-        """Whether this process has inherited it, and must no longer rely on it."""
+        """Whether this process has inherited the lease or lock through a fork, and must now treat
+        it as lost.
+        """
         if self._shared is None or not self.is_inherited:
             return False
         is_over = bool(self._shared[_IS_OVER]) or self._clock() >= self._shared[_ENDS_AT_S]

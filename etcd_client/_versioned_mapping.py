@@ -26,7 +26,9 @@ _LONGEST_START_S = 1.0
 
 @dataclass(slots=True)
 class _Iteration:
-    """An iteration over one version."""
+    """The state of one loop over a `VersionedMapping`: the version of the content that it sees, and its
+    position.
+    """
 
     mapping: VersionedMapping
     version: Mapping[str, str]
@@ -44,7 +46,11 @@ class _Iteration:
         return monotonic() < self.answers_until_s
 
     def answers(self, key: str) -> bool:
-        """Whether a lookup of `key` belongs to this iteration. If so, the key counts as read."""
+        """Whether a lookup of `key` should get its value from this loop's version, rather than from the
+        newest one.
+
+        If so, the key is noted as read.
+        """
         if self.key is not None:
             self.unread.pop(key, None)
             # A loop whose step is overdue still raises no KeyError for the key that it is at.
@@ -96,7 +102,9 @@ class VersionedMapping(Mapping[str, str]):
         return _Values(self)
 
     def _show_newest(self) -> None:
-        """Makes the lookups of this thread or task give the newest values until a loop's next step."""
+        """Make lookups in this thread or task return the newest values, even within a loop, until that loop's
+        next step.
+        """
         for iteration in self._own_iterations():
             if not iteration.is_rereading:
                 iteration.answers_until_s = 0.0
@@ -105,17 +113,23 @@ class VersionedMapping(Mapping[str, str]):
         return [each for each in _iterations.get() if each.mapping is self and each.process_id == os.getpid()]
 
     def _pinned(self) -> Mapping[str, str] | None:
-        """Returns the version of the loop in whose body the caller is."""
+        """Return the version of the content that the caller is looping over; None if the caller is not in
+        such a loop.
+        """
         loops = (each for each in self._own_iterations() if each.key is not None and each.is_current)
         return next((loop.version for loop in loops), None)
 
     def _loop(self, *, keys_only: bool = False) -> Iterator[tuple[str, str]]:
-        """Returns the items of the present version, or in the body of a loop those of that loop's version."""
+        """Return an iterator over the newest items. Within another loop over this mapping, it uses that
+        loop's version.
+        """
         outer = self._pinned()
         return self._pinning(self._newest(), keys_only) if outer is None else iter(outer.items())
 
     def _pinning(self, version: Mapping[str, str], keys_only: bool) -> Iterator[tuple[str, str]]:
-        """Yields the items of a version, and tells the lookups where the iteration is."""
+        """Yield the items of `version`, and register the loop so that lookups in its body see the same
+        version.
+        """
         iteration = _Iteration(self, version, os.getpid())
         others = [each for each in _iterations.get() if each.key is not None or self._still_rereads(each)]
         _iterations.set((iteration, *others))
@@ -130,7 +144,10 @@ class VersionedMapping(Mapping[str, str]):
         iteration.answers_until_s = monotonic() + _LONGEST_START_S
 
     def _still_rereads(self, ended: _Iteration) -> bool:
-        """Whether an iteration that has ended goes on answering beside a new one over this mapping."""
+        """Whether a finished loop must be remembered when a new loop over this mapping begins.
+
+        It must if it was over another mapping, and lookups of the keys that it yielded may still follow.
+        """
         return bool(ended.unread) and ended.is_current and ended.mapping is not self
 
 

@@ -187,7 +187,9 @@ def _write_by_ranges(
 
 
 def count_of(changes: Iterable[KeyChange]) -> int:
-    """Count the changes as a person does: without the permits and requests that are written beside them."""
+    """Return the number of changes to show to a user, not counting puts of deletion permits and retry
+    requests.
+    """
     return sum(each.value is None or not each.key.startswith(_STATEMENTS) for each in changes)
 
 

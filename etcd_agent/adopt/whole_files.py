@@ -129,7 +129,11 @@ def plan_adoption(draft: Draft, store: Store, request: FilesRequest) -> FilesPla
 def _first_values(
     store: Store, resource: Resource, files: whole_files.Files, own: Mapping[str, bytes]
 ) -> dict[str, bytes]:
-    """Return the keys for the ``own`` files. A private file is sealed, or else listed as private."""
+    """Return the keys and values with which to upload a host's existing files, ``own``, to the store.
+
+    Files that are private or contain a private key are sealed (encrypted) if their prefix has a key pair.
+    Further keys list the executable files, and the private ones that could not be sealed.
+    """
     template = resource.templates[0]
     top = resource.prefix + template.copied_key.rpartition("/")[0] + "/"
     values = {top + name: value for name, value in own.items()}
@@ -148,7 +152,11 @@ def _first_values(
 
 
 def _sealed(store: Store, values: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Return the sealed text of each value whose prefix has a key pair."""
+    """Encrypt each value with the public key that the store has for its prefix, and return the results by
+    key.
+
+    Values without such a public key are left out.
+    """
     sealed = {}
     try:
         published = read_public_keys(store.client) if values else {}

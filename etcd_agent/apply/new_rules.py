@@ -34,7 +34,11 @@ _MOST_NAMED_FILES = 3
 
 @dataclass(frozen=True, kw_only=True)
 class NewRules:
-    """Makes one plan of a resource from the keys in ``snapshot``."""
+    """Plans the file changes of one resource, so that an upgrade of the agent alone rewrites or refuses
+    nothing.
+
+    Files that another release has written stay until the keys in ``snapshot`` or the templates really change.
+    """
 
     resource: Resource
     snapshot: Snapshot
@@ -54,7 +58,11 @@ class NewRules:
     modified_at: Callable[[list[str]], float]
 
     def plan(self) -> Plan:
-        """Return the plan. Raises the errors of ``render_plan``, and RenderError for a refused change."""
+        """Return the plan of file changes. It keeps another release's files while their inputs have not
+        changed.
+
+        Raises the errors of ``render_plan``, and RenderError if a plugin refuses an ordinary change.
+        """
         inherited = self._unchanged_inheritance()
         try:
             plan = self.render_plan(self.snapshot)
@@ -75,7 +83,11 @@ class NewRules:
     # Files of another release.
 
     def _unchanged_inheritance(self) -> Inherited | None:
-        """Return the record of the files on disk if another release has made them of the same settings."""
+        """Return the record of the files that another release of the agent wrote, if they may still be kept.
+
+        Returns None if there are no such files, if the apply is forced, if the store was replaced, or if a
+        template, the resource file or a key that is not urgent has changed since.
+        """
         inherited, on_disk = self.state.record().inherited, self._on_disk
         if inherited is None or inherited.hash != on_disk.hash or self.override is Override.ALL:
             return None
@@ -86,9 +98,11 @@ class NewRules:
         return None if is_edited or self._has_staged_change() else replace(inherited, definition=definition)
 
     def _keep(self, inherited: Inherited, plan: Plan) -> Plan | None:
-        """Return a plan that leaves the files alone; None if urgent keys, DNS or the like have changed them.
+        """Return a plan that keeps the files of another release, with a warning if this release would rewrite
+        them.
 
-        That shows in a comparison with this release's first rendering, so a heartbeat is no change.
+        Returns None if ``plan`` differs from what this release first rendered for them. Then an urgent key, a
+        DNS answer or the like has really changed. A heartbeat that affects no file does not count.
         """
         first = inherited.renderings.get(self._name) or self._rendering_of_applied_keys(plan)
         if first != plan.target.hash:
@@ -109,7 +123,9 @@ class NewRules:
         return replace(kept, warnings=(fit_for_all(warning), *kept.warnings), next_change=NextChange.REWRITES)
 
     def _rendering_of_applied_keys(self, plan: Plan) -> str:
-        """Return the hash of the files that this release makes of the applied keys; "" if it is unknown."""
+        """Return the hash of the files that this release renders from the last applied values; "" if it is
+        unknown.
+        """
         if not self._changed_keys:
             return plan.target.hash
         if self._applied is None:
@@ -120,7 +136,10 @@ class NewRules:
             return ""
 
     def _with_files_on_disk(self, inherited: Inherited | None) -> Plan | None:
-        """Return a plan without actions; None if a file needs a repair, for which it must be rendered."""
+        """Return a plan that keeps the files on disk as they are.
+
+        Returns None if a file was edited or deleted and must be repaired, because that needs a new rendering.
+        """
         resource, snapshot, records = self.resource, self.snapshot, self.state.manifest().on_disk.files
         disk = self.survey(records)
         present = {dest: state for dest in records if (state := disk[dest]) is not None}
@@ -159,7 +178,11 @@ class NewRules:
     # What has changed since the files on disk were made.
 
     def _is_ordinary_change(self, plan: Plan) -> bool:
-        """Whether the plan brings first files, or settings that are neither forced nor a way back."""
+        """Whether the plan is a normal change, which a plugin may refuse.
+
+        That is the first apply, or a change of the templates, the resource file or a key that is not urgent.
+        A forced apply, a return to earlier values and a change of only urgent keys are not.
+        """
         if self.override is not Override.NONE:
             return False
         if not self._on_disk.hash:
@@ -167,7 +190,7 @@ class NewRules:
         return bool(plan.actions) and (self._has_staged_change() or self._is_edited())
 
     def _has_staged_change(self) -> bool:
-        """Whether a key that is not urgent has changed."""
+        """Whether any key that is not urgent has changed since the files on disk were written."""
         if not self._changed_keys:
             return False
         if self._applied is not None:
@@ -180,9 +203,9 @@ class NewRules:
         return not split_urgent(entries, patterns).staged.keys().isdisjoint(self._changed_keys)
 
     def _is_edited(self) -> bool:
-        """Whether the resource file or a template of the administrator has changed.
+        """Whether the resource file or one of the administrator's templates has changed since the last apply.
 
-        What was not saved with the files is judged by the time of its file.
+        If their texts were not saved at that apply, the modification times of the files decide.
         """
         applied = self._applied.resource if self._applied else None
         if applied is not None and applied.sources:
@@ -199,7 +222,10 @@ class NewRules:
 
     @cached_property
     def _changed_keys(self) -> list[str]:
-        """The keys with other values. Each write counts with a trigger, or if the old values are unknown."""
+        """The keys whose values have changed since the files on disk were written.
+
+        If the resource has a trigger, or the old values are unknown, a put of the same value counts too.
+        """
         if self._applied is None or self.resource.trigger:
             return differing_keys(self._on_disk.keys, self.snapshot.revisions())
         return keys_with_other_values(self._applied.entries, self.snapshot.entries)
@@ -227,5 +253,7 @@ def _with_refusal(plan: Plan, reason: str) -> Plan:
 
 
 def refusal_warning(reason: str) -> str:
-    """Return the warning about keys in force that a rule refuses."""
+    """Return the warning that the next change will be refused, because the values in use break a rule
+    (``reason``).
+    """
     return reworded(masked(reason), "the next change will be refused: {}".format)

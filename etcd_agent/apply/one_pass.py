@@ -232,7 +232,11 @@ class Pass:
         )
 
     def _with_next_change(self, snapshot: Snapshot, outcome: PassOutcome) -> PassOutcome:
-        """Say between two triggers what the next one will do to the files of another release."""
+        """Return ``outcome`` with warnings if the next put of the trigger will rewrite or refuse the files.
+
+        This concerns only files that another release of the agent has written, and that this one treats
+        differently.
+        """
         inherited, on_disk = self._state.record().inherited, self._state.manifest().on_disk
         if inherited and inherited.hash == on_disk.hash and not outcome.findings.awaits:
             with contextlib.suppress(AgentError):  # an edit waits for the trigger, and so does its error

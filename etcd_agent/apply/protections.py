@@ -68,7 +68,11 @@ class Protections:
         )
 
     def _has_probing_plugin(self, resource: Resource) -> bool:
-        """Whether a plugin may try the resource's values. Those of other authors need not be attached."""
+        """Whether a plugin may be probing the resource's values.
+
+        That is so if the resource uses a plugin with a probe. A third-party plugin with a probe always
+        counts, because it can act on resources that do not name it.
+        """
         is_foreign = any("agent_probe" in each.hooks and not each.is_ours for each in self._plugins.records)
         return is_foreign or self._has_plugin(resource, "agent_probe")
 

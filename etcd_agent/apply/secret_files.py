@@ -30,7 +30,9 @@ from etcd_common.whole_files import has_private_key
 
 @dataclass(slots=True)
 class _Known:
-    """What has been asked for one resource, when its keys were those of this cluster and revision."""
+    """A cache for one resource: its service's users, and at which revision the declared secrets were last
+    read.
+    """
 
     cluster_id: int
     revision: int
@@ -40,9 +42,10 @@ class _Known:
 
 
 class SecretFiles:
-    """Closes the files of all resources, for one thread per resource.
+    """Restricts the permissions of rendered files that contain secrets. Each resource may have its own
+    thread.
 
-    ``read_declared`` returns the store's declarations, or raises StoreError.
+    ``read_declared`` returns the store's declarations of which keys are secret, or raises StoreError.
     """
 
     def __init__(self, plugins: PluginSet, read_declared: Callable[[], Secrets] = Secrets) -> None:
@@ -52,7 +55,9 @@ class SecretFiles:
         self._finders: defaultdict[str, SecretFinder] = defaultdict(SecretFinder)
 
     def forget(self, resource: Resource) -> None:
-        """Ask for the declarations and for the resource's users again."""
+        """Clear the resource's cache, so that the declared secrets and the service's users are looked up
+        again.
+        """
         self._known.pop(resource.name, None)
 
     def closed(
@@ -64,7 +69,12 @@ class SecretFiles:
         manifest: Manifest,
         folder_groups: Mapping[str, int],
     ) -> tuple[tuple[RenderedFile, ...], list[str]]:
-        """Return the files with the modes and groups that their secrets need, and warnings and refusals."""
+        """Return the files, with permissions restricted on those that contain secrets, and a list of
+        messages.
+
+        The messages are warnings and refusals about files that cannot be restricted safely. ``disk`` has the
+        present files by path.
+        """
         known, finder = self._up_to_date(resource, snapshot), self._finders[resource.name]
         contents = {file.dest: file.content if file.own_part is None else file.own_part for file in files}
         found = finder.search(snapshot.entries, contents)
@@ -95,7 +105,10 @@ class SecretFiles:
         return tuple(closed), lines
 
     def _up_to_date(self, resource: Resource, snapshot: Snapshot) -> _Known:
-        """Return what is known of the resource. A new write without a lease makes it ask again."""
+        """Return the resource's cache entry. If it is outdated, reset it and read the declared secrets again.
+
+        It is outdated after a write to a key without a lease, or after any write if the last read has failed.
+        """
         known = self._known.get(resource.name)
         if known is not None and known.cluster_id == snapshot.cluster_id:
             new = (each for each in snapshot.entries.values() if each.mod_revision > known.revision)
@@ -129,7 +142,10 @@ class SecretFiles:
         return readers
 
     def _password_files(self, resource: Resource, contents: Mapping[str, bytes]) -> Collection[str]:
-        """Return the real paths of the whole files that a web server's workers must be able to read."""
+        """Return the real paths of the password files that the web server's configuration names.
+
+        Its workers must be able to read them. Only a resource that copies whole files from keys has any.
+        """
         if not resource.has_whole_files:
             return ()
         try:
@@ -140,7 +156,10 @@ class SecretFiles:
 
 
 def _as_left(on_disk: FileState | None, record: FileRecord | None) -> FileState | None:
-    """Return the file on disk, or its recorded access if someone has deleted it or opened it to all users."""
+    """Return the file on disk, with the mode and owner that the agent gave it if it has lost its protection.
+
+    That is so if someone has deleted it, or made it readable by all users.
+    """
     if record is None or (on_disk is not None and not on_disk.mode & ~record.mode & stat.S_IROTH):
         return on_disk
     return replace(on_disk or FileState(b"", 0, 0, 0), mode=record.mode, uid=record.uid, gid=record.gid)

@@ -17,16 +17,20 @@ from etcd_agent.systemd.units import Unit
 
 
 def of_units(resource: Resource) -> list[Reader]:
-    """Return the users that the units of ``[reload]`` state. The unit of a container states none."""
+    """Return the users as which the systemd units in the resource's ``[reload]`` are configured to run.
+
+    Returns ``[UNKNOWN]`` if there is no such unit, or if the service runs in a container.
+    """
     units = () if resource.reload.container else unit_users.units_of(resource)
     return [_usable(each) for unit in units for each in unit_users.readers_of(unit)] or [UNKNOWN]
 
 
 def of_processes(resource: Resource, plugins: PluginSet, *, has_private_key: bool) -> list[Reader]:
-    """As ``of_units``, but also ask the plugins, and look at each service that starts as root.
+    """Return the users as which the service reads its files, judging by its units and its running processes.
 
-    Such a service may give up its rights, or have workers of another user. It is not known whether those open
-    a file. But servers read a private key at their start, and the masters of nginx and HAProxy their files.
+    A service that starts as root may switch to another user, who is then returned. If it stays root and has
+    workers of another user, the reader is unknown. That does not apply to nginx and HAProxy, or to a file
+    with a private key (``has_private_key``): there the main process reads the file.
     """
     has_master = not PROGRAMS.keys().isdisjoint(resource.plugins)
     stated = of_units(resource)
@@ -48,7 +52,7 @@ def of_processes(resource: Resource, plugins: PluginSet, *, has_private_key: boo
 
 
 def of_workers(resource: Resource, plugins: PluginSet) -> list[Reader]:
-    """Return the users to which the service's main process has handed its children."""
+    """Return the users, other than root, as which the children of the service's main process run."""
     is_own = unit_users.is_own_group
     children = (child for each in _observed(resource, plugins) for child in procfs.children(each.pid))
     return [
@@ -59,7 +63,11 @@ def of_workers(resource: Resource, plugins: PluginSet) -> list[Reader]:
 
 
 def _observed(resource: Resource, plugins: PluginSet) -> list[Reader]:
-    """Return the users of the units that plugins observe. Any other process stands as one of root."""
+    """Return the users of the services that the resource's plugins observe, each with its main process.
+
+    A service that is not a systemd unit of the host is given as root. The caller can then inspect its
+    process.
+    """
     if not resource.reload.observe:
         return []
     try:
@@ -82,6 +90,6 @@ def _has_workers(pid: int) -> bool:
 
 
 def _usable(reader: Reader) -> Reader:
-    """Return the reader without a group that this agent cannot give to a file."""
+    """Return the user with ``own_group`` cleared if the agent lacks the right to give files to that group."""
     is_usable = os.geteuid() == 0 or reader.own_group in (os.getegid(), *os.getgroups())
     return reader if is_usable else replace(reader, own_group=None)

@@ -18,7 +18,11 @@ _MOST_NAMED = 3
 def warnings(
     resource: Resource, plan: Plan, plugins: PluginSet, of_others: Callable[[], Collection[str]]
 ) -> tuple[str, ...]:
-    """Return a warning about such files. ``of_others`` returns the files of the other resources."""
+    """Return a warning if the service loads files from a managed directory that do not come from any key.
+
+    This concerns directories whose files are copied from keys. ``of_others`` returns the paths of other
+    resources' files, which do not count.
+    """
     folders = tuple(f"{each.top}/" for each in resource.templates if each.copied_key and each.for_each)
     if not folders or resource.drift == "ignore":
         return ()

@@ -335,7 +335,9 @@ def _requested(sample: Sample, target: str, clusters: Clusters | None, options: 
 
 
 def _with_database_options(sample: Sample, options: Mapping[str, Any]) -> Sample:
-    """Return the sample of the plugin "database" with --variable and --database."""
+    """Return the sample resource file of the plugin "database", adapted to the options --variable and
+    --database.
+    """
     if options["variables"]:
         sample = sample.with_settings({"plugins.database.variables": list(options["variables"])})
     if name := options["database"]:
@@ -346,7 +348,10 @@ def _with_database_options(sample: Sample, options: Mapping[str, Any]) -> Sample
 
 
 def _database_beside(settings: Sample, container: Container | None, options: Mapping[str, Any]) -> Sample:
-    """Return the sample for --database-target, with the prefix of ``settings``. Raises UsageError."""
+    """Return the sample resource file of the plugin "database" that writes to --database-target.
+
+    It uses the same key prefix as ``settings``, the sample of the plugin "files". Raises UsageError.
+    """
     if options["plugin"] != "files":
         raise click.UsageError("expected --database-target only with --plugin files")
     target = options["database_target"]
@@ -362,7 +367,9 @@ def _database_beside(settings: Sample, container: Container | None, options: Map
 
 
 def _doubts_about_target(plugin: str, sample: Sample, container: Container | None) -> list[str]:
-    """Return comments for a shell: what to check before the agent writes the sample's target."""
+    """Return shell comments that tell the user what to check before the agent writes the sample's destination
+    file.
+    """
     if container and env_reader(container, sample.target):  # That tells its format.
         return []
     return list(targets.doubts(plugin, sample.target, sample.source))
@@ -388,7 +395,9 @@ def _try_health(health: Health) -> None:
 
 
 def _advice_on_second_resource(config: AgentConfig, resource: Resource) -> str:
-    """Say so if a unit now gets its settings and its database from two resources; otherwise return ""."""
+    """Return advice to use one resource if a unit gets its settings and its database from two;
+    otherwise "".
+    """
     unit = resource.reload.unit and units.full_name(resource.reload.unit)
     for other in config.resources:
         is_of_unit = other.reload.unit and units.full_name(other.reload.unit) == unit
@@ -401,7 +410,10 @@ def _advice_on_second_resource(config: AgentConfig, resource: Resource) -> str:
 
 
 def _try_registration(place: AgentPlace, config: AgentConfig, service_file: str) -> int:
-    """Return the exit status: whether the store lets the host register the service of this file."""
+    """Check that the host may write the registration key of the service in ``service_file``.
+
+    Returns the exit status: 0 if it may. Otherwise it prints the problem.
+    """
     (service,) = (each for each in config.services if each.source == service_file)
     try:
         with store_of(config) as store:

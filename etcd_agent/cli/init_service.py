@@ -32,7 +32,11 @@ _SERVICE_FILE = """\
 
 
 def address(text: str) -> str:
-    """Check the value of ``--register``. Raises ValueError."""
+    """Return the value of ``--register`` unchanged if it is a valid address, in which %H may stand for the
+    host.
+
+    Raises ValueError otherwise.
+    """
     from etcd_client.registry import check_address  # slow to import
 
     check_address(text.replace("%H", "host"))
@@ -40,7 +44,10 @@ def address(text: str) -> str:
 
 
 def service_text(options: Mapping[str, Any], container: Container | None, path: str) -> str:
-    """Return the file ``path`` for the options. The service is named after its unit. Raises UsageError."""
+    """Return the text of the configuration file that registers a service, built from the options of ``init``.
+
+    The service is named after its unit or container. ``path`` is where the file will go. Raises UsageError.
+    """
     unit = options["unit"] and units.full_name(options["unit"])
     if len(options["units"]) > 1 or not (unit or container):
         raise click.UsageError("with --register, expected one --reload: the unit of the service")
@@ -62,7 +69,10 @@ def service_text(options: Mapping[str, Any], container: Container | None, path: 
 
 
 def missing_permission(config: AgentConfig, service: ServiceConfig, command: str) -> str:
-    """Return the message for a host that may not register. ``command`` begins this agent's commands."""
+    """Return the error message, with its fix, for a host that lacks the permission to register a service.
+
+    ``command`` is how this agent is invoked on the command line.
+    """
     folder = f"{posixpath.dirname(service.key)}/"
     if config.rollout.group and config.credentials.is_from_invitation:
         grant = ["etcd-pyctl", "grant", config.rollout.group, "--read", folder, "--write", folder]

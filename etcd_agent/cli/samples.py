@@ -164,7 +164,9 @@ class Sample:
         return Sample(with_settings(self.text, {"plugins.database.keep_other_lines": True}, self.target))
 
     def with_database(self, database: Sample) -> Sample:
-        """The sample of the plugin "files" that also writes the file of the sample ``database``."""
+        """Return this sample of the plugin "files" merged with the sample ``database``, as one resource for
+        both files.
+        """
         needs = database.text[: database.text.index(_FIRST_TEMPLATE)].rpartition("\n\n")[2]
         tables = database.text[database.text.index(_FIRST_TEMPLATE) : database.text.index(_RELOAD)]
         template, header, settings = tables.partition("\n[plugins.database]\n")

@@ -72,7 +72,12 @@ class ContainerNetwork(HostNetwork):
         return privileged.run(self.entering(words), timeout_s, **options)
 
     def entering(self, words: Sequence[str]) -> tuple[str, ...]:
-        """Return the command line that enters this network and runs a program. It needs all rights."""
+        """Return the command line that runs the host's program ``words`` in the container's network
+        namespace.
+
+        The program sees the container's /etc/hosts and /etc/resolv.conf. The command needs full root
+        privileges.
+        """
         container = self._running()
         names = (
             container.on_host(path) or container.get(field) or "/"

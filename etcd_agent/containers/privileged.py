@@ -99,7 +99,10 @@ def output(words: Sequence[str]) -> bytes:
 
 
 def _captured(command: Sequence[str], words: Sequence[str]) -> subprocess.CompletedProcess[bytes]:
-    """Run the command line of the program ``words``, and keep its two outputs apart. Raises ReloadError."""
+    """Run ``command``, and capture its standard output and standard error separately. Raises ReloadError.
+
+    ``words`` is the program that ``command`` wraps, and is named in the error.
+    """
     try:
         with workers.idle():
             return subprocess.run(
@@ -121,9 +124,11 @@ def _captured_in_unit(words: Sequence[str]) -> subprocess.CompletedProcess[bytes
 def start_connected(
     words: Sequence[str], limit_s: float | None, kind: socket.SocketKind = socket.SOCK_STREAM
 ) -> tuple[subprocess.Popen[bytes], socket.socket]:
-    """Start a program whose input and output are a socket, and return the other end. Raises OSError.
+    """Start a program with a socket as its standard input and output. Returns the process and the socket's
+    other end.
 
     The caller must wait for the process. The program connects to the socket itself, by a path below /run.
+    Raises OSError.
     """
     with _temporary_folder() as folder, socket.socket(socket.AF_UNIX, kind) as listener:
         listener.bind(path := f"{folder}/socket")
@@ -156,7 +161,9 @@ def start_connected(
 
 
 def _needs_unit() -> bool:
-    """Whether the agent is root inside a sandbox, on a host with systemd."""
+    """Whether privileged programs must run as transient systemd units, because the agent is root but
+    sandboxed.
+    """
     own = procfs.credentials(os.getpid())
     is_confined_root = own is not None and not own.uid and not own.has("CAP_SYS_ADMIN")
     return is_confined_root and os.path.isdir(unit_files.RUNTIME_UNITS)
@@ -180,7 +187,11 @@ def _in_unit(
 
 @contextlib.contextmanager
 def _stream_files(given: bytes) -> Iterator[str]:
-    """Yield a folder with a unit's input, and empty files for what it writes. Raises ReloadError."""
+    """Yield a temporary directory with the files "input", "output" and "errors" for a transient unit's
+    streams.
+
+    "input" contains ``given``, and the others are empty. Raises ReloadError.
+    """
     with private_folder() as folder:
         for name, content in (("input", given), ("output", b""), ("errors", b"")):
             Path(folder, name).write_bytes(content)

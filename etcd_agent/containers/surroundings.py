@@ -92,5 +92,8 @@ def is_hidden(path: str) -> bool:
 
 
 def run_with_hidden_files(words: Sequence[str], timeout_s: float, **options: Any) -> commands.Result:
-    """Run a program as ``commands.run`` does, in a read-only sandbox that shows such paths."""
+    """Run a program as ``commands.run`` does, but let it read paths that the agent's own sandbox hides.
+
+    It runs in a read-only sandbox instead.
+    """
     return privileged.run(words, timeout_s, properties=_ONLY_READING, **options)

@@ -237,7 +237,11 @@ class Supervisor:
             self._stopping, self._kill_at = True, now + self._options.kill_timeout_s
 
     def _judge_trial(self, child: Child, now: float) -> None:
-        """Go back to the last good variables if the child has failed by itself soon after a change."""
+        """Arrange a restart with the previous environment if the child process has failed soon after a change
+        of keys.
+
+        If the trial period is over instead, its present environment is remembered as good.
+        """
         if now >= self._trial_ends_at:
             self._good = self._running
         elif self._ended and self._running != self._good:

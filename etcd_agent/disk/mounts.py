@@ -112,7 +112,9 @@ def seen_by(pid: int, paths: Iterable[str]) -> Iterator[tuple[str, list[str]]]:
 
 
 def has_other_mounts(pid: int) -> bool:
-    """Whether a process may see other files than this one does."""
+    """Whether the process ``pid`` has other mounts than this process, as in a container, and so may see other
+    files.
+    """
     return _of(pid) != _of("self")
 
 

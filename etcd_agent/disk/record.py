@@ -112,7 +112,10 @@ class Probation:
 
 @dataclass(frozen=True, slots=True)
 class Inherited:
-    """The files that another release of the agent has left. ``apply/new_rules.py`` keeps them."""
+    """A record of files on disk that another release of the agent has written.
+
+    ``apply/new_rules.py`` keeps them as they are until the resource changes.
+    """
 
     hash: str
     definition: str = ""
@@ -167,7 +170,11 @@ class ServiceRecord:
         return self.attempts.get(_name_of(content))
 
     def was_cleared_of_blame(self, keys: Snapshot) -> bool:
-        """Whether the latest failure was with these keys, and the restored files have failed too since."""
+        """Whether the latest failed apply had these keys, and the service then failed with the restored files
+        too.
+
+        That suggests that the keys were not the cause.
+        """
         name = _name(len(keys.entries), keys.data_revision)
         return list(self.attempts)[-1:] == [name] and self.attempts[name].old_files_fail
 

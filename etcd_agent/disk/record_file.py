@@ -131,7 +131,12 @@ def read_service(document: Document, manifest: Manifest, known: ServiceRecord) -
 
 
 def _inherited(document: Document, manifest: Manifest) -> Inherited | None:
-    """Return the record of the files of another release. Up to 0.7.0, each write drops both fields."""
+    """Return the record of the files on disk if another release of the agent has written them; otherwise
+    None.
+
+    ``document`` is the parsed ``service.json``. Releases up to 0.7.0 drop its fields "release" and
+    "inherited" whenever they write it.
+    """
     if document.get("release") != RELEASE:
         return Inherited(manifest.on_disk.hash) if manifest.current.hash else None
     stored = document.get("inherited")

@@ -17,7 +17,7 @@ from etcd_agent.model.probe import Probe, ProbeResult, SavedTarget, Target
 
 
 class _Entry(NamedTuple):
-    """One JSON object of the file, and the value that reading it gives."""
+    """One probe target of ``targets.json``, both as JSON text and parsed."""
 
     text: str
     saved: SavedTarget
@@ -28,9 +28,11 @@ _Contents = Mapping[str, Mapping[str, _Entry]]
 
 
 class TargetsFile:
-    """The file in the folder of one resource. It is parsed again only if someone else has changed it.
+    """Reads and writes a resource's ``targets.json``, which lists the probe targets of its latest sets of
+    files.
 
-    Contents share the entries that are the same. Safe from any thread.
+    The file is parsed again only if someone else has changed it. Equal entries are shared in memory.
+    Thread-safe.
     """
 
     def __init__(self, files: FileSystem, folder: str) -> None:
@@ -40,7 +42,9 @@ class TargetsFile:
         self._known: tuple[bytes, _Contents] = (b"", {})
 
     def read(self) -> _Contents:
-        """Return all contents; none if the file is missing or damaged."""
+        """Return the saved probe targets, by the hash of their set of files; empty if the file is missing or
+        damaged.
+        """
         state, (known_text, contents) = self._files.read(self._path), self._known
         text = state.content if state else b""
         if text != known_text:
@@ -49,7 +53,9 @@ class TargetsFile:
         return contents
 
     def write(self, contents: _Contents) -> None:
-        """Replace all contents. Raises FilesError."""
+        """Overwrite ``targets.json`` with these probe targets, given by the hash of their files. Raises
+        FilesError.
+        """
         members = (
             f"{json.dumps(name)}: [{', '.join([entry.text for entry in entries.values()])}]"
             for name, entries in contents.items()
@@ -86,7 +92,10 @@ class SavedTargets:
         self._file.write(dict([*contents.items(), (files_hash, entries)][-self._most :]))
 
     def _entry(self, saved: SavedTarget, known: _Entry | None) -> _Entry:
-        """Return the entry for a target, which is ``known`` unless the target has changed or was probed."""
+        """Return the entry of ``targets.json`` for a probe target, without its login unless logins are saved.
+
+        The existing entry ``known`` is reused if neither the target nor its probe result has changed.
+        """
         if not self._keeps_logins and saved.target.login is not None:
             saved = replace(saved, target=replace(saved.target, login=None))
         # Equal probes can differ in fields that are saved.
@@ -96,7 +105,9 @@ class SavedTargets:
 
 
 def _contents_of(text: bytes) -> _Contents:
-    """Return the contents of the file with this text; none if it is damaged."""
+    """Parse the text of ``targets.json`` into probe targets by the hash of their files; empty if it is
+    damaged.
+    """
     entry_of = cache(_entry_of)
     try:
         return {

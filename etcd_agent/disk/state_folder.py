@@ -258,7 +258,11 @@ class StateFolder:
         self._write("leased", json.dumps(sorted(keys)).encode())
 
     def drained(self) -> list[str] | None:
-        """The registrations that were drained for a restart; None unless the host is out of the traffic."""
+        """Return the keys of the service instances that the agent has drained for a restart, as saved on
+        disk.
+
+        Returns None if the agent has not taken the host out of its load balancers.
+        """
         with contextlib.suppress(ValueError, TypeError):  # damaged: the marks end with their lease
             return None if (text := self._read("drained")) is None else list(map(str, json.loads(text)))
         return []

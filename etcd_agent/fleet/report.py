@@ -99,7 +99,9 @@ def _protection_fields(protection: Protection) -> dict[str, Any]:
 
 
 def _key_use_fields(use: KeyUse) -> dict[str, Any]:
-    """Return what ``put --wait`` must know about the keys of a resource."""
+    """Return the fields of a resource's report by which ``put --wait`` tells whether a written key
+    is used.
+    """
     fields = {"v2": use.is_v2, "unread": list(use.unread)}
     counted = {} if use.key_count is None else {"key_count": use.key_count}
     return counted | {name: value for name, value in fields.items() if value}
@@ -114,7 +116,11 @@ def _has_key(lease: Lease) -> bool:
 
 
 def reader_of_reports(config: AgentConfig) -> Resource | None:
-    """Return a resource that reads the reports. Its host writes none, because each would cause the next."""
+    """Return a resource whose keys include the hosts' status reports; None if there is none.
+
+    A host with such a resource must not write reports, because each would change its files and cause the
+    next.
+    """
     prefix = config.report.prefix
     for resource in config.resources:
         if any(overlap(prefix, top) for top in resource.ranges if top or f"{prefix}/" != REPORTS):
@@ -219,7 +225,10 @@ class StoreReporter:
                 self._news.notify()
 
     def used_keys(self, name: str, use: KeyUse) -> None:
-        """Note what a pass has found out about its keys, before its status."""
+        """Remember which keys the resource ``name`` has used in a pass, for its next report.
+
+        Call it before passing on the status of that pass.
+        """
         self._key_uses[name] = use
 
     def changed(self, status: ResourceStatus) -> None:
@@ -310,7 +319,11 @@ class StoreReporter:
                 return
 
     def _log_failure(self, error: Exception, *, is_first: bool) -> None:
-        """Log the first failure since the last written report, and the first refusal."""
+        """Log that a report could not be written to the store.
+
+        Only the first failure since the last success (``is_first``) and the store's first refusal are
+        warnings. Repetitions are logged at debug level.
+        """
         if not isinstance(error, EtcdError):
             logger.exception("report: unexpected")
         is_refusal = isinstance(error, RequestError) and not isinstance(error, NotFound)
@@ -419,7 +432,9 @@ class StoreReporter:
         return [kv.key for kv in found if kv.key not in known and kv.key not in foreign]
 
     def _note_twin(self) -> None:
-        """Put into the host's report whether another running agent has one of its resources."""
+        """Set ``has_twin`` in the host's report: whether another running agent reports under the
+        same names.
+        """
         has_twin = self._twins.is_any_running()
         with self._news:
             if has_twin != self._about.get("has_twin", False):

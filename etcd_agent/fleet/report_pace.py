@@ -107,7 +107,10 @@ class ReportPacer:
             self._owes_files = True
 
     def _count_idle_write(self, now: float) -> None:
-        """Let the first writes of a row be reported at once."""
+        """Count a write that has changed no file, and decide whether its revision is reported at once.
+
+        Only the first few of a quick series of such writes are.
+        """
         self._idle_writes = self._idle_writes + 1 if now - self._idle_write_at < _ROW_GAP_S else 1
         self._idle_write_at = now
         self._is_revision_awaited = self._idle_writes <= _PROMPT_WRITES

@@ -33,7 +33,9 @@ def open_gate(config: AgentConfig, client: Client, wake: Callable[[str], None]) 
 
 
 def _open_reporter(config: AgentConfig, client: Client) -> StoreReporter | None:
-    """Return an inactive reporter; None if the host must not report."""
+    """Return the object that writes this host's status reports, not yet active; None if the host must not
+    report.
+    """
     if not config.report.enabled:
         return None
     if reader := reader_of_reports(config):
@@ -99,7 +101,7 @@ class Services:
             self._reporter.changed(status)
 
     def used_keys(self, name: str, use: KeyUse) -> None:
-        """Tell the reporter what a pass has found out about its keys."""
+        """Tell the reporter, if there is one, which keys the resource ``name`` has used in a pass."""
         if self._reporter is not None:
             self._reporter.used_keys(name, use)
 

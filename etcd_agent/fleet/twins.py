@@ -24,7 +24,9 @@ def has_missed_renewal(lease: Lease) -> bool:
 
 
 class Twins:
-    """The other agents that have written reports about this agent's resources."""
+    """Detects other running agents that write reports under this host's name, such as that of a cloned
+    machine.
+    """
 
     def __init__(self, config: AgentConfig, client: Client) -> None:
         self._client = client
@@ -36,11 +38,14 @@ class Twins:
         self._leases: set[int] = set()
 
     def signature(self, lease: Lease) -> dict[str, object]:
-        """Return the field by which other agents know this agent's reports."""
+        """Return the field that this agent adds to its reports to identify itself: its ID and its lease."""
         return {"agent": {"id": self._identity, "lease": str(lease.lease_id)}}
 
     def notice(self, reports: Iterable[KeyValue], own_keys: Collection[bytes]) -> set[bytes]:
-        """Look at the host's stored reports. Returns the keys of those that other running agents have."""
+        """Return the keys of those stored ``reports`` that another agent has written which is still running.
+
+        If such a key is among this agent's ``own_keys``, that agent is remembered for ``is_any_running``.
+        """
         leases: dict[bytes, int] = {}
         for kv in reports:
             match parse_object(kv.value).get("agent"):
@@ -51,7 +56,7 @@ class Twins:
         return {key for key, lease in leases.items() if lease in running}
 
     def is_any_running(self) -> bool:
-        """Whether an agent that has written one of this agent's reports still runs."""
+        """Whether another agent that has overwritten one of this agent's reports is still running."""
         self._leases = set(filter(self._is_running, self._leases))
         return bool(self._leases)
 

@@ -167,7 +167,7 @@ class PluginSet:
             self._load(record, load)
 
     def _load_deferred(self, names: Collection[str]) -> None:
-        """Load those of these plugins that were deferred. From any thread."""
+        """Load the plugins with these names, if their loading was put off at the start. Thread-safe."""
         if self._deferred.keys().isdisjoint(names):
             return
         with self._lock:

@@ -24,7 +24,9 @@ _MOST_KEPT = 4096
 
 
 class SecretFinder:
-    """Searches the files of one resource. It keeps its results, so that a pass pays only for its changes."""
+    """Finds plain-text secrets in the rendered files of one resource. Results are cached for
+    unchanged files.
+    """
 
     def __init__(self) -> None:
         self._declarations = Secrets()
@@ -35,14 +37,17 @@ class SecretFinder:
         """The content of each file, with the certain and the declared secrets in it."""
 
     def declare(self, declarations: Secrets) -> None:
-        """Use these declarations from now on."""
+        """Set the declarations of which keys and fields are secret, for later searches."""
         if declarations.declared != self._declarations.declared:
             self._declarations, self._parts = Secrets(declarations.declared), {}
 
     def search(
         self, entries: Mapping[str, Entry], contents: Mapping[str, bytes]
     ) -> dict[str, frozenset[bytes]]:
-        """Return the secrets in each of the files that were made of these keys, by destination."""
+        """Return the secrets found in each rendered file, by path.
+
+        ``contents`` has the files, and ``entries`` the keys and values from which they were rendered.
+        """
         declared = self._declared_parts(entries)
         added, found = declared - self._declared, {}
         for dest, content in contents.items():
@@ -55,11 +60,17 @@ class SecretFinder:
         return {dest: certain | known for dest, (_, certain, known) in found.items()}
 
     def secrets_in(self, content: bytes) -> frozenset[bytes]:
-        """Return the secrets in another file, by the keys of the latest search."""
+        """Return the secrets in a file's content: private keys, passwords in URLs, and declared secret
+        values.
+
+        The declared values are those of the latest call of ``search``.
+        """
         return _certain(content) | _among(self._declared, content)
 
     def _declared_parts(self, entries: Mapping[str, Entry]) -> frozenset[bytes]:
-        """Return what the declarations cover of these values. Sealed text is no secret."""
+        """Return the values, or fields of values, that are declared as secret. Encrypted (sealed) ones are
+        left out.
+        """
         parts = {}
         for key, entry in entries.items() if self._declarations.declared else ():
             value, covered = self._parts.get(key, (None, []))
@@ -90,7 +101,11 @@ def _is_in(secret: bytes, content: bytes, letters: bytes) -> bool:
 
 @lru_cache(maxsize=_MOST_KEPT)
 def _sought(secret: bytes) -> tuple[list[bytes], list[re.Pattern[bytes]]]:
-    """Return the spellings of a secret: long spellings without punctuation, and short spellings as words."""
+    """Return what to search a file for to find a secret in any usual encoding, as two lists.
+
+    The first has its long encodings without punctuation. The second has patterns that match its short
+    encodings as whole words.
+    """
     forms = [form.encode(errors="surrogateescape") for form in spellings(secret)]
     short = (form for form in forms if len(_letters(form)) < _DISTINCT_LENGTH)
     return (

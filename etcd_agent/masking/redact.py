@@ -318,7 +318,12 @@ def _forms(part: str) -> set[str]:
 
 
 def spellings(secret: bytes) -> set[str]:
-    """Return the ways in which a file may have a secret, or a line of it, or a value in its JSON."""
+    """Return the strings by which a secret may appear in a file: plain, and in the usual encodings and
+    escapes.
+
+    They cover the whole secret and each of its lines, or each value if it is JSON. Very short and common
+    strings are left out.
+    """
     text = secret.decode("utf-8", "surrogateescape").strip()
     parts = {text, *text.splitlines()}
     if text.startswith(("{", "[")):

@@ -42,7 +42,9 @@ class Baseline:
 
     @property
     def has_started_since(self) -> bool:
-        """Whether a service that was stopped has got the new files with its start, as at a boot."""
+        """Whether a service that was stopped when its new files were written has started since, as
+        at a boot.
+        """
         return not set(self.stopped).isdisjoint(self.running)
 
     @property

@@ -71,7 +71,11 @@ def template_name(resource: Resource) -> str:
 
 
 def own_template_name(resource: Resource) -> str:
-    """Return the name of the definition without the templates of plugins, which an upgrade may change."""
+    """Return a hash-based name for the resource's own templates and settings, ignoring the templates of
+    plugins.
+
+    So an upgrade of the agent, which may change the latter, keeps the name.
+    """
     own = tuple((name, text) for name, text in resource.sources if ":" not in name)
     return template_name(replace(resource, sources=own))
 

@@ -7,7 +7,9 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class KeyUse:
-    """With this, ``put --wait`` tells whether a resource uses the written key."""
+    """Which of its keys a resource has used in a pass. ``put --wait`` needs it to notice a key that nothing
+    reads.
+    """
 
     is_v2: bool = False
     """The keys are those of the v2 API, and the revision is its index."""

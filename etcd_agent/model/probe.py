@@ -47,7 +47,9 @@ class Target:
 
     @property
     def sites(self) -> list[str]:
-        """The sites that pass requests to it. Their requests have names that begin with "site "."""
+        """The web server's sites that pass requests to this target: the names in ``requests`` that begin with
+        "site ".
+        """
         return [name for name in self.requests if name.startswith("site ")]
 
     @property

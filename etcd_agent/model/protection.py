@@ -11,7 +11,9 @@ _LONGEST_NOTICE_S = 21 * 86_400
 
 
 class NextChange(enum.StrEnum):
-    """What a rule of this release will do at the next change of a resource. Reports have the values."""
+    """What the next change of a resource will run into after an upgrade of the agent. Reports contain the
+    values.
+    """
 
     REWRITES = "rewrites"
     """The files are those of another release, and this release renders other files from the same keys."""

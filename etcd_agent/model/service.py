@@ -151,7 +151,11 @@ class Owed(enum.StrEnum):
 
 
 class FailedCheck(Message):
-    """The message of a failing health check. ``is_starting`` is that of its ``Problem``."""
+    """The message of a failing health check.
+
+    ``is_starting`` says whether the failure looks like a service that is still starting; None if it does not
+    tell.
+    """
 
     is_starting: bool | None = None
 
@@ -163,10 +167,11 @@ class FailedCheck(Message):
 
 
 def may_be_starting(failing: Mapping[str, str], states: Sequence[ServiceState]) -> bool:
-    """Whether an unfinished start can explain the failing checks.
+    """Whether the ``failing`` health checks could be due to a service that is still starting.
 
-    The kind of answer decides if it tells, because gunicorn, for example, reports that it is ready before
-    its workers have loaded the application. Otherwise the units' own reports decide.
+    The kind of failure decides if it can, because gunicorn, for example, reports that it is ready before its
+    workers have loaded the application. Otherwise the service may be starting until all its units have
+    reported that they are ready.
     """
     told = {each.is_starting for each in failing.values() if isinstance(each, FailedCheck)} - {None}
     if told:

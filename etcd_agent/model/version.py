@@ -136,7 +136,9 @@ class HostVersion:
         }
 
     def new_leased_keys(self, earlier: HostVersion) -> set[str]:
-        """Return the keys with a lease that an earlier version lacks, and that no plugin names."""
+        """Return the keys with a lease that are new since ``earlier``, except those that a plugin declares as
+        urgent.
+        """
         new = (key for key in self.entries.keys() - earlier.entries.keys() if self.entries[key].leased)
         return {key for key in new if not is_urgent(key, self.resource.urgent_keys)}
 

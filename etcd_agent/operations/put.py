@@ -100,9 +100,10 @@ def check_unread_values(config: AgentConfig, store: Store, change: Change) -> No
 def guard_write(
     config: AgentConfig, client: Client, changes: Sequence[KeyChange], overrides: Collection[Override]
 ) -> list[KeyChange]:
-    """Return the permits to write with the changes.
+    """Run the safety checks on the changes, and return the permit keys to write together with them.
 
-    Raises GuardError for changes that would lose or leak something, or StoreError.
+    A permit tells the hosts that a large deletion is intended. Raises GuardError for changes that would lose
+    data or leak a secret, or StoreError.
     """
     write = Write(changes, overrides)
     with _errors_of_the_agent():

@@ -26,14 +26,21 @@ def item_names(template: Template, view: View) -> list[ItemName]:
 
 
 def declarations(resource: Resource, template: Template, snapshot: Snapshot, name: str) -> dict[str, bytes]:
-    """Return the values of a folder's declaration by key. Those of all layers count."""
+    """Return the values, by key, of the special file ``name`` in the directory of keys that a template
+    copies.
+
+    An example is the list of executable files. Each of the resource's prefixes can have one.
+    """
     folder = template.copied_key.rpartition("/")[0]
     keys = (f"{top}{folder}/{name}" for top in resource.prefixes)
     return {key: snapshot.entries[key].value for key in keys if key in snapshot.entries}
 
 
 def expectations(resource: Resource, snapshot: Snapshot) -> tuple[expected_answers.Expectation, ...]:
-    """Return the declared answers of a resource. Raises RenderError for a wrong line."""
+    """Return the HTTP answers that the resource's keys declare as expected for certain URLs.
+
+    Raises RenderError for an invalid line.
+    """
     found = []
     for template in resource.templates if resource.has_whole_files else ():
         for key, value in declarations(resource, template, snapshot, expected_answers.NAME).items():
@@ -47,7 +54,9 @@ def expectations(resource: Resource, snapshot: Snapshot) -> tuple[expected_answe
 def with_declared_modes(
     resource: Resource, snapshot: Snapshot, files: Sequence[RenderedFile]
 ) -> tuple[RenderedFile, ...]:
-    """Return the files as private and as executable as the lists of their folders say."""
+    """Return the copied files with their modes set by the keys that list a directory's private and executable
+    files.
+    """
     view, result = View(resource, snapshot), list(files)
     for index, template in enumerate(resource.templates):
         private_lists, executable_lists = (
@@ -68,7 +77,9 @@ def with_declared_modes(
 
 
 def _with_execution(file: RenderedFile, *, is_executable: bool) -> RenderedFile:
-    """Return the file executable for those who may read it, or for nobody. The other bits stay."""
+    """Return the file with its execute bits set for all who may read it, or cleared, as ``is_executable``
+    says.
+    """
     try:
         present = stat.S_IMODE(os.stat(file.dest).st_mode)
     except OSError:

@@ -179,7 +179,11 @@ class Renderer:
         return {name: text for found in by_delimiters.values() for name, text in found.items()}
 
     def _add_sources(self, template: Template, found: dict[str, str]) -> None:
-        """A name that the template computes can be that of any file in the template folder."""
+        """Add the source text of a template, and of all templates that it refers to, to ``found`` by name.
+
+        If it computes the name of one, all files in the template directory are added, since it could be any
+        of them.
+        """
         environment = self._environment_of(template)
         contents = template.contents
         wanted: list[str | None]
@@ -260,7 +264,11 @@ class Renderer:
     def _published(
         self, error: RenderError, template: Template, resource: Resource, snapshot: Snapshot, has_secret: bool
     ) -> RenderError:
-        """Return the error with its public part: all of it if it comes from plain keys, or else its place."""
+        """Return a rendering error with a version of its message that is safe to show outside the host.
+
+        That is the whole message if no secret or sensitive key is involved. Otherwise it names only the
+        position in the template, and the key at fault if that is known.
+        """
         text, tops = str(error), self._sensitive_keys
         if not has_secret and not any(overlap(top, own) for top in tops for own in resource.ranges):
             return RenderError(fit_for_all(text))

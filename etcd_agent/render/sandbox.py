@@ -48,7 +48,10 @@ class _Context(Context):
 
 
 def _content(code: CodeType) -> tuple[Any, ...]:
-    """What decides how the code runs. The bytes of ``marshal`` depend on the process's reference counts."""
+    """Return the bytecode, names and constants of a code object, by which two can be compared.
+
+    The output of ``marshal`` will not do, because it depends on the process's reference counts.
+    """
     constants = [_content(each) if isinstance(each, CodeType) else each for each in code.co_consts]
     return code.co_code, code.co_names, code.co_varnames, constants
 

@@ -22,7 +22,11 @@ _NEWEST_KEYS = 10
 
 
 def key_use(resource: Resource, entries: Mapping[str, Entry], templates: Sequence[Rendered]) -> KeyUse:
-    """Return what a rendering with these keys has left unread. Keys with a lease do not count."""
+    """Return the number of the resource's keys, and which of the newest ones no template has read.
+
+    Keys with a lease are ignored. No key is reported as unread if the reads cannot be known, as with copied
+    files.
+    """
     if resource.trigger:  # Its files do not follow single keys.
         return KeyUse()
     lasting = [key for key, entry in entries.items() if not entry.leased]
@@ -36,7 +40,7 @@ def key_use(resource: Resource, entries: Mapping[str, Entry], templates: Sequenc
 
 
 class _Reading:
-    """All that the files of a resource have read."""
+    """Tells which keys the templates of a resource have read during a rendering."""
 
     def __init__(self, resource: Resource, entries: Mapping[str, Entry], outputs: Sequence[Output]) -> None:
         self._resource, self._entries = resource, entries
@@ -49,7 +53,7 @@ class _Reading:
         self._listed |= {each.for_each.removesuffix("/*") for each in resource.templates if each.for_each}
 
     def has(self, key: str) -> bool:
-        """Whether this key of the store was read."""
+        """Whether a template has read this key, which is given by its full name in the store."""
         names = View(self._resource, Snapshot(0, 0, {key: self._entries[key]})).keys()
         return any(self._is_used(name) or self._is_listed(name) for name in names)
 
@@ -60,7 +64,11 @@ class _Reading:
         return any(matcher(pattern)(name) for pattern in self._patterns)
 
     def _is_listed(self, name: str) -> bool:
-        """Whether a listing has the key, or a directory above it of which no key is used yet."""
+        """Whether a template has seen the key in a directory listing.
+
+        A listing that shows only a parent directory of the key counts too, if no key in that directory was
+        read.
+        """
         for child in filter(None, subtrees_with(name)):
             if child.rpartition("/")[0] in self._listed:
                 return child == name or not any(map(self._is_used, self._view.keys(f"{child}/")))

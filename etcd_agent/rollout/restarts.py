@@ -35,9 +35,10 @@ def main_processes(plugins: PluginSet, resource: Resource) -> Processes | None:
 
 
 def _is_for_proxy(resource: Resource) -> bool:
-    """Whether the resource configures nothing but nginx, HAProxy or pgbouncer.
+    """Whether the resource configures only the proxies nginx, HAProxy or pgbouncer.
 
-    These reject a bad file as they reload. An application may accept one, and fail much later.
+    A reload of these may get a shorter bake time, because they reject a bad file at once. An application may
+    accept one, and fail much later.
     """
     return bool(resource.plugins) and all(
         name in ("nginx", "haproxy") or (name == "database" and settings.get("pgbouncer"))

@@ -133,7 +133,9 @@ _new_pair = partial(tuple.__new__, Pair)  # without the Python code of Pair's co
 
 
 def _without_record(entry: Entry) -> Entry:
-    """Return the entry with the text that its record of quotes or of a type stands for."""
+    """Return the entry with its value as plain text, without the quotes or type marker that it was stored
+    with.
+    """
     text = nested.text_of(entry.value.decode(errors="surrogateescape"))
     return replace(entry, value=text.encode(errors="surrogateescape"))
 
@@ -204,7 +206,9 @@ class View:
         return views
 
     def without(self, tops: Sequence[str]) -> View:
-        """The view without these keys and all below them, in each layer."""
+        """Return a view that hides the keys ``tops`` and all keys below them, under each of the resource's
+        prefixes.
+        """
         hidden = [prefix + top for prefix in self._resource.prefixes for top in tops]
         entries = {
             key: entry
@@ -324,7 +328,9 @@ class View:
         return self._value(self._stored.get(self._watched(key), entry))
 
     def is_sealed(self, key: str) -> bool:
-        """Whether the store has the value of one key sealed. RenderError if it does not exist."""
+        """Whether the key's value is encrypted (sealed) in the store. Raises RenderError if the key does not
+        exist.
+        """
         return id(self._entry(key)) in self._secret_entries
 
     def has_lease(self, key: str) -> bool:

@@ -21,15 +21,19 @@ UNREADABLE = (
 
 @dataclass(frozen=True, slots=True)
 class Permits:
-    """The permits in a store. ``promised``: the keys that a previewed write would delete with a permit."""
+    """Looks up the permit keys by which writers confirm that a large deletion is intended.
+
+    ``promised`` has the keys that count as permitted because a previewed write would come with a permit.
+    """
 
     client: Client
     promised: Collection[str] = ()
 
     def covered(self, gone: Mapping[str, int]) -> set[str] | None:
-        """Return the keys with a permit, or None if permits may not be read. Raises StoreError.
+        """Return those of the deleted keys ``gone`` whose deletion a writer has confirmed with a permit.
 
-        ``gone`` has the revision of each value that the host has and the store lacks.
+        ``gone`` maps each key to the revision of the value that the host still has. Returns None if the host
+        may not read the permits. Raises StoreError.
         """
         try:
             found = self.client.get_prefix(f"{DELETIONS}/", min_mod_revision=min(gone.values(), default=0))

@@ -147,12 +147,16 @@ class UnitState:
 
     @property
     def reports_readiness(self) -> bool:
-        """Whether it becomes active only when its program says so."""
+        """Whether the unit becomes active only when its program reports that it is ready
+        (``Type=notify``).
+        """
         return self.text("Type").startswith("notify")
 
     @property
     def is_active_at_once(self) -> bool:
-        """Whether it counts as active while its program may still be starting."""
+        """Whether systemd counts the unit as active as soon as its program is launched, even if that is not
+        ready yet.
+        """
         return self.text("Type") in ("simple", "exec", "idle")
 
     @property

@@ -32,7 +32,10 @@ def readers_of(unit: Unit) -> list[Reader]:
 
 
 def _reader(state: UnitState) -> Reader:
-    """Return the user of a service. A dynamic user has other numbers after each start."""
+    """Return the user as which a systemd service runs, with its main process and its environment files.
+
+    The user is unknown for a unit with ``DynamicUser=``, because the IDs change with each start.
+    """
     is_service = full_name(state.name).endswith(".service") and state.text("LoadState") == "loaded"
     try:
         reader = _user(state) if is_service and state.text("DynamicUser") != "yes" else UNKNOWN
@@ -43,7 +46,9 @@ def _reader(state: UnitState) -> Reader:
 
 
 def _user(state: UnitState) -> Reader:
-    """Return what the unit's settings make of its processes. Raises KeyError."""
+    """Return the user and groups that a unit's ``User=`` and group settings specify; root by default. Raises
+    KeyError.
+    """
     name, group = state.text("User"), state.text("Group")
     if not name:
         return ROOT
@@ -53,9 +58,10 @@ def _user(state: UnitState) -> Reader:
 
 
 def is_own_group(uid: int, gid: int) -> bool:
-    """Whether a user's main group is meant for that user, unlike a group such as ``users``.
+    """Whether a group belongs to this user alone, judging by their names, unlike a shared group such as
+    ``users``.
 
-    Numbers without names are those of a container.
+    IDs without names are taken to be those of a container. There any group but 0 counts as the user's own.
     """
     try:
         user, group = pwd.getpwuid(uid).pw_name, grp.getgrgid(gid).gr_name

@@ -237,9 +237,11 @@ class Unit:
         return self._verb or " ".join(arguments)
 
     def _is_too_early_to_reload(self, state: UnitState, applied: Applied, arguments: Sequence[str]) -> bool:
-        """Whether the unit needs a restart instead, because a reload could end its starting process.
+        """Whether a unit that has only just started must be restarted instead of reloaded.
 
-        After a crash with the new files, that process may also have read them, and miss a reload.
+        That is so if its process does not handle the reload signal yet, which would kill it. It is also so in
+        a rollback after a crash, because the new process may have read the bad files and could miss the
+        reload.
         """
         is_young = time.monotonic() - state.started_at_s < state.start_timeout_s
         is_reload = RESTART not in arguments and self._verb not in (RESTART, "restart", "condrestart")

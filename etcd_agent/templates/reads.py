@@ -35,7 +35,9 @@ class SearchKind(Enum):
 
 
 class Search(NamedTuple):
-    """A directory that was listed, a pattern that was matched, or a beginning whose keys were taken."""
+    """One search for keys by a template: ``text`` is the listed directory, the pattern, or the
+    keys' prefix.
+    """
 
     kind: SearchKind
     text: str

@@ -20,7 +20,11 @@ _TOP = DELETIONS.encode()
 
 
 def permits_for(changes: Iterable[KeyChange]) -> list[KeyChange]:
-    """Return the permits to write with these changes; none if no host could mind their deletions."""
+    """Return the puts of the permit keys which tell the hosts that the deletions in these changes are
+    intended.
+
+    Returns none if so few keys are deleted that no host would refuse that.
+    """
     deleted = [each for each in changes if each.value is None and _may_be_followed(each.key)]
     if len(deleted) <= FEW_DELETIONS:
         return []
@@ -28,7 +32,11 @@ def permits_for(changes: Iterable[KeyChange]) -> list[KeyChange]:
 
 
 def permitted(permits: Iterable[KeyValue], revisions: Mapping[str, int]) -> set[str]:
-    """Return those of the keys whose deletion is permitted. revisions: of the values that a host has."""
+    """Return the keys of `revisions` whose deletion one of the `permits` confirms.
+
+    `revisions` maps each deleted key to the revision of the value that a host still has. A permit covers only
+    values that are older than itself.
+    """
     keys = {_hash(to_bytes(key)): key for key in revisions}
     found = set()
     for permit in permits:
@@ -44,7 +52,10 @@ def _may_be_followed(key: bytes) -> bool:
 
 
 def _permit(deleted: Sequence[KeyChange]) -> KeyChange:
-    """Return a permit with a name of its own, because a late host needs the earlier ones too."""
+    """Return the put of one permit key that lists the hashes of these deleted keys.
+
+    Each permit gets a unique name, because a host that was offline still needs the earlier ones.
+    """
     name = _hash(repr([(each.key, each.mod_revision) for each in deleted]).encode())
     keys = [each.key for each in deleted]
     return KeyChange(_TOP + folder_of(keys) + name, b" ".join(map(_hash, keys)))

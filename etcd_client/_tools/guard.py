@@ -80,7 +80,11 @@ class Refusal(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """A change set, with what its author has said about it. The changes have their `old_value`."""
+    """The changes that the safety checks examine, with the author's overrides and facts about where they come
+    from.
+
+    Each change must have its `old_value`.
+    """
 
     changes: Sequence[KeyChange]
     overrides: Collection[Override] = ()
@@ -99,13 +103,19 @@ class Write:
 
     @property
     def permits_deletions(self) -> bool:
-        """Whether it may delete any number of keys. The hosts must be told: see `deletion_permits`."""
+        """Whether the write may delete any number of keys, because it is a restore or its author has allowed
+        that.
+
+        The hosts must then be told so: see `deletion_permits`.
+        """
         return self.is_restore or Override.DELETIONS in self.overrides
 
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """What the store holds beside the changed keys. Whatever the caller may not read is left empty."""
+    """What the safety checks need to know of the store besides the changed keys. Unreadable parts are left
+    empty.
+    """
 
     prefixes: Mapping[bytes, Collection[bytes]] = field(default_factory=dict)
     """The keys without a lease of each prefix in which the change deletes."""
@@ -117,7 +127,10 @@ class Stored:
 
 
 def refusals(write: Write, stored: Stored) -> list[Refusal]:
-    """Return the reasons against a write that its overrides leave. Only keys that change are judged."""
+    """Run all safety rules on a write, and return the objections that its author has not overridden.
+
+    Puts that leave a value as it is are not checked.
+    """
     deleted = {each.key for each in write.changes if each.value is None}
     puts = [each for each in write.changes if each.value not in (None, each.old_value)]
     sealed = {each.key: each.value for each in puts if each.value and has_sealed_text(each.value)}
@@ -137,7 +150,10 @@ def refusals(write: Write, stored: Stored) -> list[Refusal]:
 
 
 def is_mass_deletion(deleted: int, total: int) -> bool:
-    """Whether so many of a prefix's keys are too many. By default, the hosts have the same rule."""
+    """Whether deleting `deleted` of a prefix's `total` keys is too many: more than half, and more than a few.
+
+    By default, the hosts use the same rule.
+    """
     return deleted > max(FEW_DELETIONS, total // 2)
 
 
@@ -194,7 +210,10 @@ def _of_plain_value(change: KeyChange, stored: Stored) -> Iterator[Refusal]:
 
 
 def _of_renamed_secrets(changes: Sequence[KeyChange]) -> Iterator[Refusal]:
-    """Find a new plain key that takes the place of a deleted sealed one. Only the names can tell that."""
+    """Yield a refusal for each new plain-text key that seems to replace a deleted sealed (encrypted) key.
+
+    It seems so if both have the same last path segment, or if the new key is named like a secret.
+    """
     gone = [each.key for each in changes if each.value is None and has_sealed_text(each.old_value or b"")]
     by_name = {last: key for key in gone if not (last := key.rpartition(b"/")[2]).isdigit()}
     for each in changes if gone else ():
@@ -229,9 +248,12 @@ def _of_sealed_values(values: Mapping[bytes, bytes], stored: Stored) -> Iterator
 def _why_outdated(
     key: bytes, pair: str, published: Mapping[bytes, str], successors: Mapping[str, str]
 ) -> str:
-    """Return why a key must no longer be sealed for this pair, or "".
+    """Return why the value of `key` must no longer be encrypted for the key pair with the ID `pair`; "" if it
+    may be.
 
-    A restore can bring a replaced public key back, so what the hosts know counts more than the store.
+    `published` has the store's pair for each prefix. `successors` maps each replaced pair to its replacement,
+    as the hosts report it. The hosts count more, because a restore can bring an old public key back into the
+    store.
     """
     present = {each for prefix, each in published.items() if key.startswith(prefix)}
     prefix = sealing_prefix(key, published)

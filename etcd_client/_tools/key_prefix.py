@@ -6,7 +6,7 @@ _SEPARATORS = (b"/", b".", b":", b"_", b"-")
 
 
 def below(prefix: bytes) -> bytes:
-    """Return what the keys below a prefix begin with. One that ends with a separator is taken as it is."""
+    """Return the prefix with a slash appended, unless it is empty or already ends with a separator."""
     return prefix if not prefix or prefix.endswith(_SEPARATORS) else prefix + b"/"
 
 

@@ -45,17 +45,25 @@ _LONGEST_START = 200
 
 
 def is_secret_key(key: bytes) -> bool:
-    """Whether the key, or a folder above it, is named like secrets. The product's own records are not."""
+    """Whether the name of a key, or of a directory above it, suggests a secret, such as `db_password`.
+
+    The internal keys of etcd-py never count.
+    """
     return bool(_KEY.search(key)) and not key.startswith(PREFIXES)
 
 
 def may_be_secret(value: bytes) -> bool:
-    """Whether the value is neither empty, nor a switch, a placeholder or sealed."""
+    """Whether a value could be a plain-text secret: it is not empty, an on/off value, a placeholder or
+    encrypted.
+    """
     return not _NO_SECRET.fullmatch(value)
 
 
 def named_places(value: bytes) -> Iterator[Place]:
-    """Yield the values of the fields with such a name, in JSON, YAML, TOML, XML and lines of settings."""
+    """Yield the position of each value of a field that is named like a password, a secret or a token.
+
+    It understands JSON, YAML, TOML, XML and lines of settings.
+    """
     at = 0
     while field := _FIELD.search(value, at):
         place = _value_of(value, field)
@@ -65,7 +73,10 @@ def named_places(value: bytes) -> Iterator[Place]:
 
 
 def _value_of(text: bytes, field: re.Match[bytes]) -> Place:
-    """Return the place of the value after a field's name; an empty one if the name is a word of a text."""
+    """Return the start and end, in `text`, of the value that follows the matched field name.
+
+    The range is empty if the name turns out to be just a word in a sentence.
+    """
     start, near = field.end(), max(0, field.start() - _LONGEST_START)
     line_start = text.rfind(b"\n", near, field.start()) + 1 or near
     setting = _STARTS_LINE.fullmatch(text, line_start, field.start())

@@ -46,7 +46,9 @@ class Lack(NamedTuple):
 
 
 def replacements(hosts: Iterable[Reports]) -> dict[str, str]:
-    """Return the successor of each key pair that a host knows to be replaced."""
+    """Return a map from the ID of each key pair that a host reports as replaced to the ID of its
+    replacement.
+    """
     fields = (report.get(REPLACED_PAIRS) for host in hosts for report in host.resources.values())
     return {
         old: printable(str(new)) for each in fields if isinstance(each, dict) for old, new in each.items()

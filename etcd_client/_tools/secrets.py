@@ -69,7 +69,9 @@ class Secrets:
         return Secrets(declared, masks_undeclared=self.masks_undeclared)
 
     def with_undeclared(self) -> Secrets:
-        """Return these secrets and those that need no declaration."""
+        """Return a copy that also masks undeclared secrets: private keys, passwords in URLs, and names like
+        "password".
+        """
         return Secrets(self.declared, masks_undeclared=True)
 
     def masked(self, key: bytes, value: bytes) -> bytes:

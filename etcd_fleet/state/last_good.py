@@ -84,11 +84,15 @@ class LastGoodStore:
         return (load_held(stored.value), stored.mod_revision) if stored else (HeldParts(), 0)
 
     def read_retries(self, revision: int) -> Mapping[str, int]:
-        """Read the requests for a retry up to this revision."""
+        """Read the requests to retry stopped writes, up to this revision. Returns each request's revision by
+        key.
+        """
         return read_retries(self._client, revision)
 
     def find_writes(self, wanted: Collection[KeyAt]) -> Mapping[KeyAt, Change]:
-        """Look up the last write of each key up to its revision."""
+        """For each (key, revision), look up the last write of the key up to that revision in the store's
+        history.
+        """
         return find_writes(self._client, wanted)
 
     def history(self, roots: Collection[str], revision: int) -> Entries | None:

@@ -15,7 +15,10 @@ from etcd_fleet.protocol.entries import key_text
 
 
 def read_retries(client: Client, revision: int) -> dict[str, int]:
-    """Return the key and the revision of each request up to ``revision``; none if they may not be read."""
+    """Read the requests to retry stopped writes, up to ``revision``; none if the user may not read them.
+
+    The result maps a key of each stopped write to the revision of the request.
+    """
     with suppress(PermissionDenied):
         found = client.get_prefix(f"{RETRIES}/", keys_only=True, max_mod_revision=revision)
         return {key_text(kv.key).removeprefix(RETRIES): kv.mod_revision for kv in found.kvs}

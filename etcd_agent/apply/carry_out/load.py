@@ -84,7 +84,11 @@ def _is_by_programs(work: Work, manifest: Manifest) -> bool:
 
 
 def _may_be_mistake(work: Work, manifest: Manifest) -> bool:
-    """Whether a new key with a lease has come while the service was healthy."""
+    """Whether the new files come from a newly created key with a lease, and the service was healthy before
+    them.
+
+    Unlike a failover, such a key may be a person's mistake.
+    """
     was_healthy = not work.state.record().baseline.was_broken
     return was_healthy and not work.never_goes_back(manifest.current, manifest.on_disk)
 

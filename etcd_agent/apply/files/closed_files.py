@@ -20,7 +20,9 @@ from etcd_agent.model.settings import Template
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SecretFile:
-    """A rendered file that is sensitive or has a secret, and what decides who may read it."""
+    """A rendered file that is sensitive or contains a secret, with the facts needed to choose its mode and
+    group.
+    """
 
     file: RenderedFile
     template: Template
@@ -37,7 +39,12 @@ class SecretFile:
     """Returns the service's users. With False it asks only the units, with True the processes too."""
 
     def closed(self) -> tuple[RenderedFile, str]:
-        """Return the file with its mode and group, and a warning or a ``Refusal``, or ""."""
+        """Return the file with a mode and group that let its service read it, but no other users, and a
+        message.
+
+        The message is "" if that has worked. Otherwise, as when the service's group is unknown, it is a
+        warning or a ``Refusal`` of the change, and the file may keep its permissions.
+        """
         file, template = self.file, self.template
         must_close = file.has_secret or self.has_plain_secret
         if file.mode is not None and file.mode & stat.S_IROTH:
@@ -67,7 +74,11 @@ class SecretFile:
 
     @property
     def _may_lock_out(self) -> bool:
-        """Whether the agent's own choice of a mode may keep a user from a file that the user needs."""
+        """Whether restricting the file's permissions might take away access that the service needs.
+
+        That is so for a new file, one that all users can read now, and one that would lose its owner. It is
+        never so if the template sets the mode.
+        """
         if self.template.mode is not None:
             return False
         if self.before is None or self._is_open:
@@ -77,7 +88,10 @@ class SecretFile:
         return loses_owner and self.before.uid not in (0, self.new_owner[0]) and not has_group
 
     def _without_others(self) -> RenderedFile:
-        """Return the file closed to others, and open to the group that its template names."""
+        """Return the file with a mode that denies access to other users, unless its template sets the mode.
+
+        If the template names a group, that group may read it.
+        """
         file, before = self.file, self.before
         if self.template.mode is not None:
             return file
@@ -90,7 +104,11 @@ class SecretFile:
         return replace(file, mode=before.mode)
 
     def _for_readers(self, file: RenderedFile) -> RenderedFile | None:
-        """Return the closed file, with the service's group if it needs that; None if no group is known."""
+        """Return ``file``, which other users cannot read, with read access for the service's group if that is
+        needed.
+
+        Returns None if the service could not read the file and no suitable group is known.
+        """
         template, before = self.template, self.before
         if template.group is not None:
             is_new = before is None and template.mode is None and file.mode is not None
@@ -113,7 +131,12 @@ class SecretFile:
         return replace(file, mode=state.mode | stat.S_IRGRP, gid=gid)
 
     def _objection(self, reason: str) -> str:
-        """Return a refusal of the change that brings a secret, or a warning about one that all can read."""
+        """Return the message for a file with a secret whose permissions cannot be restricted, because of
+        ``reason``.
+
+        It is a ``Refusal`` if the file would get a new or a sealed secret. If the secret is in the file on
+        disk already, it is only a warning.
+        """
         if self.file.has_secret or self.is_secret_new:
             text = f"{self.file.dest} would have a secret, and {reason}"
             return Refusal(text, text)
@@ -121,6 +144,8 @@ class SecretFile:
 
 
 def _common_group(readers: Sequence[Reader]) -> int | None:
-    """Return the own group of one of these users that all of them are in; None if there is none."""
+    """Return the ID of a group that contains all of these users and is the own group of one; None if there is
+    none.
+    """
     groups = (each.own_group for each in readers if each.own_group is not None)
     return next((gid for gid in groups if all(gid in each.groups for each in readers)), None)

@@ -280,7 +280,10 @@ def _end_probation(situation: Situation) -> Step | None:
 
 
 def _note_first_start(situation: Situation, at_rest: AtRest) -> Step | None:
-    """Record that a stopped unit has been started with files on probation, so that its crashes count."""
+    """Return a step that records that a stopped unit has started with the new files; None if none has.
+
+    From then on, a crash of the unit can roll those files back.
+    """
     noted = probation.after_first_start(situation.record, situation.manifest, at_rest.services, situation.now)
     return None if noted == situation.record else steps.Save(noted)
 

@@ -55,7 +55,11 @@ def after_new_files(
 def after_first_start(
     record: ServiceRecord, manifest: Manifest, services: Sequence[ServiceState], now: float
 ) -> ServiceRecord:
-    """Return the record with the units in its baseline that were started since the files were written."""
+    """Return the record, updated with the units that were stopped during the apply and have started since.
+
+    They are added to the baseline's running units, so that their crashes count against the new files. Nothing
+    changes unless those files are on probation, that is, can still be rolled back.
+    """
     if manifest.current.hash not in record.probations:
         return record
     started = [

@@ -45,7 +45,9 @@ class Service(Protocol):
 
     @property
     def traffic(self) -> Traffic | None:
-        """Its load balancers; None if the agent reaches none."""
+        """The object that takes the service out of its load balancers and puts it back; None if there are
+        none.
+        """
 
     def owed_after_swap(self, record: ServiceRecord) -> Owed:
         """Return what the service is owed once its files are replaced."""
@@ -313,7 +315,9 @@ class ManagedService(Service):
         return load.run(self._gate, self._evidence, leaving=leaving)
 
     def _is_repair(self, manifest: Manifest) -> bool:
-        """Whether the new files only undo an edit, or the service fails with the files that they replace."""
+        """Whether this apply is a repair: it only reverts a manual edit, or the service is failing with the
+        old files.
+        """
         has_failed = set(self._state.record().baseline.failing_checks).difference(self._unrelated)
         is_broken = bool(has_failed) or (self._evidence is not None and self._evidence.has_seen_failure)
         return is_broken or manifest.on_disk.hash == manifest.current.hash

@@ -36,7 +36,10 @@ class Refusal(enum.Enum):
 
 @dataclass(slots=True)
 class _Drain:
-    """Marks of this process. ``holders``: the resources that restart their instances."""
+    """One drain that this agent has written to the store, with the lease of its marks.
+
+    ``holders`` has the names of the resources that need the instances drained for their restarts.
+    """
 
     client: Client
     lease: Lease
@@ -45,9 +48,11 @@ class _Drain:
 
 
 class Drains:
-    """The drains of all resources of a configuration. Safe from any thread.
+    """Takes this host's registered service instances out of the traffic for restarts, and back in.
+    Thread-safe.
 
-    ``connect`` opens a client. ``problem`` runs a registration's check, and returns why it fails.
+    ``connect`` opens a client of the store. ``problem`` runs an instance's health check, and returns why it
+    fails or None.
     """
 
     def __init__(
@@ -63,7 +68,10 @@ class Drains:
         self._drains: dict[tuple[str, ...], _Drain] = {}
 
     def served_by(self, resource: Resource, states: Sequence[ServiceState]) -> list[list[ServiceConfig]]:
-        """Return the instances that a restart of these services interrupts, in a list for each folder."""
+        """Return the registered instances that a restart of the resource's services interrupts.
+
+        They are grouped by the directory of their keys, which is one per service.
+        """
         folders: dict[str, list[ServiceConfig]] = {}
         for service in self.services:
             if _is_served_by(service, resource, states):
@@ -71,9 +79,11 @@ class Drains:
         return list(folders.values())
 
     def drain(self, holder: str, services: Sequence[ServiceConfig]) -> float | Refusal:
-        """Drain all of these instances of one folder, or none. Raises EtcdError.
+        """Mark all of these instances of one service as drained in the store, or none of them. Raises
+        EtcdError.
 
-        Returns since when they are drained, by the monotonic clock.
+        Returns the monotonic time since which they are drained, or the reason why they were not. ``holder``
+        is the resource that asks.
         """
         keys = tuple(service.key for service in services)
         with self._lock:
@@ -117,9 +127,11 @@ class Drains:
                     return _Drain(client, lease, time.monotonic())
 
     def are_back(self, keys: Collection[str]) -> bool:
-        """Whether these instances pass their own checks, and are registered as far as the store tells.
+        """Whether the instances with these keys pass their health checks, and are registered in the store
+        again.
 
-        Until then the next host must not take them for instances that serve.
+        If the store cannot be reached, the checks alone decide. Until then they must stay drained, so that
+        the next host does not count on them when it restarts.
         """
         services = [service for service in self.services if service.key in keys]
         if not services or any(self._problem(service.check) for service in services):
@@ -129,15 +141,21 @@ class Drains:
         return True
 
     def are_gone(self, keys: Collection[str]) -> bool:
-        """Whether the store has none of these registrations, as after their checks have failed."""
+        """Whether none of the instances with these keys is registered in the store, as after failed health
+        checks.
+
+        Returns False if the store cannot be reached.
+        """
         with contextlib.suppress(EtcdError), self._connect() as client:
             return not any(map(client.get, keys))
         return False
 
     def undrain(self, holder: str, keys: Collection[str]) -> None:
-        """End the holder's drains, and remove the marks that an earlier run has left for these instances.
+        """Put the instances that the resource ``holder`` has drained back into the traffic, unless another
+        needs that.
 
-        If the store fails, the marks end with their lease.
+        It also removes the drain marks that an earlier run of the agent has left for ``keys``. If the store
+        fails, the marks expire with their lease.
         """
         with self._lock:
             left = set(keys).difference(*self._drains)
@@ -158,7 +176,11 @@ def _folder_of(service: ServiceConfig) -> str:
 
 
 def _is_served_by(service: ServiceConfig, resource: Resource, states: Sequence[ServiceState]) -> bool:
-    """Whether a registration names one of the resource's services, or else shares its name or its port."""
+    """Whether the registered instance ``service`` is one that this resource reloads or restarts.
+
+    If the registration names a unit, that decides. Otherwise its name must be that of a unit of the resource,
+    or its port that of the resource's health check.
+    """
     named = (resource.reload.unit, resource.reload.container, *(state.name for state in states))
     units = {full_name(name) for name in named if name}
     if service.unit is not None:

@@ -119,7 +119,10 @@ class Evidence:
 
     @property
     def has_seen_failure(self) -> bool:
-        """Whether a unit had crashed before the swap, or a target was dead that the plan replaces."""
+        """Whether the service was broken before its files were replaced.
+
+        That is so if a unit had crashed, or if a server or database that the change replaces was dead.
+        """
         return self._survey is not None and bool(self._survey.crashed or self._survey.targets)
 
     # After the reload.

@@ -39,7 +39,12 @@ def directives(message: str) -> str:
 
 
 def _permission(message: str) -> str:
-    """As ``directives``, for the causes whose remedy quotes nothing of the message."""
+    """Return the systemd directive that would allow what an error message shows the sandbox to have denied,
+    or "".
+
+    It covers netlink sockets and capabilities. Unlike that of ``directives``, the result never quotes the
+    message.
+    """
     if _NO_NETLINK.search(message):
         return "RestrictAddressFamilies=AF_NETLINK"
     if _NOT_PERMITTED.search(message):

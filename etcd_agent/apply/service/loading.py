@@ -179,7 +179,10 @@ class Load:
     # The reload.
 
     def _leave_load_balancers(self, leaving: Leaving) -> None:
-        """Take the host out of the traffic, unless no running service is about to be disturbed."""
+        """Take the host out of its load balancers before a reload, in the way that ``leaving`` says.
+
+        Does nothing if no reload is needed, or if the service is not running.
+        """
         reloading = self.reloading
         reloading.look_before()
         action = reloading.applied.action or self._resource.reload.action

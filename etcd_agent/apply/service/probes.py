@@ -223,10 +223,14 @@ def decide(
 
 
 def newly_routed(old: Mapping[str, Target], new: Mapping[str, Target], proven: Collection[str]) -> set[str]:
-    """Return the names of the targets that begin to get requests, and so must work like a proven one.
+    """Return the names of the probe targets, such as upstreams, to which the change sends requests for the
+    first time.
 
-    The requests are those of a site that a proven target serves, or of a route in the resource's own files.
-    Without any proven target none is named, because the failure may then be the probe's own.
+    Such a target must pass its probe even if it has never worked. It has either gained a route in the
+    resource's files, or a site that a working target served.
+
+    ``proven`` names the targets that have worked on this host. If no old target has, the result is empty,
+    because the probe itself may be at fault.
     """
     working = [old[name] for name in old.keys() & proven]
     served = {site for target in working for site in target.sites}

@@ -45,7 +45,10 @@ class Leaving(enum.Enum):
 
 
 class Traffic:
-    """The load balancers of one resource, during one pass. ``warnings`` says what has not worked."""
+    """Takes a resource's service out of its load balancers for a restart, and puts it back afterwards.
+
+    It serves one pass. ``warnings`` collects what has not worked.
+    """
 
     def __init__(
         self,
@@ -71,9 +74,11 @@ class Traffic:
     # Before the restart.
 
     def take_out(self, reloading: Reloading, *, is_restart: bool) -> None:
-        """Drain the instances that a restart interrupts, run ``before``, and wait for the proxies.
+        """Take the host out of its load balancers before a reload or restart.
 
-        No failure stops the change, and newer urgent keys end each wait.
+        It drains the registered instances if ``is_restart``, runs the ``reload.before`` command, and waits
+        for the proxies to follow. A failure does not stop the change, and a new write to an urgent key cuts
+        each wait short.
         """
         states, reload = reloading.before, self._resource.reload
         folders = self._drains.served_by(self._resource, states) if self._drains and is_restart else []
@@ -89,9 +94,11 @@ class Traffic:
             self._wait(max(drained_at) + FOLLOW_S - time.monotonic())
 
     def drain_without_waiting(self, reloading: Reloading) -> None:
-        """Drain the instances that the restart of an undo interrupts, and go on at once.
+        """Mark the instances as drained for the restart of an undo, without waiting for the proxies to
+        follow.
 
-        Otherwise nginx would still shun this instance for its failures when the next host restarts.
+        Without the drain, nginx would count the restart as failures, and still avoid this instance when the
+        next host restarts.
         """
         if folders := self._drains.served_by(self._resource, reloading.before) if self._drains else []:
             self._note_out(folders)
@@ -99,14 +106,20 @@ class Traffic:
                 self._drain(folder, longest_s=0.0)
 
     def _note_out(self, folders: Sequence[Sequence[ServiceConfig]]) -> None:
-        """Store that the host is about to leave the traffic, and stop an earlier attempt to put it back."""
+        """Save on disk that these instances are about to be drained, and cancel a running attempt to put the
+        host back.
+        """
         with self._memory.traffic_lock:
             self._memory.returning = None
             keys = {service.key for folder in folders for service in folder}
             self._state.save_drained(keys.union(self._state.drained() or ()))
 
     def _drain(self, services: Sequence[ServiceConfig], *, longest_s: float) -> float | None:
-        """Drain instances as soon as another one serves. Returns since when they are drained, or None."""
+        """Drain these instances, and return the monotonic time since which they are drained; None if they
+        were not.
+
+        While all other instances are drained for their own restarts, it waits up to ``longest_s`` seconds.
+        """
         assert self._drains is not None
         name, keys = self._resource.name, ", ".join(service.key for service in services)
         ends_at = time.monotonic() + longest_s
@@ -130,7 +143,7 @@ class Traffic:
         return answer
 
     def _wait(self, seconds: float) -> bool:
-        """Sleep, and return False if newer urgent keys have ended the sleep."""
+        """Sleep for ``seconds`` and return True. Return False early if an urgent key changes meanwhile."""
         while seconds > 0 and not self._inspector.is_outdated():
             self._inspector.pause(min(seconds, _STEP_S))
             seconds -= _STEP_S
@@ -139,9 +152,10 @@ class Traffic:
     # After it.
 
     def put_back(self, *, is_healthy: bool = False) -> None:
-        """Put the host back if it is out: now, or else in the background as soon as that is possible.
+        """Put the host back into its load balancers, if the agent has taken it out.
 
-        ``is_healthy``: the service has just passed its health check.
+        If that is not possible yet, a background thread keeps trying. ``is_healthy`` says that the service
+        has just passed its health check.
         """
         if not self.is_managed or self._state.drained() is None:
             return
@@ -155,7 +169,9 @@ class Traffic:
             thread.start()
 
     def _keep_trying(self, secrets: Secrets | None) -> None:
-        """Try until the host is back, or a later pass has taken it out again."""
+        """Keep trying to put the host back into its load balancers, until that works or a later pass takes
+        over.
+        """
         for attempt in itertools.count():
             time.sleep(_ASK_AGAIN_S if attempt < _QUICK_ATTEMPTS else _ASK_LATER_S)
             with concealed(secrets):
@@ -167,7 +183,12 @@ class Traffic:
                         return
 
     def _try_to_put_back(self, *, is_healthy: bool) -> bool:
-        """Undrain and run ``after`` if the service is ready. Returns whether all is done. With the lock."""
+        """Make one attempt to put the host back into its load balancers. Returns whether nothing is left to
+        do.
+
+        If the service is healthy, this ends the drain and runs the ``reload.after`` command. The caller must
+        hold ``traffic_lock``.
+        """
         keys = self._state.drained()  # None if the pass of a newer configuration has done it
         if keys and self._drains and not is_healthy and self._has_failed and self._drains.are_gone(keys):
             # No restart is under way, so no other host must wait for it. Its own check keeps it out.
@@ -207,7 +228,9 @@ class Traffic:
             return False
 
     def _run(self, setting: str, command: Command | None) -> bool:
-        """Run ``before`` or ``after``. Returns False if it has failed."""
+        """Run the command of ``reload.before`` or ``reload.after``, if any. If it fails, warn and return
+        False.
+        """
         if command is None:
             return True
         timeout_s = self._resource.reload.timeout_s

@@ -51,7 +51,11 @@ class UrgentKeys:
         return tuple(sorted(new.overrides(old))) if old and new else ()
 
     def has_new_leased_keys(self, before: Content, after: Content) -> bool:
-        """Whether a key with a lease has come that no plugin knows. It may be a person's mistake."""
+        """Whether the files ``after`` were rendered with a key with a lease that the files ``before`` did not
+        have.
+
+        Keys that a plugin declares as urgent do not count. Any other such key may be a person's mistake.
+        """
         old, new = self.saved.of(before), self.saved.of(after)
         return bool(old and new and new.new_leased_keys(old))
 

@@ -85,9 +85,11 @@ class GroupHolds:
     def _freed_keys(
         self, holds: Holds, changed: dict[str, int], stored: HostVersion
     ) -> tuple[dict[str, int], Holds]:
-        """Return the held keys that go out, each with a revision, and the recorded holds with later writes.
+        """Work out which held keys are released by later writes or by requests for a retry.
 
-        ``changed``: the held keys with other values. An urgent write frees its key in any case.
+        Returns the released keys, each with the revision that released it, and the group's holds that remain,
+        extended by later writes to their keys. ``changed`` has the revision of each held key that has got a
+        new value. Revision 0 marks an urgent write, which always releases its key.
         """
         holds = without_keys(holds, [key for key, at in changed.items() if not at])
         requests = self._requests(holds, stored)
@@ -131,7 +133,9 @@ class GroupHolds:
         return self._requested[1]
 
     def take_retried(self) -> set[str]:
-        """Return the stopped keys for which a request for a retry has come since the last call."""
+        """Return the stopped keys that a request for a retry has released since the previous call of this
+        method.
+        """
         new = {key for key, at in self._retried.items() if at > self._latest_retry}
         self._latest_retry = max([self._latest_retry, *self._retried.values()])
         return new

@@ -75,7 +75,11 @@ class KnownVersions:
         self.stage_leased_settings()
 
     def stage_leased_settings(self) -> bool:
-        """Let the leased writes over last good settings count as staged. Returns whether these are others."""
+        """Mark the keys that have got a lease since the last good state as not urgent, in all known versions.
+
+        A key with a lease is normally urgent. One that overwrites a lasting setting must go through the
+        canary instead. Returns whether the set of such keys has changed.
+        """
         resource, saved = self.newest.resource, self.saved
         keys = (
             tuple(sorted(self.newest.overrides(self.good)))
@@ -100,7 +104,10 @@ class KnownVersions:
         self.taken = self._taken_with_urgent_keys = self.newest
 
     def take_triggered(self) -> None:
-        """Take the keys as they were at the latest put of the trigger. Later writes wait for the next put."""
+        """Set ``taken``, the keys to roll out, to their values at the latest put of the trigger key.
+
+        Later writes wait for the next put of the trigger.
+        """
         newest, put = self.newest, self.newest.entries[trigger_key(self.newest.resource)]
         if self._triggered is None or self._triggered[0] != (put, newest.template):
             self.take_at(put.mod_revision) if put.mod_revision < newest.revision else self.take_newest()
@@ -165,7 +172,9 @@ class KnownVersions:
 
     @property
     def held_templates(self) -> Holds:
-        """The hold for which the present version has the last good templates; none if it has not."""
+        """The hold that stops this host's new templates, if the last good ones are used in their place; else
+        empty.
+        """
         return self.holds.of_templates if self.present.template != self.newest.template else ()
 
     def suspects(self, version: HostVersion) -> Holds:

@@ -353,7 +353,10 @@ class Membership:
         self._must_write_all = True
 
     def _own_slots(self) -> dict[str, int]:
-        """Ask the store for this member's slots. An agent can be killed before it learns that it has one."""
+        """Return the lease ID of each rollout slot that this member occupies in the store, by resource.
+
+        The store is asked because an agent can be killed after taking a slot, before it learns that it has.
+        """
         slots = ((load(Slot, kv.value), kv.lease) for kv in self._client.get_prefix(self.paths.slots).kvs)
         own = ((slot, lease) for slot, lease in slots if slot.host == self._record.host)
         return {slot.resource: lease for slot, lease in own if slot.member in ("", self.id)}

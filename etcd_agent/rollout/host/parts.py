@@ -102,7 +102,12 @@ class HostParts:
         return result
 
     def _marked(self, parts: Holds, result: PassResult) -> Holds:
-        """Mark the stopped writes that this host has not rolled back, unless it waits for anything else."""
+        """Return the holds, with ``is_stopped_elsewhere`` set on stopped writes that this host has not rolled
+        back.
+
+        Such a write does not count as a failure of this host. Nothing is marked if ``result`` shows that the
+        host is waiting for something other than a stopped change.
+        """
         records, blamed = self._records, self._blamed()
         self._rolled_back &= {*keys_of(parts), *records.status.keys}
         if is_rolled_back(result):
@@ -120,7 +125,11 @@ class HostParts:
         )
 
     def _with_awaited_trigger(self, outcome: PassOutcome) -> PassOutcome:
-        """Say whether keys wait for the trigger. The step has seen only the keys of its latest put."""
+        """Return ``outcome`` with a note on whether newer writes are waiting for the next put of the trigger
+        key.
+
+        The apply itself cannot tell, because it got only the keys as of the latest put.
+        """
         newest, files = self._versions.newest, self._versions.files
         if not newest.resource.trigger or self._versions.taken is newest:
             return outcome
@@ -128,12 +137,17 @@ class HostParts:
         return outcome.with_findings(awaits=f"trigger {newest.resource.trigger}" if are_waiting else "")
 
     def watch_health(self) -> None:
-        """Plan the first health checks after the bake time."""
+        """Schedule the first of the periodic health checks that run after the bake time."""
         self._health_at = min(self._health_at, self._clock() + _HEALTH_EVERY_S)
         self.tests_at = min(self.tests_at, self._health_at)
 
     def _check_health(self, guidance: Guidance) -> Generator[ApplyStep, PassResult, None]:
-        """Run the health checks for a promotion, and from time to time while a rollout depends on them."""
+        """Yield a step that runs the health checks if they are due, and record the result in the host's
+        status.
+
+        They are due once when an operator promotes the rollout. They are due periodically while the
+        coordinator asks this host to watch its health, or while the last check has failed.
+        """
         status, began_at = self._records.status, self._clock()
         is_watched = status.state == HostState.DONE and (guidance.watches_health or bool(status.health_error))
         if guidance.promotion not in (0, status.promotion) or (is_watched and began_at >= self._health_at):

@@ -126,7 +126,11 @@ def of_undo(decision: Decision) -> Holds:
 
 
 def of_templates(decision: Decision, blamed: Holds) -> HeldPart | None:
-    """Return a hold for the templates of a stopped rollout; None if it has none that are suspected."""
+    """Return a hold that stops the new templates of a failed or undone rollout; None if they are not
+    suspected.
+
+    ``blamed`` has the holds for the writes that are already blamed for that rollout.
+    """
     if known := [part for part in blamed if part.templates]:
         return known[0]
     progress, request, failures = decision.progress, decision.stored.undo, stopping_failures(decision)
@@ -250,7 +254,10 @@ def _completed(decision: Decision, parts: Sequence[HeldPart]) -> Holds:
 
 
 def _noting_others(decision: Decision, parts: Holds) -> Holds:
-    """Note in each part whether independent writes have failed together."""
+    """Return the holds with ``is_among_others`` set if several unrelated writes were rolled back together.
+
+    Any of those writes may be innocent. The flag is not set if a person has asked for the undo.
+    """
     request = decision.stored.undo
     stopped = [change for part in parts if part.is_stopped for change in part.changes]
     is_among_others = len(independent(stopped)) > 1 and not (request and request.is_by_person)
@@ -258,7 +265,11 @@ def _noting_others(decision: Decision, parts: Holds) -> Holds:
 
 
 def _whole_writes(decision: Decision) -> list[Change]:
-    """Return the rollout's writes, also with the keys that were overwritten before the rollout began."""
+    """Return the writes of the present rollout, each completed with its keys that earlier rollouts have
+    recorded.
+
+    A transaction can otherwise lack keys that were overwritten before this rollout began.
+    """
     revisions = {change.revision for change in decision.progress.changes}
     earlier = (each for rollout in decision.stored.rollouts() for each in rollout.changes)
     return list(

@@ -20,7 +20,11 @@ def answer_members(decision: Decision) -> None:
 
 
 def answer_during_upgrade(decision: Decision) -> None:
-    """Fill ``decision.grants`` while the group has old agents: only urgent keys may change a file."""
+    """Answer the hosts' requests to change files while rollouts are paused for agents of an earlier release.
+
+    Requests for urgent keys are granted, and all others are told to wait. The answers go into
+    ``decision.grants``.
+    """
     notice = WaitNotice(WaitReason.BLOCKED, f"blocked: {decision.group.old_agents_text}")
     for member, status in decision.observed.statuses.items():
         if status.state != HostState.READY or decision.observed.is_changing(member):

@@ -68,7 +68,10 @@ def guide_members(decision: Decision) -> None:
 
 
 def _watchers(decision: Decision) -> list[str]:
-    """Return the first members that have baked the change. A fault that takes time shows there first."""
+    """Return the few hosts that should keep running health checks while a rollout is open.
+
+    They are the ones that finished the bake time first, because a slow fault shows there first.
+    """
     progress, exposures = decision.progress, decision.stored.exposures
     if not progress.is_open or progress.is_undone:
         return []

@@ -82,7 +82,11 @@ def _is_released(decision: Decision, part: HeldPart) -> bool:
 
 
 def _are_templates_free(decision: Decision, part: HeldPart, kept: Holds) -> bool:
-    """Whether no member has the stopped templates any longer, or the keys that failed with them are gone."""
+    """Whether the hold ``part``, which stops new templates, can end.
+
+    It can if no host has those templates deployed any longer. It also can if they failed together with writes
+    to keys, and none of those is among the remaining holds ``kept``.
+    """
     observed = decision.observed
     if part.is_among_others and not any(each.rollout == part.rollout for each in kept if each is not part):
         return True
@@ -185,7 +189,9 @@ def is_overtaken(decision: Decision, blamed: Holds) -> bool:
 
 
 def _has_other_templates(decision: Decision, member: str, stopped: HeldPart | None) -> bool:
-    """Whether a member has new templates that are not the stopped ones."""
+    """Whether a host has new templates to roll out that differ from those which the hold
+    ``stopped`` names.
+    """
     observed = decision.observed
     text, exposure = observed.new_template_text(member), observed.exposures.get(member)
     if stopped is None or text not in map(text_hash, stopped.templates):
@@ -195,9 +201,10 @@ def _has_other_templates(decision: Decision, member: str, stopped: HeldPart | No
 
 
 def templates_to_hold(decision: Decision, blamed: Holds) -> Holds:
-    """Return the hold of the stopped templates, if a member has those.
+    """Return a hold for the new templates of a stopped rollout, as a tuple of one; empty if none is needed.
 
-    They get another attempt with a correction of the keys that have failed beside them.
+    None is needed if no host has those templates deployed. Nor is one needed if the keys that failed together
+    with them have been corrected, because the templates then get another attempt.
     """
     observed, progress, part = decision.observed, decision.progress, blame.of_templates(decision, blamed)
     if part is None or not any(observed.has_templates_of(member, part) for member in observed.statuses):

@@ -203,7 +203,9 @@ class ObservedState:
         return text_hash(deployed) if is_new else ""
 
     def has_templates_of(self, member: str, part: HeldPart | None) -> bool:
-        """Whether the member has new templates that this hold would stop."""
+        """Whether the host ``member`` has new templates deployed that are among those which the hold ``part``
+        stops.
+        """
         names = part.templates if part else ()
         return is_among(self.statuses[member].template, self._stored.good_template(member), names)
 

@@ -60,7 +60,10 @@ def _hosts_died(stage: PresentStage) -> Obstacle | None:
 
 
 def _hosts_unhealthy(stage: PresentStage) -> Obstacle | None:
-    """Block while a host that has baked the change fails its health checks."""
+    """Return an obstacle to the rollout if a host that has passed the bake time now fails its health checks.
+
+    Returns None if there is no such host, or if a person has told the rollout to hurry.
+    """
     observed = stage.observed
     unhealthy = [member for member in stage.tally.tested if observed.statuses[member].health_error]
     if not unhealthy or stage.progress.rushed_by:
