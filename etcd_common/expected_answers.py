@@ -17,7 +17,11 @@ _COMMENT = re.compile(r"(?:\A|\s)#.*")
 
 
 class Expectation(NamedTuple):
-    """One line. ``parts`` are the scheme, the host, the port and the path of its ``url``."""
+    """One line of the file of expected answers: a URL, and the status with which it must answer.
+
+    ``number`` is the line number, and ``parts`` are the URL's scheme, host, port and path. ``word``, if any,
+    declares that another site or a worse certificate is intended.
+    """
 
     number: int
     url: str
@@ -34,7 +38,10 @@ class Expectation(NamedTuple):
 
 
 def parse(content: bytes) -> list[Expectation]:
-    """Return the lines. Raises ValueError, whose text begins with the number of a wrong line."""
+    """Parse a file of expected answers, which has a URL and a status on each line.
+
+    Raises ValueError for an invalid line, with a message that begins with its number.
+    """
     found = []
     for number, line in enumerate(content.decode("utf-8-sig", "replace").split("\n"), start=1):
         if not (text := _COMMENT.sub("", line).strip()):

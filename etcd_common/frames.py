@@ -11,7 +11,9 @@ from typing import IO, Any
 
 
 def write_frame(stream: IO[bytes], body: bytes, **fields: object) -> None:
-    """Send a frame. Raises OSError."""
+    """Write one message to the stream: a line of JSON with ``fields`` and the size, then ``body``. Raises
+    OSError.
+    """
     stream.write(json.dumps({**fields, "size": len(body)}).encode() + b"\n")
     stream.write(body)
     stream.flush()

@@ -41,7 +41,11 @@ def read_file(path: Path) -> bytes:
 
 
 def check_sizes(top: Path, files: Iterable[Path]) -> None:
-    """Raise OSError unless each of the files at `top`, and all of them together, may be read."""
+    """Raise OSError if any of the files is too large or not a regular file, or if together they are too
+    large.
+
+    `top` is the directory that the error about the total names.
+    """
     total_bytes = 0
     for path in files:
         status = path.stat()
@@ -52,7 +56,7 @@ def check_sizes(top: Path, files: Iterable[Path]) -> None:
 
 
 def file_fault(status: os.stat_result) -> str:
-    """Return why a file may not be read, or ""."""
+    """Return why a file is not accepted as input (it is too large, or not a regular file); "" if it is."""
     if not stat.S_ISREG(status.st_mode):
         return "it is no regular file"
     return TOO_LARGE if status.st_size > MAX_INPUT_BYTES else ""

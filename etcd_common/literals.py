@@ -16,11 +16,15 @@ _DECIMAL = re.compile(r"-?[0-9]+\.[0-9]+")
 
 
 class Plain(str):
-    """The text of a key that records that it stood without quotes."""
+    """A string that stood without quotes in its source file, as its key's marker `!!plain` shows."""
 
 
 def survives(text: str) -> bool:
-    """Whether all readers take the text for the same number, boolean or null, and write that back alike."""
+    """Whether the text is a number, a boolean or null that every parser reads alike and writes back
+    unchanged.
+
+    `8080` is, but `1.10` and `007` are not.
+    """
     if _INTEGER.fullmatch(text):
         return -(2**63) <= int(text) < 2**63
     if _DECIMAL.fullmatch(text):
@@ -29,11 +33,15 @@ def survives(text: str) -> bool:
 
 
 def stored(text: str) -> str:
-    """Return the value of a key that records that the text stood without quotes."""
+    """Return the text with the marker `!!plain` before it, which records in a key that it had no quotes in
+    its file.
+    """
     return f"{RECORD} {text}" if text else RECORD
 
 
 def restored(value: str) -> str:
-    """Return the text that the value of a key stands for: the inverse of `stored`, or else the value."""
+    """Remove the marker `!!plain` from a key's value, and return the text as `Plain`. Other values stay as
+    they are.
+    """
     found = _RECORDED.fullmatch(value)
     return Plain(found[1] or "") if found else value

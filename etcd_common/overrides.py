@@ -13,7 +13,9 @@ TRAILER = "Etcd-Override"
 
 
 class Override(StrEnum):
-    """Each option accepts one kind of harm, so that it leaves the other rules in force."""
+    """The command-line options that override the safety checks on writes. Each turns off only its
+    own rules.
+    """
 
     DELETIONS = "--allow-deletions"
     OLDER_COMMIT = "--allow-older-commit"
@@ -42,7 +44,9 @@ OF_VALUES = (Override.PLAIN, Override.CIPHERTEXT, Override.FORCE)
 
 
 def override_options(*overrides: Override) -> Callable[[F], F]:
-    """Add these options to a command, which gets them from `take_overrides`."""
+    """Return a decorator that adds these override flags to a click command, which reads them with
+    `take_overrides`.
+    """
     import click  # The library's wheel has this module, and lacks click.
 
     def decorate(command: F) -> F:

@@ -53,12 +53,14 @@ def link_target(value: bytes) -> str | None:
 
 
 def list_value(names: Iterable[str]) -> bytes:
-    """Return a list of names with one in each line. Unusual characters are escaped as in a URL."""
+    """Encode file names as the value of a key: sorted, one per line, with unusual characters escaped as in a
+    URL.
+    """
     return "".join(f"{quote(os.fsencode(name))}\n" for name in sorted(names)).encode()
 
 
 def names_in(value: bytes) -> set[str]:
-    """Return the names in a list."""
+    """Decode the file names in a key's value that `list_value` has made."""
     return {os.fsdecode(unquote_to_bytes(line.strip())) for line in value.splitlines() if line.strip()}
 
 
@@ -156,7 +158,11 @@ def read_files(path: Path, is_excluded: Callable[[str], bool] = lambda name: Fal
 def _list_folder(
     files: Files, top: Path, is_excluded: Callable[[str], bool]
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """Return the paths of the files and those of the links, by name. What is left out is noted in `files`."""
+    """Walk the directory `top`, and return two maps from relative name to path: of files, and of symbolic
+    links.
+
+    Excluded and skipped entries and empty directories are recorded in `files`.
+    """
     regular: dict[str, str] = {}
     links: dict[str, str] = {}
     folders, count = [("", str(top))], 0

@@ -130,17 +130,24 @@ class Quotes:
         return self._is_typed(text) or self._has_kept_quotes(text) or literals.restored(text) != text
 
     def _has_kept_quotes(self, text: str) -> bool:
-        """Whether the text is a literal, or the record of one, within one or more pairs of quotes."""
+        """Whether the text is a quoted literal, such as `"8080"`, or a quoted `!!plain` value. Quotes may be
+        nested.
+        """
         inner = _unquoted(text)
         return inner != text and (self.is_literal(inner) or literals.restored(inner) != inner)
 
     def _is_typed(self, text: str) -> bool:
-        """Whether a key with this text is written without quotes."""
+        """Whether a key's value is a number, a boolean or another literal that is written to a file without
+        quotes.
+        """
         is_exact = text in EMPTY or literals.survives(text) or RUBY_SYMBOL.fullmatch(text)
         return bool(is_exact) and self.is_literal(text)
 
     def _is_fragile(self, text: str) -> bool:
-        """Whether the text is a literal whose type matters, and that would come back as a string."""
+        """Whether a literal from a file, such as the number 1.10, would come back from its key as a string.
+
+        It is always false if the user has chosen to drop the types.
+        """
         return isinstance(text, Literal) and self.choice != "drop" and not self._is_typed(text)
 
 
@@ -228,7 +235,10 @@ def keys_of(entries: Iterable[Entry]) -> dict[bytes, bytes]:
 
 
 def text_of(value: str) -> str:
-    """Return the text that the value of a key stands for, with what its record says as its class."""
+    """Decode a key's stored value: return its text without the marker that it may have, such as `!!plain`.
+
+    The class of the result, a subclass of `str`, tells which marker it had.
+    """
     return literals.restored(value) if value.startswith(literals.RECORD) else placeholders.restored(value)
 
 
@@ -270,7 +280,9 @@ def lists_of(keys: Mapping[bytes, bytes]) -> set[bytes]:
 
 
 def list_around(key: bytes, lists: Container[bytes]) -> bytes | None:
-    """Return the outermost of the lists that the key is or lies in."""
+    """Return the name of the outermost of `lists` that is the key itself or contains it; None if there is
+    none.
+    """
     names = (key[: found.start()] for found in _END_OF_NAME.finditer(key))
     return next((name for name in names if name in lists), None)
 

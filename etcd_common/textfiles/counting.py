@@ -41,7 +41,11 @@ def refuse_too_many_values(form: str, text: str) -> None:
 
 
 def least_amount(form: str, text: str) -> Amount:
-    """Return how much a text in one of these formats has at least. Raises as `refuse_too_many_values`."""
+    """Return a lower bound for the number of values in a JSON, TOML or .properties text, and for their size.
+
+    It scans the text without parsing it. Other formats give zero. Raises TextError for more than MAX_KEYS
+    values.
+    """
     if form not in _SYNTAXES:
         return Amount()
     counts = Counter({"comma": 1})  # The first value has no comma.
@@ -59,7 +63,9 @@ def least_amount(form: str, text: str) -> Amount:
 
 
 def _least_length(text: str, start: int, end: int) -> int:
-    """Return a length that a string or a setting keeps without its quotes, escapes and indentation."""
+    """Return a lower bound for the length of `text[start:end]` once its quotes, escapes and indentation are
+    removed.
+    """
     return max(1, end - start - 6 - 9 * text.count("\\", start, end) - text.count(" ", start, end))
 
 

@@ -152,7 +152,7 @@ def needs_double_quotes(text: str) -> bool:
 
 
 class _Open(NamedTuple):
-    """A map or list whose end has not come yet, with the totals at its start."""
+    """A YAML map or list that the scan has entered and not yet left, with the running totals at its start."""
 
     anchor: str | None
     places: Iterator[bool]
@@ -162,12 +162,15 @@ class _Open(NamedTuple):
 
 
 def scan_yaml(text: str) -> Amount:
-    """Return how much a text has at least. Raises TextError for too many values or levels.
+    """Return a lower bound for the number of values in a YAML text and for their size, without building its
+    data.
 
-    For those limits, an alias counts as all that it stands for. The result has only what is written out,
-    because a map may replace what it merges; and nothing of several documents, among which profiles choose.
+    Raises TextError for too many values or too deep nesting. For those limits, an alias counts as all that it
+    stands for.
 
-    This uses libyaml, which is ten times as fast as `_Loader`. Errors of syntax are left to the latter.
+    The result does not count aliases, because a map may override what it merges. It is zero for a text with
+    several documents, because a profile may leave some out. This uses libyaml, which is ten times as fast as
+    `_Loader`, and leaves syntax errors to the latter.
     """
     values = characters = written_values = written_bytes = documents = 0
     anchors: dict[str | None, tuple[int, int]] = {}

@@ -108,13 +108,18 @@ def findings(cluster: Cluster) -> list[Finding]:
 
 
 def findings_of_hosts(cluster: Cluster, groups: Sequence[Group]) -> list[Finding]:
-    """Return those about the agents and these groups, which need no examination of the members."""
+    """Return the problems that `doctor` finds with the agents and these rollout groups, without examining
+    members.
+    """
     checks = (_agents(cluster, groups), _crashes(cluster), _rollouts(groups), _policies(groups))
     return [_on_one_line(each) for check in checks for each in check]
 
 
 def _on_one_line(finding: Finding) -> Finding:
-    """Names come from members and agents. A line break in one would end the comment of a command."""
+    """Return the finding with the control characters in its suggested command replaced by "?".
+
+    The command can quote names from members and agents. A line break in one would end a shell comment.
+    """
     return finding._replace(fix=_CONTROL.sub("?", finding.fix))
 
 

@@ -29,12 +29,12 @@ _PAGE_KEYS = 2000
 
 
 class Declined(Exception):
-    """The question cannot be answered or carried out. Its argument is a `Phrase`."""
+    """The console refuses a request from its web page. The argument is a `Phrase` that says why."""
 
 
 @dataclass(frozen=True)
 class Question:
-    """The fields that a page has sent, and the client that acts as its caller."""
+    """One request from the console's web page: its JSON fields, and a client that acts as the page's user."""
 
     client: Client
     fields: Mapping[str, Any]
@@ -44,12 +44,14 @@ class Question:
 
     @property
     def user(self) -> str:
-        """The name that the page gives, or "" without users. Like that of a profile, it grants nothing."""
+        """The user name that the page has sent; "" if the store has no users. It is not verified, and grants
+        nothing.
+        """
         return str(self.fields.get("user", ""))
 
     @property
     def signature(self) -> str:
-        """The name that other people see beside a request."""
+        """The name under which this user's actions, such as an undo, are shown to others: "USER@console"."""
         return f"{self.user or 'someone'}@console"
 
     @property
@@ -66,12 +68,12 @@ class Question:
 
     @property
     def paths(self) -> Paths:
-        """The keys of the group that the question names."""
+        """The names of the keys in which the rollout group named in the request has its records."""
         return Paths(self.rollout_prefix, self["group"])
 
     @property
     def changes(self) -> list[KeyChange]:
-        """The changes that the question has, without their old values."""
+        """The key changes in the request's field "changes", decoded. They do not include the old values."""
         return [
             KeyChange(
                 bytes_of(each["key"]),
@@ -90,7 +92,10 @@ class Question:
         return [each for role in roles for each in users.permissions_of(role)]
 
     def readable(self, prefix: str | bytes) -> list[Span]:
-        """Return the readable parts of a prefix by the user's roles: a refused read is in the audit log."""
+        """Return the key ranges below a prefix that the user's roles allow reading.
+
+        They are worked out from the roles, because each refused read would appear in the audit log.
+        """
         return readable(self._permissions, Span(*prefix_of(prefix)))
 
     def may_read(self, key: bytes) -> bool:
@@ -116,7 +121,7 @@ def bytes_of(text: str) -> bytes:
 
 
 def for_page(item: object) -> object:
-    """Return an answer as JSON can hold it."""
+    """Convert a result, recursively, into values that can be sent to the web page as JSON."""
     match item:
         case Phrase():
             return {"code": item.code.name, "text": str(item), "values": for_page(item.values)}

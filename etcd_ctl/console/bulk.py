@@ -24,7 +24,12 @@ from etcd_fleet.protocol.wording import Wording
 
 
 def answer_import(question: Question) -> Document:
-    """Return the transactions that make the store agree with a file. `prefix` replaces its `source`."""
+    """Plan the import of an uploaded file: return the transactions that would write its keys, and any
+    warnings.
+
+    The keys go below the request's `prefix`. If they begin with the directory `source`, that is removed
+    first.
+    """
     name, kind, prefix = str(question["name"]), question.fields.get("keys"), bytes_of(question["prefix"])
     if kind not in (None, "whole", "relative"):
         raise InputError('keys: expected "whole" or "relative"')
@@ -42,7 +47,11 @@ def answer_import(question: Question) -> Document:
 
 
 def _exported_folder(keys: Mapping[bytes, bytes], prefix: bytes) -> bytes:
-    """Return the folder of whole keys that go into another folder. The user can choose another."""
+    """Guess the directory from which absolute keys were exported, so that they can be imported below
+    `prefix`.
+
+    It is their common directory if all of them lie outside `prefix`, and otherwise empty.
+    """
     is_elsewhere = all(key.startswith(b"/") and not key.startswith(prefix) for key in keys)
     return folder_of(list(keys)) if is_elsewhere and prefix.endswith(b"/") else b""
 
@@ -54,7 +63,10 @@ def _relative_to(folder: bytes, keys: Mapping[bytes, bytes], name: str) -> dict[
 
 
 def answer_revert(question: Question) -> Document:
-    """Return the transactions that take back the changes of the `revisions`, and the keys that stay."""
+    """Plan a revert of the request's `revisions`: return its transactions, and the keys that it leaves alone.
+
+    A key is left alone if it has a lease, or was changed again since.
+    """
     undone = _net_changes(question, sorted(map(int, question["revisions"])))
     present = stored(question.client, undone)
     changes, kept = [], []
@@ -71,7 +83,11 @@ def answer_revert(question: Question) -> Document:
 
 
 def _net_changes(question: Question, revisions: Sequence[int]) -> dict[bytes, Event]:
-    """Return each ordinary key's last event, with the key as it was before these changes as `prev_kv`."""
+    """Return the combined effect of these revisions on each key that is not internal, as one event per key.
+
+    The event is the key's last one, and its `prev_kv` is the key before these revisions. If another write
+    came between them, `prev_kv` is that write, so that a revert keeps it.
+    """
     internal = (*PREFIXES, f"{question.agents_prefix}/".encode())
     found: dict[bytes, Event] = {}
     for revision in revisions:
@@ -87,7 +103,10 @@ def _net_changes(question: Question, revisions: Sequence[int]) -> dict[bytes, Ev
 
 
 def _parts(question: Question, changes: Sequence[KeyChange]) -> list[Sequence[KeyChange]]:
-    """Return the transactions. A user who may not write them proposes the changes as a whole."""
+    """Split the changes into batches that each fit into one transaction.
+
+    If the user may not write all the keys, there is one batch, because it will become a single proposal.
+    """
     if not all(question.may_write(each.key) for each in changes):
         return [changes]
     return transactions(question.client, changes) if changes else []

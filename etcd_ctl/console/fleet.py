@@ -45,7 +45,10 @@ _ORDER = (RolloutPhase.HALTED, RolloutPhase.BLOCKED, RolloutPhase.PAUSED, Rollou
 
 
 def answer_fleet(question: Question) -> Document:
-    """Return all hosts, and the groups and situations; with a `group`, only its own."""
+    """Return the data for the console's fleet page: the hosts, the rollout groups, and what needs attention.
+
+    If the request names a `group`, the groups and situations are limited to that one.
+    """
     hosts, groups = read_hosts(question), read_groups(question)
     without_records = {host.group for host in hosts} - {"", *(group.paths.group for group in groups)}
     for group in groups:
@@ -67,7 +70,10 @@ def answer_fleet(question: Question) -> Document:
 
 
 def _further_kinds(group: Group, hosts: Sequence[HostReports]) -> list[str]:
-    """Return those of the records for each host that the present state needs."""
+    """Return which kinds of per-host records must also be read to show this group.
+
+    "good" is needed if any host is down, and "exposed" if a host holds a slot.
+    """
     wanted = {"good": not all(host.is_alive for host in hosts), "exposed": bool(group.slots)}
     return [kind for kind, is_wanted in wanted.items() if is_wanted]
 
@@ -189,7 +195,10 @@ def _incident(record: object, at_s: float) -> Document:
 
 
 def _failures(view: GroupView, told: list[str]) -> Iterator[Document]:
-    """One error stands in a situation, and in the rollback of each host. It is shown once."""
+    """Yield the group's failures on hosts for display, leaving out each error text that is already shown.
+
+    `told` has the texts shown so far, and these errors are appended to it.
+    """
     for failure in view.failures[:_SHOWN_INCIDENTS]:
         is_told = any(without_errors(text, [failure.error]) != text for text in told)
         yield _incident(failure, failure.at) | {"error": "" if is_told else failure.error}
@@ -197,7 +206,11 @@ def _failures(view: GroupView, told: list[str]) -> Iterator[Document]:
 
 
 def _course(question: Question, view: GroupView, rollout: Progress, own: Sequence[Situation]) -> Document:
-    """Return the latest rollout of a resource, with its stages and with what a person can do."""
+    """Describe a resource's latest rollout for the web page: its progress, its stages, and the actions on
+    offer.
+
+    `own` has the group's situations, whose error texts are not repeated.
+    """
     group, resource = view.group, rollout.resource
     told = [each.cause for each in own if each.rollout == rollout]
     told += [each.error for each in (group.halt, *view.failures[:_SHOWN_INCIDENTS]) if each]
@@ -225,7 +238,11 @@ def _course(question: Question, view: GroupView, rollout: Progress, own: Sequenc
 
 
 def _stages(group: Group, resource: str) -> Iterator[Document]:
-    """Yield the stages by the settings in force; none if an older agent coordinates the group."""
+    """Yield a description of each stage of a resource's rollouts, such as its size and bake time, for the web
+    page.
+
+    Yields nothing if the group's coordinator is an older agent, which does not publish the settings.
+    """
     in_force = group.resources[resource].settings
     if in_force is None:
         return

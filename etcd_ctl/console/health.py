@@ -34,7 +34,9 @@ _SITUATIONS = (
 
 
 def finding_documents(found: Iterable[Finding]) -> list[Document]:
-    """Return the findings without those that the page shows as situations, above all others."""
+    """Convert findings of `doctor` to dictionaries for the web page, omitting those that it shows as
+    situations.
+    """
     return [
         each._asdict()
         for each in found
@@ -58,7 +60,10 @@ def _seen(fields: Document) -> Seen:
 
 
 def answer_health(question: Question) -> Document:
-    """Judge the `members`, whose clocks were compared with that of the browser at `nowS`."""
+    """Return the data for the console's health page: what `doctor` finds about the cluster and its hosts.
+
+    The request's `members` has what the browser has seen of each member, and `nowS` the browser's time then.
+    """
     cluster = Cluster(list(map(_seen, question["members"])), question.fields.get("nowS") or time.time())
     hosts = _examine_keys(question, cluster) if cluster.reading else []
     found, groups = findings(cluster), cluster.groups
@@ -84,7 +89,9 @@ def answer_health(question: Question) -> Document:
 
 
 def _examine_keys(question: Question, cluster: Cluster) -> Sequence[HostReports]:
-    """Add what the store tells, and return the reports."""
+    """Fill `cluster` with the alarms, agents and rollout records read from the store. Returns the hosts'
+    reports.
+    """
     client, hosts = question.client, read_hosts(question)
     cluster.alarms = call(client, "Alarm", {"action": "GET"})["alarms"]
     # A member that has asked this browser for a certificate admits no stranger.

@@ -36,14 +36,23 @@ def _host_and_labels(labels: Labels) -> tuple[str, Labels]:
 
 
 def _prefixes(layer: str, labels: Labels) -> list[bytes]:
-    """Return the prefixes of a layer, of which the later one wins; none if a placeholder has no value."""
+    """Return the key prefixes that a layer's pattern stands for, with its placeholders filled in from
+    `labels`.
+
+    There can be several spellings, of which the later one wins. There is none if a placeholder has no value.
+    """
     if not all(map(labels.get, _placeholders(layer))):
         return []
     return [to_bytes(f"{each}/") for each in spellings(layer, *_host_and_labels(labels))]
 
 
 def answer_layers(question: Question) -> Document:
-    """The first placeholder of the `layers` makes the columns: one for each of `names`, or with keys."""
+    """Return a table of the value that each key has in each environment, after merging the request's
+    `layers`.
+
+    A layer is a key prefix that may have placeholders. There is a column for each value of the first
+    placeholder: those in `names`, or else all for which the store has keys.
+    """
     layers, names = ([key_text(bytes_of(each)) for each in question[field]] for field in ("layers", "names"))
     labels = {
         key_text(bytes_of(name)): key_text(bytes_of(value)) for name, value in question["labels"].items()
@@ -67,7 +76,10 @@ def answer_layers(question: Question) -> Document:
 
 
 def _environments(question: Question, layer: str, placeholder: str, labels: Labels) -> Iterator[str]:
-    """Yield the values of a placeholder for which a layer has keys. It reads one key of each folder."""
+    """Yield the values of a placeholder in the prefix pattern `layer` for which the store has keys.
+
+    These are typically the names of environments. It reads only one key of each directory.
+    """
     found = next((each for each in PLACEHOLDER.finditer(layer) if each[0] == placeholder), None)
     if found is None:
         return
@@ -89,7 +101,11 @@ def _environments(question: Question, layer: str, placeholder: str, labels: Labe
 
 
 def _table(question: Question, spelled: Mapping[str, Sequence[Sequence[bytes]]]) -> Document:
-    """Read the layers of each column at one revision. As for an agent, one readable spelling is enough."""
+    """Read the keys of all layers at one revision, and return the table of their values by environment.
+
+    `spelled` has each column's layers, each as the spellings of its prefix. A column is reported as denied if
+    it has a layer of which the user may read no spelling.
+    """
     known = list(dict.fromkeys(each for layers in spelled.values() for layer in layers for each in layer))
     readable = [each for each in known if question.readable(each) == [Span(*prefix_of(each))]]
     denied = {
@@ -119,7 +135,9 @@ def _table(question: Question, spelled: Mapping[str, Sequence[Sequence[bytes]]])
 def _rows(
     columns: Sequence[Sequence[bytes]], kvs: Mapping[bytes, Sequence[KeyValue]], secrets: Secrets
 ) -> Iterator[Document]:
-    """Yield for each name its value in each column, and the layer that gives it."""
+    """Yield a table row for each key: its effective value in each column, and the layer that the value comes
+    from.
+    """
     resolved = [
         {kv.key.removeprefix(layer): (layer, kv.value) for layer in column for kv in kvs[layer]}
         for column in columns

@@ -13,14 +13,23 @@ from etcd_ctl.console.asking import Document, Question, bytes_of
 
 
 def is_file_of_keys(key: bytes, value: bytes) -> bool:
-    """Whether the diff of `apply --files` hides the value by its name, as it does a key in DER."""
+    """Whether a value counts as a private key because of its file name, and not by PEM text, as a key in DER
+    does.
+
+    Such a value is masked as a whole, as in the diff of `apply --files`.
+    """
     return (
         bool(value) and has_plain_private_key(key.decode("latin-1"), value) and not has_pem_private_key(value)
     )
 
 
 def answer_mask(question: Question) -> list[Document]:
-    """Answer for each of the `values`. The `declarations` that a change would write count too."""
+    """For each key and value in the request's `values`, return which byte ranges are secret and must be
+    masked.
+
+    It also says whether the value is sealed. The request's `declarations` of secrets, which are not stored
+    yet, count too.
+    """
     planned = {bytes_of(key): b64decode(value) for key, value in question.fields.get("declarations", ())}
     secrets = read_secrets(question.client).including(planned).with_undeclared()
     pairs = ((bytes_of(key), b64decode(value)) for key, value in question["values"])
@@ -35,7 +44,10 @@ def answer_mask(question: Question) -> list[Document]:
 
 
 def _seal(key: bytes, value: bytes) -> Document:
-    """Tell whether the value is sealed for this key, or why its sealed text cannot be opened there."""
+    """Return {"isSealed": True} for a value that is properly sealed for this key, or {"badSeal": reason}.
+
+    A value without sealed text gives an empty dictionary.
+    """
     if not has_sealed_text(value):
         return {}
     try:

@@ -54,14 +54,19 @@ def answer_proposals(question: Question) -> Document:
 
 
 def _guard(question: Question, review: Review) -> bool:
-    """Raise Refused unless the guard accepts a proposal. Returns whether that takes one change back."""
+    """Run the safety checks on a proposal, and raise Refused if they object. Returns whether it reverts one
+    change.
+    """
     is_restore = is_revert_of_one_change(question.client, review.proposal)
     guard_changes(question, review.changes, is_restore=is_restore)
     return is_restore
 
 
 def answer_proposal(question: Question) -> Document:
-    """Return what an approver decides on. `obstacle` tells why a valid proposal cannot be approved."""
+    """Return the details of the proposal `number` for its reviewer: its summary and its changes.
+
+    The field `obstacle` tells why a valid proposal cannot be approved now.
+    """
     library = _library(question)
     review, obstacle = library.review(library.get(int(question["number"]))), ""
     try:
@@ -90,7 +95,10 @@ def answer_propose(question: Question) -> str:
 
 
 def answer_close(question: Question) -> None:
-    """Approve, reject or withdraw a proposal. Its number stands for its content, which the user has seen."""
+    """Approve, reject or withdraw the proposal `number`, as the request's `verb` says.
+
+    The number identifies the content, so this acts on exactly what the user has seen.
+    """
     library, comment = _library(question), question["comment"]
     proposal = library.get(int(question["number"]))
     if question["verb"] == "approve":

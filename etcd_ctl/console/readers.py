@@ -21,7 +21,9 @@ ReadAt = int | str
 
 
 def answer_readers(question: Question) -> list[Document]:
-    """Return each resource of each host that follows the `key`."""
+    """Return each resource on each host that reads the request's `key`, with its state and which value it
+    runs.
+    """
     key = key_text(bytes_of(question["key"]))
     readers = [
         (host, name, report)
@@ -46,7 +48,12 @@ def answer_readers(question: Question) -> list[Document]:
 
 
 def _read_at(key: str, report: ResourceReport, recorded: ReadAt | None) -> ReadAt:
-    """The records are exact also after an undo or a rollback, when a report has the revision that failed."""
+    """Return the revision at which a host has read the value of `key` that it runs, or "changing", "held" or
+    "unknown".
+
+    `recorded` is the answer from the group's records. It is preferred, because after an undo or a rollback
+    the host's report has the revision that failed.
+    """
     state, revision = report.get("state"), report.get("revision")
     if state == State.APPLYING:
         return "changing"
@@ -77,7 +84,11 @@ def _by_records(key: str, group: Group) -> Iterator[tuple[tuple[str, str], ReadA
 
 
 def _by_version(key: str, group: Group, resource: str, subtree_id: str, status: HostStatus) -> ReadAt:
-    """A version's name leads to a revision wherever a record has both. 0 if it is not known."""
+    """Return the revision whose value of `key` a host in a group runs, or "held"; 0 if it is not known.
+
+    The host's status only names the version that it has applied, so this looks for a record that has both
+    that name and a revision.
+    """
     subtree, state = subtree_of(subtree_id), group.resources[resource]
     name, present, rollout = status.applied.get(subtree.root), status.subtrees[subtree_id], state.progress
     if not name or status.is_v2:
@@ -97,7 +108,11 @@ def _by_version(key: str, group: Group, resource: str, subtree_id: str, status: 
 
 
 def answer_effects(question: Question) -> Document:
-    """Return the groups that follow these keys or folders, and the stopped keys that go out with them."""
+    """Return what a write to the request's `keys` would affect: the groups that read them, and other stopped
+    keys.
+
+    The latter, in `returning`, are those whose stopped values would be sent out again with the write.
+    """
     written = [key_text(bytes_of(key)) for key in question["keys"]]
     roots = {
         (host.group, root)

@@ -44,13 +44,17 @@ def read_records(question: Question, paths: Paths, kinds: Iterable[str]) -> list
 
 
 def group_paths(question: Question) -> list[Paths]:
-    """Return the groups that the user may read."""
+    """Return the key names of each rollout group whose records the user may read."""
     prefix = question.rollout_prefix
     return groups_in(question.client, prefix, question.readable(f"{prefix}/"))
 
 
 def read_groups(question: Question, *further_kinds: str) -> list[Group]:
-    """Read the groups without the large records of each host, which a refresh can seldom afford."""
+    """Read the rollout groups that the user may see, with their summary records and those of `further_kinds`.
+
+    The large per-host records are left out by default, because they are too slow for each refresh of the
+    page.
+    """
     kinds = (*_SUMMARY, "state", *further_kinds)
     groups = [Group(paths, read_records(question, paths, kinds)) for paths in group_paths(question)]
     for group in groups:
@@ -60,13 +64,18 @@ def read_groups(question: Question, *further_kinds: str) -> list[Group]:
 
 
 def part_names(names: Iterable[str]) -> list[str]:
-    """Return the names of parts for a title. The only part of a resource needs none."""
+    """Return the distinct names of parts, such as upstreams, for a title. A resource's single part is left
+    out.
+    """
     own = (name for name in dict.fromkeys(names) if name != SINGLE_PART)
     return [Wording.OTHER_KEYS() if name == OTHER_KEYS else name for name in own]
 
 
 def with_authors(question: Question, changes: Sequence[Change]) -> list[Change]:
-    """Add the authors that the coordinator may not read, and this user may."""
+    """Return the writes, with missing authors and notes filled in from the store's history.
+
+    The group's coordinator may lack the permission to read them, while this user has it.
+    """
     wanted = [
         (each.keys[0], each.revision)
         for each in changes
@@ -85,7 +94,7 @@ def change_documents(question: Question, changes: Sequence[Change]) -> list[Docu
 
 
 def rollout_document(question: Question, rollout: Progress) -> Document:
-    """Return what a rollout carries, and how it has ended."""
+    """Describe a rollout for the web page: its keys, templates and authors, its state and its result."""
     fields = ("resource", "number", "state", "result", "cause", "keys", "templates", "author", "note")
     return {name: getattr(rollout, name) for name in fields} | {
         "changes": change_documents(question, rollout.changes),

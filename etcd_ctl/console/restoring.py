@@ -26,10 +26,11 @@ from etcd_fleet.state.group import Group
 
 
 def answer_restore(question: Question) -> Document:
-    """Return what `rollout undo --keys` would write, or `only` these keys, as a choice for each write.
+    """Return the key changes that `rollout undo --keys` would make, grouped so that the user can choose among
+    them.
 
-    A key goes back to its last good value, so all writes to one key are one choice. Keys without a write,
-    such as a trigger, go along with any choice.
+    Each of the `choices` has the keys that the same writes have changed. `along` has the keys that belong to
+    no write, such as a trigger, and go with any choice. The request's `only` limits the keys.
     """
     group = read_group(question.client, question.paths)
     writes, changes = _plan(question, group, question["resource"], question["number"])
@@ -58,7 +59,11 @@ def answer_restore(question: Question) -> Document:
 def _plan(
     question: Question, group: Group, resource: str, number: int
 ) -> tuple[Sequence[Change], list[KeyChange]]:
-    """Return the writes of a stopped rollout or of its held parts, and what puts their keys back."""
+    """Return the writes that a stopped rollout keeps back, and the key changes that restore the last good
+    values.
+
+    Raises NotApplicable if that rollout keeps nothing back any more.
+    """
     if held := held_by(group, resource, number):
         writes = merge_changes(change for part in held for change in part.changes)
         return writes, plan_held_restore(question.client, group, resource, number)
@@ -71,7 +76,10 @@ def _plan(
 
 
 def answer_diff(question: Question) -> list[KeyChange]:
-    """Return the change from the last good values to those that a rollout carries, whatever is stored now."""
+    """Return the differences between the last good values and those of a resource's latest rollout.
+
+    Later writes to the store do not affect them.
+    """
     group, resource = read_group(question.client, question.paths), question["resource"]
     state, diff = group.resources[resource], []
     rollout = state.progress

@@ -19,7 +19,9 @@ WAITING = (State.PENDING, State.WAITING_SLOT)
 
 
 def read_returned(question: Question, groups: Iterable[Group]) -> Returned:
-    """Read the hosts' own records, in those groups that have an undo in force."""
+    """Find the hosts that an undo keeps at the last good values. Returns their revision by (host,
+    resource).
+    """
     returned = {}
     for summary in groups:
         undone = [name for name, state in summary.resources.items() if state.progress.is_undo_in_force]
@@ -34,11 +36,15 @@ def read_returned(question: Question, groups: Iterable[Group]) -> Returned:
 
 
 def is_returned(host: HostReports, resource: str, returned: Returned) -> bool:
-    """Whether the host runs the last good keys of the resource, and has nothing else to report."""
+    """Whether an undo has taken the host's resource back to the last good values, and its report merely says
+    it waits.
+    """
     return (host.name, resource) in returned and host.resources[resource].get("state") in WAITING
 
 
 def is_behind(host: HostReports, returned: Returned) -> bool:
-    """Whether the host is not well for another reason than an undo."""
+    """Whether a host is down or has a resource that is not in order, ignoring resources that wait after an
+    undo.
+    """
     others = {name: each for name, each in host.resources.items() if not is_returned(host, name, returned)}
     return not HostReports(host.name, host.about, others).well

@@ -50,7 +50,9 @@ MODULES = {
 
 
 class _Pipe:
-    """The transport of a client whose calls the member makes, as the caller of the present question."""
+    """A client transport that sends its calls through the pipe to the member, which makes them as the page's
+    user.
+    """
 
     def send(self, request: Request) -> Answer:
         path, note = urlsplit(request.url).path, request.headers.get(NOTE, "")
@@ -63,7 +65,7 @@ class _Pipe:
 
 
 def answerer(name: str) -> Callable[[Question], object]:
-    """Load the function that answers a question."""
+    """Import and return the function `answer_NAME`, which handles the web page's request of this name."""
     module = next(module for module, names in MODULES.items() if name in names)
     function: Callable[[Question], object] = getattr(
         import_module(f"{__package__}.{module}"), f"answer_{name}"
@@ -72,7 +74,11 @@ def answerer(name: str) -> Callable[[Question], object]:
 
 
 def _respond(name: str, body: bytes) -> tuple[int, object]:
-    """Return the status and the document. `cost` tells the page how long to wait before it asks again."""
+    """Handle one request of the web page, and return the HTTP status and the JSON document, also for an
+    error.
+
+    The field `costS` has the CPU time used, which tells the page how long to wait before it asks again.
+    """
     function, began_s = answerer(name), time.process_time()
     try:
         fields = json.loads(body)
@@ -101,7 +107,7 @@ def _respond(name: str, body: bytes) -> tuple[int, object]:
 
 
 def main() -> None:
-    """Serve until the member closes the pipe."""
+    """Read the console's requests from standard input and answer each, until the member closes the pipe."""
     with suppress(OSError):  # The filter of system calls in the systemd unit forbids it.
         os.nice(5)
     resource.setrlimit(resource.RLIMIT_AS, (_MEMORY_BYTES, _MEMORY_BYTES))

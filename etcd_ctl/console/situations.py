@@ -25,7 +25,9 @@ _FAILING = (State.FAILED, State.ROLLED_BACK, State.WAITING_PROBE, State.NOT_RUNN
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """A halt, a stopped rollout, held parts, or hosts that fail."""
+    """One problem that the console shows to an operator: a halt, a stopped rollout, held writes, or failing
+    hosts.
+    """
 
     kind: str
     cause: str
@@ -47,7 +49,11 @@ class Situation:
 
 
 def situations_of(groups: Iterable[Group], hosts: Iterable[HostReports]) -> list[Situation]:
-    """A service that may be down comes first, and a planned pause last. Equal reports share a situation."""
+    """Return the problems of these groups and hosts that need an operator, the most urgent first.
+
+    A service that may be down comes first, and a planned pause last. Hosts that report the same problem share
+    one entry.
+    """
     of_groups = [situation for group in groups for situation in _of_group(group)]
     alike: dict[object, Situation] = {}
     for host in (host for host in hosts if host.is_alive):
@@ -60,7 +66,9 @@ def situations_of(groups: Iterable[Group], hosts: Iterable[HostReports]) -> list
 
 
 def without_errors(text: str, errors: Iterable[str]) -> str:
-    """Return the text without those of the errors that it is, or quotes after a colon."""
+    """Remove these error messages from `text`, where they stand at its start or after a colon, to avoid
+    repeats.
+    """
     for error in filter(None, errors):
         start = f": {text}".find(f": {error[:_ERROR_START]}")
         if start >= 0:
@@ -101,7 +109,9 @@ def _of_group(group: Group) -> Iterator[Situation]:
 
 
 def _writes_of(rollout: Progress) -> Sequence[Change]:
-    """Records of earlier releases list no writes."""
+    """Return the writes of a rollout. An earlier release's record lists none, so one is made from its keys
+    and author.
+    """
     if rollout.changes or not rollout.keys:
         return rollout.changes
     return [Change(0, rollout.keys, rollout.author, rollout.note)]
@@ -112,7 +122,9 @@ def _editing(changes: Sequence[Change]) -> Remedy | None:
 
 
 def _advised(group: Group, rollout: Progress) -> Remedy | None:
-    """Return the button that runs exactly the command which the coordinator advises."""
+    """Return the console button for the command that the coordinator recommends for a rollout; None if there
+    is none.
+    """
     name, number = group.paths.group, rollout.number
     undo, promote = (command_for(verb, name, rollout.resource, number) for verb in ("undo", "promote"))
     kinds = {
@@ -156,7 +168,10 @@ def _of_rollout(group: Group, rollout: Progress) -> Situation:
 
 
 def _of_held_parts(group: Group, resource: str, parts: Sequence[HeldPart]) -> Situation:
-    """The same writes have changed these parts, so their keys go back together."""
+    """Return one entry for the console that describes these held parts of a resource, with the suggested fix.
+
+    The same writes must have changed all of the parts, so that their keys can be put back together.
+    """
     first = parts[0]
     old_value_fails = any(part.old_value_fails or part.is_old_target_dead for part in parts)
     remedy: Remedy | None = {"kind": "restore", "number": first.rollout, "only": first.keys}
@@ -182,7 +197,10 @@ def _of_held_parts(group: Group, resource: str, parts: Sequence[HeldPart]) -> Si
 def _of_report(
     host: str, resource: str, report: ResourceReport, known: Sequence[Situation]
 ) -> Iterator[Situation]:
-    """Yield what a host reports about a resource, unless the `known` situations of its group tell it."""
+    """Yield the problems in one host's report about a resource: a failure, and each held part.
+
+    Those that the `known` problems of its group already cover are skipped.
+    """
     state, error = str(report.get("state")), str(report.get("error") or "")
 
     def is_told(each: Situation) -> bool:

@@ -40,9 +40,11 @@ def answer_earlier(question: Question) -> list[Document]:
 
 
 def answer_review(question: Question) -> Document:
-    """Return the rollouts that a promotion moves, or with `first` an undo, and their other authors.
+    """Return the rollouts that a promotion would affect, and their authors other than the user, for
+    confirmation.
 
-    The action then gets the `latest` numbers back, and is refused if a newer rollout has begun.
+    If the request has `first`, it is about an undo back to before that rollout instead. The page passes the
+    returned `latest` numbers to the action, which is refused if a newer rollout has begun.
     """
     group, resource = _reviewed_group(question), question["resource"]
     rollouts = [group.resources[resource].progress]
@@ -64,7 +66,9 @@ def answer_promote(question: Question) -> None:
 
 
 def answer_undo(question: Question) -> None:
-    """Take the hosts back to the state before the rollout `first`."""
+    """Request an undo that takes the group's hosts back to the state before the rollout with the number
+    `first`.
+    """
     group = _reviewed_group(question)
     targets = _targets(group, question["resource"], question["first"])
     if not targets.keys() <= question["latest"].keys():
@@ -73,7 +77,11 @@ def answer_undo(question: Question) -> None:
 
 
 def _reviewed_group(question: Question, resource: str | None = None) -> Group:
-    """Read the group. Raises unless its coordinator would act, and the `latest` rollouts are still those."""
+    """Read the group's records, and make sure that the user's action can be carried out as it was shown.
+
+    Raises Declined if a newer rollout has begun than those in the request's `latest`, and NotApplicable if
+    the group waits for old agents to be upgraded.
+    """
     group = read_group(question.client, question.paths, resource)
     old_agents.check_is_upgraded(group, "etcd-pyctl")
     latest: Mapping[str, int] = question["latest"]
@@ -83,7 +91,9 @@ def _reviewed_group(question: Question, resource: str | None = None) -> Group:
 
 
 def _undoable(group: Group, resource: str) -> list[Progress]:
-    """Return the rollouts before which the records have the whole state, however the one before has ended."""
+    """Return the resource's rollouts that can be undone: the open one, and those whose prior state is fully
+    recorded.
+    """
     return [
         each
         for each in undoable_rollouts(group)

@@ -16,12 +16,16 @@ from etcd_fleet.protocol.entries import key_text
 
 
 def guard_changes(question: Question, changes: Sequence[KeyChange], *, is_restore: bool = False) -> None:
-    """Raise Refused unless the guard accepts the changes. The page has no overrides; the commands do."""
+    """Run the safety checks on the changes, and raise Refused if they object. The console cannot override
+    them.
+    """
     guard(question.client, question.report_prefix, Write(changes, is_restore=is_restore))
 
 
 def permits_of(question: Question, changes: Sequence[KeyChange], *, is_restore: bool) -> list[KeyChange]:
-    """Return the keys to write with the changes, so that the hosts accept their deletions."""
+    """Return the permit keys to write with the changes, which tell the hosts that their deletions are
+    intended.
+    """
     return permits(question.client, question.report_prefix, Write(changes, is_restore=is_restore))
 
 
@@ -30,7 +34,11 @@ def _is_restore(question: Question) -> bool:
 
 
 def guarded(question: Question) -> list[KeyChange]:
-    """Return the question's changes with the stored values as their old ones. Raises Refused."""
+    """Return the request's changes with their old values read from the store, after running the safety
+    checks.
+
+    Raises Refused if those object.
+    """
     changes = question.changes
     present = changeset.stored(question.client, (each.key for each in changes if question.may_read(each.key)))
     changes = [
@@ -41,12 +49,17 @@ def guarded(question: Question) -> list[KeyChange]:
 
 
 def answer_check(question: Question) -> None:
-    """Refuse the `changes` before they are shown."""
+    """Run the safety checks on the request's `changes` without writing them. Raises Refused if they
+    object.
+    """
     guarded(question)
 
 
 def answer_write(question: Question) -> str:
-    """Make the `changes` in one transaction, and return its revision. One key can get a `lease`, or 0."""
+    """Write the request's `changes` in one transaction, and return its revision.
+
+    A request with a `lease` must have a single change, whose key gets that lease; 0 means none.
+    """
     changes, note, lease = guarded(question), question["note"], question.fields.get("lease")
     if lease is None:
         changes += permits_of(question, changes, is_restore=_is_restore(question))
@@ -60,7 +73,11 @@ def answer_write(question: Question) -> str:
 
 
 def answer_plan(question: Question) -> Document:
-    """Return the request for the plans of the `changes`, its folders, and the hosts to expect."""
+    """Prepare a preview of what the request's `changes` would do to the hosts' files.
+
+    Returns the request that the page must write for the hosts, the directories to write it to, the hosts that
+    should answer, and those that read the keys but cannot.
+    """
     values = {key_text(each.key): each.value for each in guarded(question)}
     hosts = read_hosts(question)
     readers, audiences = readers_and_audiences(f"{question.agents_prefix}/plan", hosts, values)

@@ -50,7 +50,10 @@ class Delivery(DeliveryOptions):
         return replace(self, scope=tuple(key.decode("utf-8", "surrogateescape").rstrip("/") for key in keys))
 
     def of_put(self, client: Client, key: bytes) -> Delivery:
-        """Let --wait fail if the key is new, and no template reads it. Call it before the write."""
+        """Return these options, set up so that --wait fails if the put creates a key that no template reads.
+
+        Call it before the write, because it checks whether the key exists.
+        """
         is_new = self.wait and not client.range(key, count_only=True).count
         return replace(self, new_key=key.decode("utf-8", "surrogateescape")) if is_new else self
 
@@ -97,9 +100,10 @@ class Delivery(DeliveryOptions):
         commits: Mapping[bytes, Sequence[str]] | None = None,
         **about: Any,
     ) -> None:
-        """Refuse changes that would lose or leak something. Call it before they are shown or sent anywhere.
+        """Run the safety checks, and raise Failure for changes that would lose data or leak a secret.
 
-        about: further fields of the guard's `Write`.
+        Call it before the changes are shown or sent anywhere. `about` has further fields for the checks'
+        `Write`.
         """
         from etcd_fleet.operator.guarding import Refused, guard
 
@@ -110,7 +114,11 @@ class Delivery(DeliveryOptions):
             raise Failure(str(error), REJECTED) from None
 
     def permits(self, client: Client, changes: Sequence[KeyChange]) -> list[KeyChange]:
-        """Return the keys to write with the changes, so that the hosts accept their deletions and retries."""
+        """Return the extra keys to write with the changes: permits for large deletions, and requests for
+        retries.
+
+        They tell the hosts that the deletions are intended, and which stopped writes to try again.
+        """
         from etcd_fleet.operator.errors import FleetError
         from etcd_fleet.operator.guarding import permits
 
@@ -125,7 +133,9 @@ class Delivery(DeliveryOptions):
         return found
 
     def held_beside(self, client: Client, keys: Collection[str]) -> list[Problem]:
-        """Return the held writes in the parts of these keys, as far as the user may see them."""
+        """Return the held writes that are in the same parts, such as an upstream, as these keys, if the user
+        may see them.
+        """
         from etcd_fleet.operator.undone import held_beside
 
         prefixes = f"{self.agents_prefix}/rollout", f"{self.agents_prefix}/status"
@@ -136,7 +146,9 @@ class Delivery(DeliveryOptions):
         return sorted(key for keys in self.retried for key in keys if key.startswith("/"))
 
     def _with_retried(self, client: Client, values: Mapping[str, bytes | None]) -> Mapping[str, bytes | None]:
-        """Add the stored values that go out again, so that no host leaves them out of its plan."""
+        """Return `values` plus the stored values of the stopped keys that are retried, so that previews
+        include them.
+        """
         from etcd_fleet.operator.stored_keys import read_values
 
         return {**read_values(client, self._retried_keys), **values} if self.retried else values

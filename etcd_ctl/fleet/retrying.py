@@ -20,7 +20,11 @@ if TYPE_CHECKING:
 
 
 def for_put(delivery: Delivery, client: Client, key: bytes, *, is_new_value: bool) -> Delivery:
-    """Retry the stopped writes in the key's part. A put of a stopped value retries only its own write."""
+    """Return the options of `put --retry`, with the stopped writes that it will send out again.
+
+    These are all stopped writes in the key's part, such as its upstream. If the put repeats a stopped value,
+    it is only that value's write. Raises Failure if nothing is stopped there.
+    """
     name = key_text(key)
     stopped = stopped_writes(delivery.held_beside(client, [name]))
     if not stopped:
@@ -36,10 +40,13 @@ def for_put(delivery: Delivery, client: Client, key: bytes, *, is_new_value: boo
 def for_commit(
     delivery: Delivery, client: Client, changes: Sequence[KeyChange], staying: Sequence[KeyChange]
 ) -> Delivery:
-    """Retry the stopped writes that a commit fixes. `staying`: the keys whose values are not the files'.
+    """Return the options of `apply`, with the stopped writes that it will send out again.
 
-    A commit that changes a stopped write also fixes the writes that have failed together with it.
-    Without the option, the files may have no other stopped value in a part that the commit changes.
+    With --retry, these are all stopped writes in the parts that `changes` touch. Without it, they are the
+    writes that the changes correct, and those that failed together with them. It then raises Failure if the
+    files still have any other stopped value in those parts.
+
+    `staying` has the keys that `apply` leaves as somebody else has set them.
     """
     changed, others = ({key_text(each.key) for each in some} for some in (changes, staying))
     stopped = stopped_writes(delivery.held_beside(client, changed)) if changed else []
@@ -67,7 +74,10 @@ def for_commit(
 
 
 def _retrying(delivery: Delivery, stopped: Sequence[StoppedWrite]) -> Delivery:
-    """Return the delivery with these writes. `--check` tests them too, and `--wait` waits for them."""
+    """Print which stopped keys will be retried, and return the options with those writes added.
+
+    `--check` then tests them too, and `--wait` waits for them.
+    """
     if not stopped:
         return delivery
     keys = sorted({key for each in stopped for key in each.keys})

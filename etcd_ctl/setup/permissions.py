@@ -81,7 +81,10 @@ def of_operator(
 
 
 def to_tell_hosts(write: Iterable[str]) -> list[Permission]:
-    """Return the permissions to tell the hosts that a deletion or a retry below these prefixes is meant."""
+    """Return the permissions to write deletion permits and retry requests for the keys below these prefixes.
+
+    By those keys, a writer tells the hosts that a large deletion or a retry is intended.
+    """
     own = [prefix for prefix in write if not prefix.startswith("/_")]
     return [_below("readwrite", top + prefix) for top in STATEMENTS for prefix in own]
 

@@ -31,7 +31,9 @@ _METHOD, _PATH, _IS_FOLDER, _EXPIRATION = 2, 3, 5, 9
 
 
 def keys_only_in_v2(database: Path, log_folder: Path) -> set[bytes]:
-    """Return the keys of the v2 API whose names etcd's database lacks. Raises StorageError."""
+    """Return the keys that exist only in the v2 API of a stopped etcd, and not in its v3 database. Raises
+    StorageError.
+    """
     if not (keys := _lasting_keys(database.parent, log_folder)):
         return keys
     with BoltFile(database) as file:
@@ -43,7 +45,11 @@ def keys_only_in_v2(database: Path, log_folder: Path) -> set[bytes]:
 
 
 def _lasting_keys(snapshot_folder: Path, log_folder: Path) -> set[bytes]:
-    """Return the names of the keys. A request that failed counts too. Raises DamagedFile, DiskFailed."""
+    """Return the names of the v2 keys without a TTL, from etcd's newest snapshot file and the raft log after
+    it.
+
+    A logged request counts even if it has failed. Raises DamagedFile or DiskFailed.
+    """
     newest = max(snapshot_folder.glob("*.snap"), default=None)
     if newest is None and not any(log_folder.glob(_FIRST_LOG_FILE)):
         return set()  # The log was cut, and the file with the earlier state was not copied.
@@ -62,7 +68,7 @@ def _lasting_keys(snapshot_folder: Path, log_folder: Path) -> set[bytes]:
 
 
 def _of_snapshot(path: Path) -> tuple[int, set[bytes]]:
-    """Return the index of a snapshot file, and its keys."""
+    """Return the raft index of one of etcd's `*.snap` files, and the names of the v2 keys in it."""
     try:
         snapshot = _fields(_fields(path.read_bytes())[_SNAPSHOT])
         root = json.loads(snapshot.get(_TREE) or "{}").get("Root") or {}
@@ -86,7 +92,9 @@ def _files(top: dict[str, Any]) -> Iterator[bytes]:
 
 
 def _fields(message: bytes) -> dict[int, Any]:
-    """Return the fields of a message of any type by their numbers; none if it is no message."""
+    """Decode a protobuf message without its schema, and return its fields by number; empty if it is
+    invalid.
+    """
     try:
         fields: Any = UnknownFieldSet(Empty.FromString(message))
     except DecodeError:

@@ -29,7 +29,10 @@ def signed_tokens(auth_token: str) -> JsonWebTokens | None:
 
 
 def _require_pem(content: bytes, path: str) -> None:
-    """Name a file that is not PEM. The error of the library does not say which of the two it is."""
+    """Raise ValueError with the file's path if its content is not PEM.
+
+    The library's own error does not say whether the public or the private key is at fault.
+    """
     if path and b"-----BEGIN " not in content:
         raise ValueError(f"{path}: expected a key in PEM")
 

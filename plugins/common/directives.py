@@ -161,9 +161,11 @@ class Keys(Reader):
         return self._extra.at(place)
 
     def refuse_misspelt(self, folders: Mapping[str, Sequence[str]]) -> None:
-        """Refuse a folder that has nearly the name of one of these, and an entry with one of its fields.
+        """Refuse the change if a top-level directory of keys looks like a misspelling of one of `folders`.
 
-        Any other folder may belong to another template or program.
+        `folders` maps each known directory to its field names. A directory counts as misspelled if its name
+        is nearly the same, and one of its entries has such a field. Others may belong to another template or
+        program.
         """
         for name in self._view.ls("/") if self._view.resource.covers("/") else ():
             if name not in folders and (near := tables.nearest(name, folders, _NEARLY_EQUAL)):

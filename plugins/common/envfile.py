@@ -47,7 +47,11 @@ def _has_variable(value: str) -> bool:
 
 
 def names_with_escapes(text: str) -> Iterator[str]:
-    """Yield the variables that ``lines`` has written with a backslash before ``$`` or a backquote."""
+    """Yield the names of the variables in an environment file whose values have an escaped ``$`` or
+    backquote.
+
+    Only values that are quoted as ``lines`` writes them count.
+    """
     for name, written in _ASSIGNMENT.findall(text):
         value = re.sub(r"\\(.)", r"\1", written)
         if set("$`") & set(value) and not _CONTROL.search(value) and quoted(value) == f'"{written}"':

@@ -77,7 +77,11 @@ def _comparisons(
     planned: Mapping[str, Target],
     old_by_site: Mapping[str, Sequence[Target]],
 ) -> Iterator[Comparison]:
-    """Yield the comparison with the target as it is in use, and one for each site that it gains."""
+    """Yield the comparisons of old and new servers that the probe of the upstream `target` must make.
+
+    One is with the same upstream as it is in use now. There is another for each site that newly sends
+    requests to it, with the upstream that has served that site so far.
+    """
     if target.name in old:
         yield Comparison.of_change(old[target.name], target)
     for site in old_by_site.keys() & target.sites:
@@ -91,7 +95,9 @@ def _comparisons(
 
 
 def _path(target: Target | None, site: str) -> str | None:
-    """Return the path that a site asks the target for; None if it passes no request to it."""
+    """Return the URL path with which the upstream `target` is probed for a site; None if that site does not
+    use it.
+    """
     return Request.load(target.requests[site]).path if target and site in target.requests else None
 
 

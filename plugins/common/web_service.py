@@ -78,12 +78,16 @@ def path_access(use: Use, path: str, where: str) -> Iterator[Access]:
 
 
 def paths_for(accesses: Iterable[Access], *uses: Use) -> set[str]:
-    """The paths among the accesses that have one of these uses."""
+    """Return the normalized paths of those of a server's file and socket accesses that are of one of the
+    kinds `uses`.
+    """
     return {os.path.normpath(str(each.target)) for each in accesses if each.use in uses}
 
 
 def ports_in(texts: Iterable[str]) -> list[int]:
-    """Each number in the texts that may be the port of a backend, and the usual ports."""
+    """Return the ports that backends may have: 80, 443, and each valid port number after a colon in the
+    texts.
+    """
     found = {int(port) for text in texts for port in re.findall(r":([0-9]{1,5})\b", text)}
     return sorted(port for port in {80, 443, *found} if 0 < port < 2**16)
 

@@ -351,12 +351,16 @@ def agent_adapt(
 
 
 def _has_clients(view: View) -> bool:
-    """Whether the pool's clients have logins of their own."""
+    """Whether there are keys below ``/clients``, which give pgbouncer's clients logins of their own."""
     return view.resource.covers("/clients") and bool(view.ls("/clients"))
 
 
 def _shares_users(settings: Settings, present: bytes) -> bool:
-    """Whether a list of users keeps those outside the agent's two comments."""
+    """Whether pgbouncer's userlist.txt keeps the users that do not come from keys, outside the agent's marked
+    block.
+
+    ``keep_other_users`` decides. If that is unset, they are kept if the ``present`` file has such a block.
+    """
     is_unset = settings.keep_other_users is None
     return other_users.is_shared(present) if is_unset else bool(settings.keep_other_users)
 

@@ -19,13 +19,16 @@ _ASK_LIMIT_S = 10.0
 
 
 def may_write_database(resource: Resource, source: str) -> bool:
-    """Whether a template may write a database. A settings file that leaves its keys out cannot."""
+    """Whether the template ``source`` may put database settings into its file.
+
+    It is false only for a template of the plugin "files" in a resource that excludes ``/databases``.
+    """
     excluded = (resource.settings("files") or {}).get("exclude")
     return not (source.startswith("files:") and isinstance(excluded, list) and "/databases" in excluded)
 
 
 def sources_of(resource: Resource) -> list[str]:
-    """Return the ``src`` of each template that may write a database."""
+    """Return the ``src`` of each of the resource's templates that may put database settings into its file."""
     return [template.src for template in resource.templates if may_write_database(resource, template.src)]
 
 

@@ -50,9 +50,11 @@ def replaced(users: str, old_users: str, ini: str, old_ini: str) -> list[Former]
 
 
 def locked_out(users: str, old_users: str, is_connected: Callable[[str], bool], *, is_foreign: bool) -> bool:
-    """Whether clients lose their login because a user gets another password. The list has room for only one.
+    """Whether replacing pgbouncer's userlist.txt would lock clients out, by changing a user's password.
 
-    A former user counts only while it is connected. A hash in a foreign list may be that of the new password.
+    ``users`` and ``old_users`` are the new and the old text; the file allows one password per user. A
+    database's former user counts only while it is connected. With ``is_foreign``, the agent has not written
+    the old file, and a hashed password there is ignored because it may match the new one.
     """
     new = {user: password for user, password, _ in _lines(users)}
     return any(

@@ -34,14 +34,23 @@ _TLS_VERSIONS = ("tlsVersions", "enabledTLSProtocols", "enabledSslProtocolSuites
 
 
 def written(form: Callable[[Database], str], database: Database, group: str = "") -> str:
-    """Return a database in a format that is not for Java. ``group`` is the field of that format."""
+    """Format a database's settings with the function ``form``, converting a ``jdbc:`` URL for non-Java
+    programs first.
+
+    ``group`` names the database's field that has the options for that format.
+    """
     return written_together(lambda each: form(each[0]), (database,), group)
 
 
 def written_together(
     form: Callable[[tuple[Database, ...]], str], databases: tuple[Database, ...], group: str
 ) -> str:
-    """As ``written``, for a file with several databases. Raises RenderError."""
+    """Format several databases for one file with ``form``, converting ``jdbc:`` URLs for non-Java programs
+    first.
+
+    If ``form`` rejects a converted option, the change is refused, but the unconverted text is still returned,
+    so that a failover can go on. Raises RenderError if that fails too.
+    """
     try:
         return form(tuple(converted(each, group) for each in databases))
     except RenderError as error:
@@ -55,7 +64,11 @@ def written_together(
 
 
 def converted(database: Database, group: str = "") -> Database:
-    """Return the database without JDBC's scheme, and with standard options for its URL's parameters."""
+    """Return a database that was given as a ``jdbc:`` URL in the form that non-Java programs need.
+
+    The URL's parameters become standard options where possible. The change is refused if a parameter that
+    protects the login or selects the data has no equivalent.
+    """
     is_used = database.engine == POSTGRESQL or (database.engine == MYSQL and group != "pgbouncer")
     if not (database.jdbc_parameters and is_used):
         return _without_scheme(database)
@@ -84,7 +97,10 @@ def _without_scheme(database: Database) -> Database:
 
 
 def _of_postgresql(database: Database, given: dict[str, str]) -> dict[str, str]:
-    """Take out the parameters of pgJDBC that libpq has an option for, and return those options."""
+    """Translate the pgJDBC parameters in ``given`` into libpq options, and return those.
+
+    The parameters that are dealt with are removed from ``given``.
+    """
     found = {ours: given.pop(theirs) for theirs, ours in _OF_POSTGRESQL.items() if theirs in given}
     if found.get("gssencmode") == "allow":
         found["gssencmode"] = "prefer"
@@ -101,7 +117,11 @@ def _of_postgresql(database: Database, given: dict[str, str]) -> dict[str, str]:
 
 
 def _of_mysql(database: Database, given: dict[str, str]) -> dict[str, str]:
-    """Take out the parameters about TLS of MySQL's and MariaDB's drivers, and return standard options."""
+    """Translate the TLS parameters of MySQL's and MariaDB's Java drivers into standard options, and return
+    those.
+
+    The parameters that are dealt with are removed from ``given``.
+    """
 
     def take(name: str) -> bool | None:
         value = given.pop(name, None)

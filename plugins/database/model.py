@@ -306,9 +306,14 @@ class _Reader(Reader):
     def _beside_sealed_url(
         self, top: str, data: Mapping[str, Any], of_url: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Refuse the keys that override the address or the TLS of a sealed URL, and return the fields.
+        """Refuse the change if a separate key overrides the address or the TLS settings of a sealed
+        (encrypted) URL.
 
-        No refusal stops a key with a lease, so such a key is left out.
+        Such a key could send the URL's password to another server. Returns a copy of the separate fields,
+        ``data``.
+
+        An offending key with a lease is dropped from that copy, because its writes are urgent and get applied
+        despite a refusal.
         """
         kept = {name: dict(value) if isinstance(value, dict) else value for name, value in data.items()}
         for path in sealed_url.overriding(of_url, data):

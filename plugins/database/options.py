@@ -255,9 +255,10 @@ def _warn_of_new_role(database: Database, driver: Driver, options: Mapping[str, 
 
 
 def _object_if_unknown(database: Database, driver: Driver, name: str) -> None:
-    """Refuse an option that the driver is not known to have; only warn if any driver may read the file.
+    """Refuse the change if a database has an option that the driver is not known to support.
 
-    A later version of the driver may know the option, which then goes into the driver's own field.
+    It only warns if the driver's list of options is not complete, as when any driver may read the file. An
+    option of a newer driver version can be put into the database's field for that driver.
     """
     if not re.fullmatch(driver.known_others, name):
         near = tables.nearest(

@@ -23,7 +23,7 @@ def dests(resource: Resource) -> list[str]:
 
 
 def names(content: bytes) -> set[str]:
-    """Return all users of a file."""
+    """Return the names of all users in the content of a pgbouncer userlist.txt."""
     return {os.fsdecode(user[1:-1]).replace('""', '"') for user in _USER.findall(content)}
 
 
@@ -36,14 +36,19 @@ def merged(rendered: bytes, present: bytes) -> bytes:
 
 
 def taken_over(rendered: bytes, present: bytes) -> bytes:
-    """Return a file that the agent has not made, without the users of the keys; marked if others remain."""
+    """Prepare an existing userlist.txt, ``present``, that the agent has not written, for being shared with
+    the agent.
+
+    If it has users that are not in ``rendered``, the result keeps only those and gets the agent's marker
+    comments. Otherwise it is returned unchanged.
+    """
     wanted = set(_USER.findall(rendered))
     others = _USER.sub(lambda line: b"" if line[1] in wanted else line[0], _BLOCK.sub(b"", present))
     return merged(b"", others) if _USER.search(others) else present
 
 
 def is_shared(present: bytes) -> bool:
-    """Whether a file has the agent's two comments."""
+    """Whether a userlist.txt has the two comments that mark the agent's block among the host's own users."""
     return bool(_BLOCK.search(present))
 
 

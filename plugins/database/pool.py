@@ -95,9 +95,10 @@ def ini(databases: Iterable[Database], pool: Pool, *, has_console: bool = False)
 
 
 def _refuse_borrowed_passwords(databases: Sequence[Database], pool: Pool) -> None:
-    """Refuse an entry for which pgbouncer would send a sealed password to another server.
+    """Refuse the change if pgbouncer could send one database's sealed password to the server of another
+    database.
 
-    For an entry without a password, it takes that of the user from userlist.txt.
+    That can happen because pgbouncer takes the user's password from userlist.txt for an entry that has none.
     """
     for sealed in (each for each in databases if each.is_sealed and each.password and not pool.clients):
         for other in databases:
@@ -230,7 +231,7 @@ class Shown:
 
 
 def has_marker(content: bytes) -> bool:
-    """Whether a file has the output of ``ini``."""
+    """Whether a file is pgbouncer configuration from the function ``ini``, judging by its marker line."""
     return MARKER.encode() in content and bool(_MARKER_LINE.search(os.fsdecode(content)))
 
 

@@ -23,26 +23,31 @@ _REJECTIONS = (b"local %s %s reject\n", b"host %s %s 0.0.0.0/0 reject\n", b"host
 
 
 def dests(resource: Resource) -> list[str]:
-    """Return the paths of the resource's files for ``auth_hba_file``."""
+    """Return the paths at which the resource writes pgbouncer's ``auth_hba_file``."""
     return [template.dest for template in resource.templates if template.src == SOURCE]
 
 
 def pairs(databases: Iterable[Database]) -> str:
-    """Return a comment for each entry with its user, who may also have a key below ``/clients``."""
+    """Return a comment line ``# allowed: "DATABASE" "USER"`` for each PostgreSQL database that has a user.
+
+    ``merged`` makes the rules of pgbouncer's hba file from these lines.
+    """
     named = (each for each in databases if each.engine == POSTGRESQL and each.name != FALLBACK)
     users = ((each.name, each.user.replace('"', '""')) for each in named if each.user)
     return "".join(f'# allowed: "{name}" "{user}"\n' for name, user in users)
 
 
 def entries(content: bytes) -> frozenset[str]:
-    """Return the entries that the agent's lines in a file keep apart."""
+    """Return the names of the databases whose access the agent's block in a pgbouncer hba file restricts."""
     return frozenset(os.fsdecode(entry[1:-1]) for entry, _ in _PAIR.findall(content))
 
 
 def merged(rendered: bytes, present: bytes, userlist: bytes) -> bytes:
-    """Return the present file with rejections for all but the rendered pairs.
+    """Return pgbouncer's hba file ``present``, with rules that keep each database's user out of the other
+    databases.
 
-    After a rotation, an entry's former user stays allowed for as long as ``userlist`` has it.
+    ``rendered`` lists the allowed pairs of database and user. After a change of credentials, a database's
+    former user stays allowed for as long as ``userlist`` has it.
     """
     allowed, listed = set(_PAIR.findall(rendered)), set(_USER.findall(userlist))
     names = {entry for entry, _ in allowed}
@@ -55,11 +60,16 @@ def merged(rendered: bytes, present: bytes, userlist: bytes) -> bytes:
 
 
 def restored(saved: bytes, present: bytes) -> bytes:
-    """Return the present file with the agent's lines of a saved file."""
+    """Return the hba file ``present`` with the agent's block replaced by that of the ``saved`` file, for a
+    rollback.
+    """
     return _with_block(present, b"".join(_BLOCK.findall(saved)))
 
 
 def _with_block(present: bytes, block: bytes) -> bytes:
-    """Replace the agent's lines. At first they go to the top, because the first matching line counts."""
+    """Return the hba file with the agent's block replaced by ``block``.
+
+    If the file has none yet, it goes to the top, because the first matching line counts.
+    """
     content, count = _BLOCK.subn(lambda _: block, present, count=1)
     return content if count else block + present

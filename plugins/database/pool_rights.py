@@ -25,10 +25,10 @@ _WITH_KEYS = "to keep them apart, give each database with a user a key of its ow
 
 @dataclass(frozen=True, slots=True)
 class _Access:
-    """Who reaches the entries of a pool.
+    """Which database users can get into which of pgbouncer's database entries.
 
-    ``users`` has the user of each entry that has one. ``admitted`` are the entries whose user can log in to
-    the pool, and ``separated`` those that an hba file keeps apart from each other.
+    ``users`` has the user of each entry that has one. ``admitted`` has the entries whose user can log in to
+    pgbouncer, and ``separated`` those that an hba file closes to each other's users.
     """
 
     users: Mapping[str, str]
@@ -36,7 +36,9 @@ class _Access:
     separated: frozenset[str]
 
     def is_open(self, own: str, other: str) -> bool:
-        """Whether the user of the entry ``own`` gets another user's rights through the entry ``other``."""
+        """Whether the user of pgbouncer's database entry ``own`` can connect to ``other``, and act as another
+        user there.
+        """
         is_other_user = own in self.admitted and self.users.get(other, self.users[own]) != self.users[own]
         return is_other_user and not {own, other} <= self.separated
 
@@ -52,9 +54,10 @@ def judge(
     previous: Mapping[str, bytes],
     running_auth_type: Callable[[], str],
 ) -> list[str]:
-    """Refuse files that open a further entry to another entry's user; return warnings of those open already.
+    """Refuse a change that newly lets one database's user into another database's entry in pgbouncer.
 
-    ``running_auth_type`` asks pgbouncer, and returns "" if it cannot.
+    Returns warnings about such access if the ``previous`` files already allowed it. ``running_auth_type``
+    asks pgbouncer for its ``auth_type``, and returns "" if it cannot.
     """
     ask, warnings = cache(running_auth_type), []
     for dest in filter(lambda dest: pool.has_marker(files[dest]), files):
@@ -76,7 +79,11 @@ def judge(
 
 
 def _access(resource: Resource, dest: str, files: Mapping[str, bytes], ask: Callable[[], str]) -> _Access:
-    """Return what the pool's file ``dest`` and the resource's other files allow."""
+    """Work out which users can get into which database entries, from pgbouncer's file ``dest`` and the other
+    ``files``.
+
+    ``ask`` returns the ``auth_type`` of the running pgbouncer.
+    """
     sections = differences.sections(os.fsdecode(files.get(dest, b"")))
     entries = {name: differences.fields(entry) for name, entry in sections["databases"].items()}
     users = {name: fields["user"] for name, fields in entries.items() if "user" in fields}

@@ -76,7 +76,9 @@ def secured(databases: Sequence[Database], pool: Pool, *, has_console: bool) -> 
 
 
 def _refuse_other_trust(database: Database, wanted: Mapping[str, str], pool: Pool) -> None:
-    """Refuse a key of the pool that replaces the CA which a sealed URL names."""
+    """Refuse the change if pgbouncer's setting for the servers' CA differs from the CA file in a database's
+    sealed URL.
+    """
     setting = _SETTINGS["sslrootcert"]
     if setting in wanted and pool.settings.get(setting, wanted[setting]) != wanted[setting]:
         refuse_change(

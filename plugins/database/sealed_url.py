@@ -32,7 +32,12 @@ _CONNECTION_STRING = re.compile(r"=|://")
 
 
 def overriding(of_url: Mapping[str, Any], beside: Mapping[str, Any]) -> Iterator[tuple[str, ...]]:
-    """Yield the path of each such field, as ``("port",)`` or ``("options", "sslmode")``."""
+    """Yield each field of ``beside`` that would send a sealed URL's password elsewhere, or weaken its
+    protection.
+
+    ``of_url`` has the URL's own fields, and ``beside`` those from separate keys. A field is given as its
+    path, such as ``("port",)`` or ``("options", "sslmode")``.
+    """
     for name, value in beside.items():
         if isinstance(value, dict):
             options = (each for each in value if _is_unsafe(of_url, name, each, str(value[each])))
@@ -44,7 +49,11 @@ def overriding(of_url: Mapping[str, Any], beside: Mapping[str, Any]) -> Iterator
 
 
 def _is_unsafe(of_url: Mapping[str, Any], group: str, option: str, value: str) -> bool:
-    """Whether an option may change the server, TLS or the way of logging in. A stricter mode is safe."""
+    """Whether an option that is set outside a sealed URL could change its server, its TLS or its login
+    method.
+
+    Repeating the URL's own value, or asking for a stricter TLS mode, is safe.
+    """
     if of_url.get(group, {}).get(option) == value:
         return False
     if group == "options" and option in _MODES and standard_name(of_url["engine"], option) == option:
@@ -53,7 +62,10 @@ def _is_unsafe(of_url: Mapping[str, Any], group: str, option: str, value: str) -
 
 
 def _is_as_strict(of_url: Mapping[str, Any], option: str, mode: str) -> bool:
-    """Whether a mode of TLS demands all that the URL does. Its other options of TLS may imply any mode."""
+    """Whether the TLS mode ``mode`` is at least as strict as what a sealed URL asks for.
+
+    If the URL has other security options, which may imply any mode, only the strictest mode passes.
+    """
     modes, options = _MODES[option], {**of_url.get("jdbc", {}), **of_url["options"]}
     stated = {name: value for name, value in options.items() if is_about_security(name)}
     weakest = stated.pop(option, "require" if option == "sslmode" else "REQUIRED")

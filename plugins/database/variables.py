@@ -50,7 +50,10 @@ def values(database: Database, fields: Mapping[str, str]) -> dict[str, str]:
 
 
 def for_java(database: Database, fields: Mapping[str, str]) -> dict[str, str]:
-    """As ``values``, for a properties file, whose ``url`` stays a ``jdbc:`` URL if it is stored so."""
+    """Return a database's settings under the application's variable names, for a Java properties file.
+
+    It is like ``values``, but the field ``url`` stays a ``jdbc:`` URL if the database is stored as one.
+    """
     is_kept = database.notation.is_of_jdbc and database.engine in (POSTGRESQL, MYSQL)
     url = "jdbc_url_with_login" if is_kept else "url"
     return values(database, {name: url if field == "url" else field for name, field in fields.items()})

@@ -163,7 +163,11 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
 
 
 def _is_secret(resource: Resource, variable: str) -> bool:
-    """Whether dotenv must read the variable unchanged. In others, it may be meant to replace ${NAME}."""
+    """Whether an environment variable counts as a secret: by its name, or because a template is marked as
+    sensitive.
+
+    dotenv must read a secret unchanged. In other values, replacing ${NAME} may be intended.
+    """
     is_sensitive = any(each.sensitive and not each.src.startswith("database:") for each in resource.templates)
     return is_sensitive or bool(_SECRET.search(variable))
 
@@ -172,7 +176,10 @@ def _is_secret(resource: Resource, variable: str) -> bool:
 def agent_adapt(
     resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes], snapshot: Snapshot
 ) -> None:
-    """Refuse files that their reader would get wrong. It changes no file."""
+    """Refuse a change whose files the application would misread. It changes no file.
+
+    That concerns secrets that dotenv would read differently, and lists that a gap would turn into maps.
+    """
     if (settings := settings_of(resource)) is None:
         return
     if settings.env_reader == envfile.UNSTATED:
@@ -181,9 +188,11 @@ def agent_adapt(
 
 
 def _refuse_escapes(resource: Resource, files: Mapping[str, bytes]) -> None:
-    """Refuse a secret with a backslash that dotenv would keep, unless systemd reads the file.
+    """Refuse an environment file in which a secret has an escaped ``$`` or backquote, which dotenv would
+    misread.
 
-    The function ``tree_env`` cannot decide that: it knows no path, and a unit changes without a key.
+    The file is accepted if systemd reads it. The template function ``tree_env`` cannot decide that: it does
+    not know the file's path, and a unit can change without any key changing.
     """
     sources = {each.dest: each.src for each in resource.templates}
     for dest, content in files.items():
@@ -220,7 +229,9 @@ def _refuse_gaps(
     previous: Mapping[str, bytes],
     snapshot: Snapshot,
 ) -> None:
-    """Refuse keys that would turn a list of the file in force into a map."""
+    """Refuse a change that would turn a list in the present file into a map, because an item's number is
+    missing.
+    """
     changed = [dest for dest in files if dest in previous and files[dest] != previous[dest]]
     if not changed or not any(map(_NUMBERED.search, snapshot.entries)):
         return

@@ -43,7 +43,10 @@ def leaves(view: View, top: str, layer_lists: str, layer_names: str) -> list[tup
 
 
 def refuse_differences(view: View, top: str, form: str, written: Mapping[str, Any]) -> None:
-    """Refuse if the data ``written`` by the mapping "json" differs from that of the mapping "nested"."""
+    """Refuse the change if the mapping "json" gives other data (``written``) than the mapping "nested" would.
+
+    The mappings are two ways to turn keys into a document. If only the quotes differ, this just warns.
+    """
     keys, start = _keys(view, top, form, "replace", "exact"), top.rstrip("/")
     try:
         imported = comparison.data_of(form, nested_formats.write(form, keys, "keep"))

@@ -33,7 +33,7 @@ def _gaps(old: Any, new: Any, path: str) -> Iterator[tuple[str, int]]:
 
 
 def _children(data: Any) -> dict[str, Any]:
-    """Return the items of a list or a map by the names of their keys."""
+    """Return the items of a list or a map as a dictionary with string keys; empty for any other value."""
     if isinstance(data, list):
         data = dict(enumerate(data))
     return {str(name): child for name, child in data.items()} if isinstance(data, dict) else {}

@@ -16,7 +16,10 @@ _VARIABLE = re.compile(r"\$(?:\{(\w+)(?:-([^}]*))?\}|(\w+))")
 
 
 class Environment:
-    """``master`` returns the pid of the running HAProxy, or None. It is only asked if a file needs that."""
+    """Evaluates HAProxy's configuration text with the environment variables of the running HAProxy.
+
+    ``master`` returns the pid of that process, or None. It is only called if a file needs the variables.
+    """
 
     def __init__(self, binary: str, master: Callable[[], int | None]) -> None:
         self.binary = binary
@@ -29,7 +32,10 @@ class Environment:
         return {name: value for name, value in found.items() if not name.startswith("HAPROXY_MWORKER")}
 
     def named_in(self, text: str) -> dict[str, str]:
-        """Return those of the process's variables that the text names. The others may be secrets."""
+        """Return the environment variables of the running HAProxy that the configuration text refers to.
+
+        The others are left out, because they may be secrets.
+        """
         names = re.findall(r"(?:\$\{?|\b(?:defined|env)\()(\w+)", text)
         return {name: self._variables[name] for name in names if name in self._variables}
 
@@ -51,7 +57,9 @@ class Environment:
         return "\n".join(kept)
 
     def expanded(self, text: str) -> str:
-        """Return the text with the values of the variables in double quotes."""
+        """Return the configuration text with environment variables replaced by their values within double
+        quotes.
+        """
         values = self._values(text)
 
         def value_of(found: re.Match[str]) -> str:
@@ -66,7 +74,10 @@ class Environment:
         return values
 
     def _holds(self, condition: str, text: str) -> bool | None:
-        """None if HAProxy cannot tell, as before 2.5. Then all branches count."""
+        """Ask the HAProxy binary whether the condition of an `.if` is true.
+
+        Returns None if it cannot tell, as before version 2.5. All branches are then kept.
+        """
         return _evaluated(self.binary, condition, tuple(self._values(text).items()))
 
 

@@ -26,7 +26,9 @@ _ROUTE = re.compile(r"(?P<host>\.?[\w-]{1,63}(?:\.[\w-]{1,63})*\.?)?(?::[0-9]+)?
 
 
 class Files:
-    """HAProxy's files as they will be, with the variables of its process."""
+    """HAProxy's parsed configuration as it will be after a change, with variables expanded and `.if` blocks
+    resolved.
+    """
 
     def __init__(
         self,
@@ -48,7 +50,11 @@ class Files:
 
 
 def describe(files: Files, *, can_start: bool) -> rehearsing.Sites:
-    """Return the answer of ``agent_sites``."""
+    """Describe HAProxy for a rehearsal: the requests to send to its frontends, its backends, and how to start
+    it.
+
+    This is the result of the hook ``agent_sites``.
+    """
     requests: dict[rehearsing.Request, str] = {}
     named: dict[tuple[str, int, str], str] = {}
     unasked, counting = [], set[rehearsing.Listener]()
@@ -91,7 +97,10 @@ def describe(files: Files, *, can_start: bool) -> rehearsing.Sites:
 
 
 def program(files: Files) -> rehearsing.Program:
-    """Return how to run HAProxy. Its own checks are switched off, because no stub could pass them all."""
+    """Return the commands and settings with which a rehearsal runs HAProxy.
+
+    Its health checks of servers are switched off, because no stub backend could pass them all.
+    """
     command = [files.environment.binary, *(word for entry in files.conf for word in ("-f", entry))]
     paths = partial(web_service.paths_for, list(access.accesses(files.conf, files.contents, files.removed)))
     servers = (f"{each.name}/{words[0]}" for each in files.proxies for words in each.arguments("server"))
@@ -120,7 +129,10 @@ def _listeners(section: Section) -> Iterator[rehearsing.Listener]:
 
 
 def _routes(section: Section, read: Callable[[str], str]) -> Iterator[tuple[str, str, str]]:
-    """Yield the host or "", the path, and the file or "" of each value that the section's rules look for."""
+    """Yield (host, path, file) for each host name or URL path that the rules of an HAProxy section match on.
+
+    The host is "" for a rule about only the path. The file is the map or pattern file with the value, or "".
+    """
     for line in section.lines:
         for at, word in enumerate(line):
             if _OF_HOST.search(word) or _OF_PATH.search(word):
@@ -131,7 +143,11 @@ def _routes(section: Section, read: Callable[[str], str]) -> Iterator[tuple[str,
 
 
 def _values(sample: str, words: Sequence[str], read: Callable[[str], str]) -> Iterator[tuple[str, str]]:
-    """Yield the keys of a sample's map and the patterns in the words after it, each with its file or ""."""
+    """Yield (value, file) for each value against which an HAProxy rule matches the expression ``sample``.
+
+    The values come from its map files, from ``-f`` files, and from the following ``words``, for which the
+    file is "".
+    """
     paths = _MAP.findall(sample)
     for option, word in pairwise(["", *takewhile("}".__ne__, words)]):
         if option == "-f":
@@ -144,5 +160,7 @@ def _values(sample: str, words: Sequence[str], read: Callable[[str], str]) -> It
 
 
 def _host_like(value: str) -> str:
-    """Return a host name that is, begins with or ends with the value."""
+    """Make a full host name from a pattern: ".a.com" becomes "www.a.com", and "shop." becomes
+    "shop.example".
+    """
     return ("www" * value.startswith(".") + value + "example" * value.endswith(".")).lower()

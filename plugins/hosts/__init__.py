@@ -87,7 +87,9 @@ def settings_of(resource: Resource) -> Settings | None:
 
 
 def _is_of_others(path: str) -> bool:
-    """Whether a hosts file exists that the agent has not made as a whole."""
+    """Whether the hosts file at ``path`` exists and is shared with others, rather than written wholly by the
+    agent.
+    """
     try:
         with open(path, "rb") as file:
             return block.is_of_others(file)

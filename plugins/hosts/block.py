@@ -21,7 +21,11 @@ class Parts(NamedTuple):
 
 
 def is_of_others(lines: Iterable[bytes]) -> bool:
-    """Whether a file has a block, or has lines and lacks the comment that begins a file of the agent."""
+    """Whether the lines are those of a hosts file that the agent shares with others, and does not own as a
+    whole.
+
+    That is so if it has the agent's marked block, or has content but lacks the header of a file of the agent.
+    """
     has_lines = False
     for line in lines:
         if line.startswith((_WHOLE_FILE, b"# BEGIN etcd-py-agent ")):

@@ -39,9 +39,11 @@ def check(
 
 
 def check_whole_files(conf: str, invocation: Invocation, staged: Staged, timeout_s: float) -> None:
-    """As ``check``, but the files at their real paths have the last word.
+    """Test nginx's new files on a copy, as ``check`` does. If that fails, test them in isolation at their
+    real paths.
 
-    The copy needs no privileges, but it misses a file that only a module's own files name.
+    The second result decides, if it can be had. The copy needs no privileges, but lacks any file that only a
+    module's own files refer to. Raises CheckError.
     """
     try:
         check(conf, invocation, staged, timeout_s, may_be_unread=True)

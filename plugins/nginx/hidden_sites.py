@@ -13,7 +13,11 @@ _NO_NAME = "_"
 
 
 def causes(sites: Mapping[str, Values], wanted: set[str]) -> Iterator[str]:
-    """Yield why each of the ``wanted`` sites is hidden. ``sites`` are by key, in the order of the file."""
+    """Yield a message for each of the ``wanted`` sites whose requests nginx would give to another site.
+
+    That happens if both have the same address and server name. ``sites`` has all sites by key, in the order
+    of the file.
+    """
     owners: dict[tuple[str, str], str] = {}
     for key in sorted(sites, key=lambda key: not sites[key].get("default")):
         for address in _addresses(sites[key]):

@@ -206,7 +206,11 @@ class Nginx:
 
 
 def _with_cure(errors: str) -> str:
-    """Add the way out for a port that nginx cannot bind, because it keeps its old sockets during a reload."""
+    """Return nginx's error output, with advice added if it says "Address already in use".
+
+    nginx keeps its old sockets during a reload, so it may itself be blocking the port, and then needs a
+    restart.
+    """
     if "Address already in use" not in errors:
         return errors
     cure = (

@@ -82,7 +82,11 @@ def problems(resource: Resource, conf: str, applied: Applied) -> list[Problem]:
 
 
 def _sample(applied: Applied) -> list[str]:
-    """Choose some of the files that a planned change leaves alone; none if it can affect any upstream."""
+    """Return a random sample of the resource's unchanged files, if a change affects only files that list
+    servers.
+
+    Returns an empty list if another file changes, because that can affect any upstream.
+    """
     lists = [dest for dest, text in inclusion.on_disk(applied.planned).items() if inclusion.servers_key(text)]
     if not lists or len(lists) < len(applied.planned):
         return []

@@ -81,7 +81,10 @@ agent_register_templates = templates_beside(__file__, NAME, {"rsyslog.conf.j2": 
 
 @hookimpl
 def agent_adapt(resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]) -> None:
-    """Refuse a new input whose port is in use. A container has ports of its own."""
+    """Refuse a change that adds an rsyslog input on a port which is in use on this host.
+
+    The check is skipped for rsyslog in a container, which has ports of its own.
+    """
     if settings_of(resource) is None or resource.reload.container:
         return
     for port in ports.taken(b"\n".join(files.values()), b"\n".join(previous.values())):

@@ -11,7 +11,11 @@ _KINDS = {b"tcp": socket.SOCK_STREAM, b"udp": socket.SOCK_DGRAM}
 
 
 def taken(content: bytes, present: bytes) -> list[str]:
-    """Return the ports in use, such as "udp port 514", that a file has and the present file lacks."""
+    """Return the ports, such as "udp port 514", that new inputs in an rsyslog file need but that are already
+    in use.
+
+    An input is new if ``content`` has it and the ``present`` file does not.
+    """
     own = {(protocol, port) for protocol, port, _ in _INPUT.findall(present)}
     return [
         f"{protocol.decode()} port {int(port)}"
@@ -21,7 +25,9 @@ def taken(content: bytes, present: bytes) -> list[str]:
 
 
 def _is_in_use(kind: socket.SocketKind, address: str, port: int) -> bool:
-    """Whether binding fails because of another socket. Without an address, rsyslogd binds all of them."""
+    """Whether another socket has this port, found by trying to bind it. Without an address, all addresses are
+    tried.
+    """
     for host in [address] if address else ["0.0.0.0", "::"]:
         try:
             with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind) as trial:

@@ -174,7 +174,11 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
 
 
 def _needs_start(settings: Settings, resource: Resource, applied: Applied) -> bool:
-    """Whether the change may have what a process gets only at its start, such as its environment."""
+    """Whether a change needs a restart of the unit, because it may affect what a process gets only at its
+    start.
+
+    That is so for an environment file, and for most settings of a drop-in.
+    """
     drop_ins = {each.dest for each in resource.templates if each.src == f"{NAME}:drop-in.conf.j2"}
     if not drop_ins.isdisjoint(applied.changed) and not model.are_for_running_unit(applied.keys):
         return True

@@ -60,7 +60,10 @@ def build(view: View, top: str = "", allowed: Sequence[str] | None = None) -> tu
 
 
 def are_for_running_unit(keys: Sequence[str]) -> bool:
-    """Whether these changed keys need no restart. Without any, as in a rollback, that is not known."""
+    """Whether all these changed keys are unit settings that take effect without a restart.
+
+    It is false for an empty list, as in a rollback, because what has changed is then unknown.
+    """
     of_service = (key.rpartition("/")[2] for key in keys if "/Service/" in key or key.endswith("/Service"))
     return bool(keys) and all(map(_WHILE_RUNNING.fullmatch, of_service))
 

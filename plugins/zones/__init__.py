@@ -134,7 +134,11 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
 def agent_adapt(
     resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes], snapshot: Snapshot
 ) -> Adapted | None:
-    """Raise the serial of each changed zone, or require that of its keys. Unbound and dnsmasq ignore it."""
+    """Increase the serial number in each changed DNS zone file.
+
+    If a zone's keys set the serial themselves, a change without a new serial is refused instead. Nothing is
+    done for Unbound and dnsmasq, which ignore serials.
+    """
     if settings_of(resource) is None or _server(resource) != _ZONE:
         return None
     view, contents = View(resource, snapshot), {}
@@ -154,7 +158,11 @@ def agent_adapt(
 
 @hookimpl
 def agent_restore(resource: Resource, saved: bytes, present: bytes) -> bytes | None:
-    """A rollback raises a counted serial too, because secondary servers may have the newer zone."""
+    """For a rollback, return the ``saved`` zone file with a serial number above that of the ``present`` one.
+
+    Secondary servers may already have the newer zone. Returns None unless the agent has chosen the present
+    serial.
+    """
     is_counted = settings_of(resource) is not None and serials.is_counted(present)
     return serials.counted(saved, present) if is_counted else None
 

@@ -78,7 +78,7 @@ def zone(view: View, name: str) -> list[Record]:
 
 
 def has_serial(view: View, name: str) -> bool:
-    """Whether the keys give a zone its serial."""
+    """Whether the keys of the DNS zone ``name`` set its serial number explicitly."""
     return "serial" in _Reader(view).record(f"/zones/{name}", _ZONE, below=("records",))
 
 

@@ -10,7 +10,11 @@ _SPACE = 2**32
 
 
 def counted(content: bytes, present: bytes) -> bytes:
-    """Return a zone with the serial after that of the present file; that file itself if it has this zone."""
+    """Return the zone file ``content`` with a serial number one above that of the ``present`` file.
+
+    If both have the same records, ``present`` is returned. If it has no serial, ``content`` is returned
+    unchanged.
+    """
     serial = _serial(present)
     if serial is None:
         return content
@@ -20,12 +24,14 @@ def counted(content: bytes, present: bytes) -> bytes:
 
 
 def is_counted(content: bytes) -> bool:
-    """Whether ``counted`` has chosen the file's serial."""
+    """Whether the agent has chosen this zone file's serial number, as a marker at its end shows."""
     return content.endswith(_COUNTED)
 
 
 def lacks_new_serial(content: bytes, present: bytes) -> bool:
-    """Whether a zone differs from the present file, and has the same serial."""
+    """Whether the zone file ``content`` has other records than the ``present`` file, but the same serial
+    number.
+    """
     return _serial(content) == _serial(present) and _records(content) != _records(present)
 
 

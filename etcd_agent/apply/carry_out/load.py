@@ -84,10 +84,10 @@ def _is_by_programs(work: Work, manifest: Manifest) -> bool:
 
 
 def _may_be_mistake(work: Work, manifest: Manifest) -> bool:
-    """Whether the new files come from a newly created key with a lease, and the service was healthy before
-    them.
+    """Whether the new files may be due to a person's mistake, so that returning to the old ones makes sense.
 
-    Unlike a failover, such a key may be a person's mistake.
+    That needs a service that was healthy before, and a change that is not just programs updating their keys,
+    as in a failover. A newly created key with a lease counts as possibly a person's.
     """
     was_healthy = not work.state.record().baseline.was_broken
     return was_healthy and not work.never_goes_back(manifest.current, manifest.on_disk)

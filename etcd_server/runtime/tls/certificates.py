@@ -171,7 +171,10 @@ def outgoing_files(files: TlsFiles) -> dict[str, str]:
 
 
 def _system_authorities() -> bytes:
-    """Return the CAs that OpenSSL trusts on this machine, in PEM. The wire refuses an empty list."""
+    """Return the CA certificates that OpenSSL trusts on this machine, as PEM text.
+
+    The server's TLS layer refuses an empty list.
+    """
     import ssl  # both are slow to import, and rarely needed
 
     from etcd_client._tls.contexts import read_system_cas

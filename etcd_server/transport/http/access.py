@@ -74,7 +74,11 @@ class AccessRules:
         return None
 
     def _may_be_rebound(self, target: str, headers: Sequence[tuple[str, str]]) -> bool:
-        """Whether a browser reads data through a name that a stranger may have pointed to this member."""
+        """Whether a request may be a DNS rebinding attack: a browser asks for data through an unknown public
+        host name.
+
+        A stranger may have pointed that name to this member.
+        """
         if "*" in self.cors or _WITHOUT_DATA.match(target) or not _may_be_insecure_page(headers):
             return False
         host = _hostname(_host(headers)).lower()
@@ -133,10 +137,11 @@ def _is_program(headers: Sequence[tuple[str, str]]) -> bool:
 
 
 def _may_be_insecure_page(headers: Sequence[tuple[str, str]]) -> bool:
-    """Whether a page that came without TLS may have sent the request.
+    """Whether the headers suggest that a browser has sent the request from a page loaded over plain HTTP.
 
-    A page can change the name of the browser, but not remove Accept-Language. Nor can it add Sec-Fetch-Mode,
-    which Node.js sends, and a browser only to secure addresses, such as that of a reverse proxy.
+    A browser is recognized by its User-Agent, or by Accept-Language, which a page cannot remove.
+    Sec-Fetch-Mode rules that case out: a page cannot add it, and only Node.js and browsers at secure
+    addresses send it.
     """
     names = {name for name, _ in headers}
     is_browser = "accept-language" in names or header_of(headers, "user-agent").startswith("Mozilla/")

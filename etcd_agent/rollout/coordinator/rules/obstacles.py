@@ -62,7 +62,7 @@ def _hosts_died(stage: PresentStage) -> Obstacle | None:
 def _hosts_unhealthy(stage: PresentStage) -> Obstacle | None:
     """Return an obstacle to the rollout if a host that has passed the bake time now fails its health checks.
 
-    Returns None if there is no such host, or if a person has told the rollout to hurry.
+    Returns None if there is no such host, or if ``promote --now`` has sent the change to all hosts.
     """
     observed = stage.observed
     unhealthy = [member for member in stage.tally.tested if observed.statuses[member].health_error]

@@ -35,7 +35,11 @@ _BUSY = refusal(429, Code.RESOURCE_EXHAUSTED, "this member is busy with other qu
 
 
 class Question(NamedTuple):
-    """A request of a page. Any thread may use `call` and `respond`."""
+    """A queued request from the console's web page.
+
+    `call` makes a call to the store as the page's user, and `respond` sends the answer. Any thread may use
+    both.
+    """
 
     name: str
     body: bytes
@@ -45,7 +49,7 @@ class Question(NamedTuple):
 
 
 class Lane:
-    """The waiting questions of one kind. The loop adds them, and the lane's thread takes them."""
+    """A queue of one kind of the console's requests, with a worker thread. The callers take turns."""
 
     def __init__(self, name: str, start_thread: StartThread) -> None:
         self._name = name
@@ -56,7 +60,9 @@ class Lane:
         self._has_thread = False
 
     def add(self, caller: Hashable, question: Question) -> None:
-        """Queue a question, or refuse it if too many wait."""
+        """Queue a request of the console, or answer "busy" if too many are waiting. Starts the worker thread
+        if needed.
+        """
         with self._changed:
             if len(self._waiting.get(caller, ())) >= _MOST_OF_CALLER or self._waiting_bytes > _MOST_BYTES:
                 question.respond(_BUSY)
@@ -78,7 +84,9 @@ class Lane:
         process.end()
 
     def _next(self) -> Question | None:
-        """Wait for the question of the caller whose turn it is; None if the thread is to end."""
+        """Wait for the next queued request, taking the callers in turn. Returns None after an idle time, to
+        end the thread.
+        """
         with self._changed:
             if not self._changed.wait_for(lambda: self._waiting, _IDLE_S):
                 self._has_thread = False

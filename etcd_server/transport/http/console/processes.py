@@ -33,13 +33,20 @@ def refusal(status: int, code: Code, text: str) -> HttpAnswer:
 
 
 class Process:
-    """Answers one question at a time. It starts with the first, and again after a failure."""
+    """The child process that answers the console's requests, one at a time.
+
+    It is started for the first request, and again after a failure.
+    """
 
     def __init__(self) -> None:
         self._child: subprocess.Popen[bytes] | None = None
 
     def answer(self, name: str, body: bytes, call: CallGateway) -> HttpAnswer:
-        """Return the answer to a question. The process limits its own time and memory."""
+        """Have the child process answer one request of the console. If it fails, end it and return a 503
+        error.
+
+        `call` makes the calls to the store that it asks for. The process limits its own time and memory.
+        """
         try:
             return self._converse(name, body, call)
         except Exception as error:  # It ends only this question, and not the member.

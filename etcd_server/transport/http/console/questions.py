@@ -33,7 +33,9 @@ _CALL_S = 30.0
 
 
 class Questions:
-    """The lanes of one member."""
+    """Receives the requests of the console's web page on one member, and passes each to the queue for its
+    kind.
+    """
 
     def __init__(self, start_thread: StartThread, in_loop: InLoop, max_message_bytes: int) -> None:
         lanes = {name: Lane(name, start_thread) for name in LANES}
@@ -43,7 +45,10 @@ class Questions:
         self._calls: deque[Callable[[Batch], object]] = deque()
 
     def take(self, name: str, request: Request, exchange: Exchange, batch: Batch) -> None:
-        """Queue the question of a user. A stranger's request starts no thread and no process."""
+        """Authenticate a request of the console, and then queue it.
+
+        An unauthenticated request gets an error, and starts no thread and no process.
+        """
         caller = request.caller()
 
         def respond(answer: HttpAnswer) -> None:
@@ -60,14 +65,20 @@ class Questions:
         exchange.ask(batch, _FOR_ANY_USER, rpc_pb2.StatusRequest(), checked, caller)
 
     def resume(self, batch: Batch) -> None:
-        """Add the calls that the processes have asked for since the last turn."""
+        """Add the calls to the store that the console's processes have queued to this batch of the event
+        loop.
+        """
         while self._calls:
             self._calls.popleft()(batch)
 
     def _call(
         self, question: Request, exchange: Exchange, caller: Caller, path: str, body: bytes, note: str
     ) -> HttpAnswer:
-        """Make one call, in a lane's thread. Only the engine's part of it runs in the loop."""
+        """Make one call to the store for the console's process, as the user `caller`, and wait for its HTTP
+        answer.
+
+        It runs in a queue's worker thread. Only the engine's part of the call runs in the event loop.
+        """
         call = gateway.decode(question._replace(path=path, headers=(), body=body), self._max_message_bytes)
         if isinstance(call, HttpAnswer):
             return call
