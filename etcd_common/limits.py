@@ -63,17 +63,21 @@ def file_fault(status: os.stat_result) -> str:
 
 
 def check_total(top: Path, size_bytes: int) -> None:
-    """Raise OSError if the files of a folder are too large together."""
+    """Raise OSError if `size_bytes`, the total size of the files in the directory `top`, exceeds
+    the limit.
+    """
     if size_bytes > MAX_TOTAL_BYTES:
         text = f"its files have {size_bytes >> 20} MiB: expected at most {MAX_TOTAL_BYTES >> 20} MiB"
         raise OSError(errno.EFBIG, text, top)
 
 
 class TooManyFiles(OSError):
-    """A folder has more than MAX_FILES files and subfolders."""
+    """A directory has more than MAX_FILES files and subdirectories."""
 
 
 def check_count(top: Path, count: int) -> None:
-    """Raise TooManyFiles if a walk through a folder has met too many files and subfolders."""
+    """Raise TooManyFiles if `count`, the number of entries found below the directory `top`, exceeds the
+    limit.
+    """
     if count > MAX_FILES:
         raise TooManyFiles(errno.EFBIG, f"too many files and subfolders: expected at most {MAX_FILES}", top)

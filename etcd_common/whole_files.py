@@ -193,7 +193,9 @@ def _list_folder(
 
 
 def tool_of(name: str) -> str:
-    """Return the kind of tool that a hidden file or folder of this name belongs to, or ""."""
+    """Return the kind of tool to which a hidden file or directory of this name belongs; "" if none
+    is known.
+    """
     return next((tool for tool, pattern in _OF_TOOLS.items() if pattern.fullmatch(name)), "")
 
 

@@ -240,7 +240,7 @@ class NewRules:
 
     @cached_property
     def _defined(self) -> Resource:
-        """The resource with the texts of its templates."""
+        """The resource, with the source texts of its template files filled in."""
         return replace(self.resource, sources=tuple(sorted(self.sources().items())))
 
     @cached_property

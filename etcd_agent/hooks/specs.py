@@ -193,11 +193,10 @@ class AgentSpecs:
     def agent_sites(
         self, resource: Resource, files: Mapping[str, bytes], removed: Collection[str]
     ) -> Sites | None:
-        """Describe the sites of a web server with these files, so that a change can be rehearsed. *Provider.*
+        """Describe a web server, so that a change of whole files can be rehearsed. *Provider.*
 
-        The hook is meant for the plugins nginx and haproxy, and its result type is not stable yet. ``files``
-        and ``removed`` are as for ``agent_access``. It is called once for the old files, and once for the new
-        files.
+        It is for the plugins nginx and haproxy, and its answer may still change. ``files`` and ``removed``
+        are as for ``agent_access``. It is called once for the old files, and once for the new files.
         """
 
     @hookspec

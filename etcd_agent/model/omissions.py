@@ -23,14 +23,12 @@ class Refusal(Message):
 
 
 def refuse_change(line: str, *, is_public: bool = False) -> None:
-    """Mark the present keys as refused with the message ``line``, but let the rendering continue.
+    """Refuse the keys from a function in a template or from ``agent_adapt``, and go on rendering.
 
-    Call it from a template function or from ``agent_adapt``, for a rule that existing keys may already break.
-    An ordinary change then fails with this message. A failover, a rollback, an undo and ``apply --force``
-    still get the rendered files, with the message as a warning.
+    An ordinary change then fails with this line. A failover, a rollback, an undo and ``apply --force`` get
+    the rendered files, with the line as a warning. Use it for a rule that existing keys may break.
 
-    Set ``is_public`` if the message quotes no part of any value. It is then shown even for a sensitive
-    resource.
+    With ``is_public``, the line has no part of any value, and so is shown even if the resource is sensitive.
     """
     warn(Refusal(line, line if is_public else ""))
 

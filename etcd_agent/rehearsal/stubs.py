@@ -59,7 +59,7 @@ class Stubs:
                         break
 
     def listen_at(self, paths: Collection[str]) -> None:
-        """Put a stub in the place of each Unix socket."""
+        """Listen as a stub backend on each of these Unix socket paths, replacing whatever is there."""
         for path in paths:
             with contextlib.suppress(OSError):
                 isolation.remove(path)

@@ -27,7 +27,11 @@ class Loss(enum.Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
-    """A web server before and after a change. ``removed`` has the real paths of the deleted files."""
+    """A web server's sites before and after a change, from which to judge whether its answers have become
+    worse.
+
+    ``removed`` has the real paths of the deleted files.
+    """
 
     old: Sites
     new: Sites

@@ -58,7 +58,7 @@ class _Reading:
         return any(self._is_used(name) or self._is_listed(name) for name in names)
 
     def _is_used(self, name: str) -> bool:
-        """Whether a template has asked for the key, or found it by a search that gives its value."""
+        """Whether a template has read the key by name, or has got its value through a pattern or a prefix."""
         if name.rstrip("/") in self._named or name.startswith(self._beginnings):
             return True
         return any(matcher(pattern)(name) for pattern in self._patterns)

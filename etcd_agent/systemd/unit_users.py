@@ -24,7 +24,7 @@ def units_of(resource: Resource) -> list[Unit]:
 
 
 def readers_of(unit: Unit) -> list[Reader]:
-    """Return the user of the unit, or that of each instance of a template."""
+    """Return the user as which a systemd unit runs; for a template unit, the user of each instance."""
     try:
         return [_reader(state) for state in unit.states(_PROPERTIES)] or [UNKNOWN]
     except ReloadError:  # no systemd

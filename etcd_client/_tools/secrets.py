@@ -128,7 +128,10 @@ class Secrets:
 
 
 def undeclared_places(value: bytes) -> list[Place]:
-    """Return the secrets within a value that need no declaration, in ascending order."""
+    """Return the positions of the secrets in a value that are recognized without a declaration, in order.
+
+    These are private keys, passwords in URLs, and fields that are named like a secret.
+    """
     return merged((*certain_places(value), *named_places(value)))
 
 

@@ -116,7 +116,7 @@ class Question:
 
 
 def bytes_of(text: str) -> bytes:
-    """Return the key that the page has sent as this string."""
+    """Decode a key that the web page has sent as a string with one character for each byte."""
     return text.encode("latin-1")
 
 

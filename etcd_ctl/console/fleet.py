@@ -173,7 +173,10 @@ def _group(
 
 
 def _state(view: GroupView, total: int, *, is_outdated: bool) -> str:
-    """Return one word for a group: a `RolloutPhase`, or how its hosts are when no rollout is open."""
+    """Return one word for the state of a group on the web page.
+
+    It is a `RolloutPhase`, or if no rollout is open one of "held", "behind", "well" and "unreported".
+    """
     has_open_rollout = any(each.state != RolloutPhase.DONE for each in view.rollouts)
     if any(all_held(view.group)) and not (has_open_rollout or view.group.halt):
         return "held"

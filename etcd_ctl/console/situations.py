@@ -79,7 +79,7 @@ def without_errors(text: str, errors: Iterable[str]) -> str:
 
 
 def is_stopped(rollout: Progress) -> bool:
-    """Whether a rollout does not go on without a person."""
+    """Whether a rollout is neither finished nor in progress, so that it needs a person to continue."""
     return rollout.state not in (RolloutPhase.DONE, RolloutPhase.IN_PROGRESS)
 
 

@@ -143,7 +143,10 @@ class Record:
         return self.has_applied_value(change.key, change.value) and bool(self.is_changed_by_others(change))
 
     def differs_by_others(self, key: bytes, stored: KeyValue | None) -> bool:
-        """Whether somebody else has changed the key, and has not merely written the same value again."""
+        """Whether somebody else has given the key another value, or deleted it, since the last apply.
+
+        Writing the applied value again does not count.
+        """
         change = KeyChange.of(key, None, stored)
         is_as_applied = self.values.get(hash_of(key)) == _fingerprint(key, change.old_value)
         return not is_as_applied and bool(self.is_changed_by_others(change))

@@ -32,6 +32,8 @@ def check_is_upgraded(group: Group, program: str) -> None:
 
 
 def leave_out(client: Client, paths: Paths) -> None:
-    """Declare the group's upgrade finished, so that its rollouts go on without the old agents."""
+    """Record in the store that the group's upgrade is finished, so that rollouts no longer wait for old
+    agents.
+    """
     with needing(f"write {paths.protocol}", "--group", paths.group):
         client.put(paths.protocol, str(PROTOCOL))

@@ -150,7 +150,7 @@ class StoredKeys:
 
     @property
     def revision(self) -> int:
-        """The revision of the store that the hosts must reach."""
+        """The revision of the store that the hosts must have applied to count as up to date."""
         return self._revision
 
     def is_before(self, revision: int) -> bool:

@@ -81,7 +81,9 @@ class Log:
         return [write for write in self.writes if left_out.isdisjoint(write.keys)]
 
     def holding(self, holds: Iterable[HeldPart]) -> Log:
-        """Return the log with further holds."""
+        """Return a copy of the log with these holds added, each of which keeps some writes from being
+        applied.
+        """
         return replace(self, holds=(*self.holds, *holds))
 
     def releasing(self, holds: Collection[HeldPart]) -> Log:

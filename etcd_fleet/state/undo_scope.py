@@ -33,7 +33,7 @@ def can_return_to(group: Group, rollout: Progress) -> bool:
 
 
 def is_followed(group: Group, resource: str, number: int) -> bool:
-    """Whether the rollout of this number has completed, and is not the latest of its resource."""
+    """Whether the resource's rollout with this number has completed, and a later rollout has begun since."""
     state = group.resources[resource]
     completed = (each.number for each in state.rollouts() if each.result == RolloutResult.COMPLETED)
     return number < state.progress.number and number in completed

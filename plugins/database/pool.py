@@ -337,7 +337,9 @@ def has_clients(console: Console, user: str, timeout_s: float, *, in_doubt: bool
 
 
 def auth_type(console: Console, timeout_s: float) -> str:
-    """The ``auth_type`` of the running pgbouncer; "" without a console that answers."""
+    """Ask the running pgbouncer for its ``auth_type``; "" if its admin console is not set up or does not
+    answer.
+    """
     try:
         return _setting(console, "auth_type", timeout_s) if console.conninfo else ""
     except ReloadError:

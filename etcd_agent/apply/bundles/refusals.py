@@ -82,10 +82,11 @@ class Refusals:
         return replace(part, state=State.WAITING_PROBE, cause="; ".join(own) or str(error))
 
     def release_cured(self) -> bool:
-        """Test the writes that earlier passes have refused, and end the wait of the first that pass now.
+        """Test the waiting writes again, and release the first that pass now. Returns whether any were
+        released.
 
         Parts may need each other, such as a certificate and a private key with its own name. So those that
-        fail a check are also tested together. Returns whether any wait has ended.
+        fail a check are also tested together.
         """
         waiting = [part for part in self._host.log.holds if not part.is_stopped]
         untested = [[part] for part in waiting if part.keys[0] not in self._errors]

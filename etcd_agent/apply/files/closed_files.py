@@ -134,8 +134,8 @@ class SecretFile:
         """Return the message for a file with a secret whose permissions cannot be restricted, because of
         ``reason``.
 
-        It is a ``Refusal`` if the file would get a new or a sealed secret. If the secret is in the file on
-        disk already, it is only a warning.
+        It is a ``Refusal`` if the file gains a secret, has a decrypted value, or is declared private. For a
+        plain secret that the file on disk has already, it is only a warning.
         """
         if self.file.has_secret or self.is_secret_new:
             text = f"{self.file.dest} would have a secret, and {reason}"

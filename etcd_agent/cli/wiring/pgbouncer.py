@@ -176,7 +176,10 @@ def _missing_settings(settings: Mapping[str, str], auth_file: str) -> list[str]:
 
 
 def _admitting_all(method: str) -> bytes:
-    """Return an ``auth_hba_file`` that admits every client by this method, as its ``auth_type`` has done."""
+    """Return the content of a pgbouncer hba file that admits every client with this authentication method.
+
+    It gives the same access as that method did as the ``auth_type``.
+    """
     sources = (("local", ""), ("host", " 0.0.0.0/0"), ("host", " ::/0"))
     return appended(
         b"",
