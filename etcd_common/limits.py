@@ -41,7 +41,11 @@ def read_file(path: Path) -> bytes:
 
 
 def check_sizes(top: Path, files: Iterable[Path]) -> None:
-    """Raise OSError unless each of the files at `top`, and all of them together, may be read."""
+    """Raise OSError if any of the files is too large or not a regular file, or if together they are too
+    large.
+
+    `top` is the directory that the error about the total names.
+    """
     total_bytes = 0
     for path in files:
         status = path.stat()
@@ -52,24 +56,28 @@ def check_sizes(top: Path, files: Iterable[Path]) -> None:
 
 
 def file_fault(status: os.stat_result) -> str:
-    """Return why a file may not be read, or ""."""
+    """Return why a file is not accepted as input (it is too large, or not a regular file); "" if it is."""
     if not stat.S_ISREG(status.st_mode):
         return "it is no regular file"
     return TOO_LARGE if status.st_size > MAX_INPUT_BYTES else ""
 
 
 def check_total(top: Path, size_bytes: int) -> None:
-    """Raise OSError if the files of a folder are too large together."""
+    """Raise OSError if `size_bytes`, the total size of the files in the directory `top`, exceeds
+    the limit.
+    """
     if size_bytes > MAX_TOTAL_BYTES:
         text = f"its files have {size_bytes >> 20} MiB: expected at most {MAX_TOTAL_BYTES >> 20} MiB"
         raise OSError(errno.EFBIG, text, top)
 
 
 class TooManyFiles(OSError):
-    """A folder has more than MAX_FILES files and subfolders."""
+    """A directory has more than MAX_FILES files and subdirectories."""
 
 
 def check_count(top: Path, count: int) -> None:
-    """Raise TooManyFiles if a walk through a folder has met too many files and subfolders."""
+    """Raise TooManyFiles if `count`, the number of entries found below the directory `top`, exceeds the
+    limit.
+    """
     if count > MAX_FILES:
         raise TooManyFiles(errno.EFBIG, f"too many files and subfolders: expected at most {MAX_FILES}", top)

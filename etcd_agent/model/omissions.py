@@ -17,7 +17,9 @@ def warn(line: str) -> None:
 
 
 class Refusal(Message):
-    """A line of ``refuse_change``. It travels among the warnings of a file."""
+    """A message that refuses a change, as made by ``refuse_change``. It is passed on among a file's
+    warnings.
+    """
 
 
 def refuse_change(line: str, *, is_public: bool = False) -> None:

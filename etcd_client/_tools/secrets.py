@@ -69,7 +69,9 @@ class Secrets:
         return Secrets(declared, masks_undeclared=self.masks_undeclared)
 
     def with_undeclared(self) -> Secrets:
-        """Return these secrets and those that need no declaration."""
+        """Return a copy that also masks undeclared secrets: private keys, passwords in URLs, and names like
+        "password".
+        """
         return Secrets(self.declared, masks_undeclared=True)
 
     def masked(self, key: bytes, value: bytes) -> bytes:
@@ -126,7 +128,10 @@ class Secrets:
 
 
 def undeclared_places(value: bytes) -> list[Place]:
-    """Return the secrets within a value that need no declaration, in ascending order."""
+    """Return the positions of the secrets in a value that are recognized without a declaration, in order.
+
+    These are private keys, passwords in URLs, and fields that are named like a secret.
+    """
     return merged((*certain_places(value), *named_places(value)))
 
 
