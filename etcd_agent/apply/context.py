@@ -164,6 +164,7 @@ class ApplyContext:
         work = Work(
             resource=resource,
             policy=Policy(resource, self._retry, self.has_services),
+            plugins=self._plugins,
             files=self.files,
             state=state,
             memory=memory,

@@ -25,11 +25,12 @@ class Report:
 
 
 def requests_of(change: Change, changed: Collection[str]) -> list[Request]:
-    """Return what to ask: the declared URLs, then the sites of the ``changed`` files, then all others."""
+    """Return what to ask: declared URLs, then new ones and those of the ``changed`` files, then the rest."""
     files = {**change.new.requests, **change.old.requests}
     listeners = listeners_by_name([*change.new.requests, *change.old.requests])
     declared = (request_for(listeners, *each.parts) for each in change.expected if not each.is_pattern)
-    derived = sorted(files, key=lambda each: (files[each] not in changed, len(each.path)))
+    untouched = {each for each, file in change.old.requests.items() if file not in changed}
+    derived = sorted(files, key=lambda each: (each in untouched, len(each.path)))
     return list(dict.fromkeys([*declared, *derived]))
 
 

@@ -34,6 +34,8 @@ class Intent:
     removed: Collection[str] = ()
     expected: Sequence[Expectation] = ()
     is_waived: bool = False
+    sites: Sites | None = None
+    """The server with the new files, whose new locations need an answer from before the change too."""
 
 
 @dataclass(slots=True)
@@ -59,7 +61,8 @@ def problems(resource: Resource, applied: Applied, sites: Sites) -> list[Problem
     intent = memory.intent
     # The files of an interrupted change are still on trial, and must not excuse themselves.
     if not applied.changed and memory.failed_revision != applied.revision:
-        requests = requests_of(Change(old=sites, new=sites, expected=intent.expected), intent.changed)
+        planned = Change(old=sites, new=intent.sites or sites, expected=intent.expected)
+        requests = requests_of(planned, intent.changed)
         memory.before = sites, _ask(sites, requests[:_MOST_REQUESTS], _BEFORE_S)
         return []
     if memory.before is None or intent.is_waived:
@@ -69,7 +72,8 @@ def problems(resource: Resource, applied: Applied, sites: Sites) -> list[Problem
     change = Change(
         old=old, new=sites, removed=intent.removed, expected=intent.expected, has_real_backends=True
     )
-    due = [each for each, answer in before.items() if answer.is_served or answer.is_refused]
+    added = sites.requests.keys() - old.requests.keys()  # A backend may refuse each path that it lacks.
+    due = [it for it, answer in before.items() if answer.is_served or (answer.is_refused and it not in added)]
     for _ in range(_TRIES):  # An upstream may have had a broken server before the change too.
         after = _ask(sites, due, resource.health.timeout_s)
         due = [it for it in after if after[it].status not in sites.limits_of(it)]
@@ -103,5 +107,6 @@ def _ask(sites: Sites, requests: Sequence[Request], timeout_s: float) -> dict[Re
 def _problem(change: Change, request: Request, before: Answer, after: Answer, loss: Loss) -> Problem:
     site, now = f"site {request.host}", described(change.new, request, after, loss)
     text = f"{'answers' if after.status else 'gives'} {now}, and answered {before.end} before"
-    advice = f"if that is meant, add `{declaration(request.url, before, after, loss)}` to {NAME}"
-    return Problem(f"{text}; {advice}", site, check=site, public=f"{site}: {text}")  # A path may be sealed.
+    advice = f"; if that is meant, add `{declaration(request.url, before, after, loss)}` to {NAME}"
+    detail = advice if after.end < 500 else f", for {request.url}"
+    return Problem(text + detail, site, check=site, public=f"{site}: {text}")  # A path may be sealed.

@@ -54,10 +54,12 @@ class ServerRequests:
         for line in lines:
             self._words[line.blocks[-1], line.name] += line.arguments
         self._routes: dict[str, list[_Route]] = defaultdict(list)
+        self._by_line: dict[Directive, _Route] = {}
         self._of_other_protocols = set()
         for line in (line for line in lines if line.name.endswith("_pass") and line.context == "http"):
             if passed := _PROXIED.match(line.arguments[0]):
-                self._routes[passed["upstream"].lower()].append(self._route(line, passed))
+                self._by_line[line] = self._route(line, passed)
+                self._routes[passed["upstream"].lower()].append(self._by_line[line])
             else:
                 self._of_other_protocols.add(line.arguments[0].rpartition("/")[2].lower())
 
@@ -78,10 +80,12 @@ class ServerRequests:
         for route in routes:
             if len(requests) < _MOST_SITES:
                 requests.setdefault(route.site, _request(route, route.path, routes))
-        named = {f"site {site}": request for site, request in requests.items()}
-        for site in requests.keys() - {route.site for route in routes if route.scheme}:
-            named[f"site {site} without TLS"] = replace(requests[site], scheme="http")
-        return named, routes[0].options if routes else ServerOptions()
+        return _named(requests, routes)
+
+    def of_lines(self, lines: Sequence[Directive]) -> tuple[dict[str, Request], ServerOptions]:
+        """As ``of``, for the lines of one location that pass to an address instead of an upstream."""
+        routes = [self._by_line[line] for line in lines if line in self._by_line]
+        return _named({route.site: _request(route, route.path, routes) for route in routes[:1]}, routes)
 
     def _route(self, line: Directive, passed: re.Match[str]) -> _Route:
         names = (re.sub(r"^\*", "www", each).lstrip(".") for each in self._inherited(line, "server_name"))
@@ -120,6 +124,16 @@ class ServerRequests:
     def _inherited(self, line: Directive, name: str) -> list[str]:
         """Return the arguments of a directive in the innermost block around the line that has it."""
         return next(filter(None, (self._words.get((block, name)) for block in reversed(line.blocks))), [])
+
+
+def _named(
+    requests: Mapping[str, Request], routes: Sequence[_Route]
+) -> tuple[dict[str, Request], ServerOptions]:
+    """Return the requests of the sites by their names in a target, and the options of the first route."""
+    named = {f"site {site}": request for site, request in requests.items()}
+    for site in requests.keys() - {route.site for route in routes if route.scheme}:
+        named[f"site {site} without TLS"] = replace(requests[site], scheme="http")
+    return named, routes[0].options if routes else ServerOptions()
 
 
 def _request(route: _Route, path: str, routes: Sequence[_Route]) -> Request:

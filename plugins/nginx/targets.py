@@ -50,7 +50,7 @@ def targets_in(view: View, conf: str, files: Mapping[str, bytes]) -> Iterator[Ta
             target = replace(target, is_routed=is_http and name.lower() in routed)
             yield _with_requests(target, sites, name, bodies[block]) if sites and is_http else target
     if resource.has_whole_files:
-        yield from whole_files.direct_targets(directives, own)
+        yield from whole_files.direct_targets(directives, own, sites)
 
 
 def _configuration(view: View, conf: str, files: Mapping[str, bytes]) -> Configuration:

@@ -12,10 +12,11 @@ from pathlib import PurePath
 
 from etcd_agent import Applied, Problem, Resource, Target, procfs
 
-from ..common import upstreams
+from ..common import comparison, upstreams
 from ..common.registered import Registrations
 from . import fields, references
 from .configuration import Configuration, Directive
+from .server_requests import ServerRequests
 
 
 def is_read(configuration: Configuration, resource: Resource) -> bool:
@@ -71,7 +72,9 @@ def _is_closed(path: str, uid: int, groups: Collection[int]) -> bool:
     return status.st_uid != uid and not status.st_mode & bit
 
 
-def direct_targets(directives: Sequence[Directive], own: Collection[str]) -> Iterator[Target]:
+def direct_targets(
+    directives: Sequence[Directive], own: Collection[str], sites: ServerRequests | None
+) -> Iterator[Target]:
     """Yield a target for each location or stream in the ``own`` files that passes to a plain address."""
     named = {(each.context, each.arguments[0].lower()) for each in directives if each.is_upstream}
     first_words = {
@@ -79,7 +82,7 @@ def direct_targets(directives: Sequence[Directive], own: Collection[str]) -> Ite
         for each in reversed(directives)
         if each.name in ("server_name", "listen") and each.blocks and each.arguments
     }
-    servers: dict[str, dict[str, list[str]]] = defaultdict(dict)
+    passes: dict[str, dict[Directive, str]] = defaultdict(dict)
     for line in (each for each in directives if each.name in references.PASSES and each.file.real in own):
         address = address_of(line.arguments[0]) if line.arguments and line.blocks[1:] else ""
         if not address or (line.context, address.partition(":")[0].lower()) in named:
@@ -87,13 +90,18 @@ def direct_targets(directives: Sequence[Directive], own: Collection[str]) -> Ite
         if line.context == "http":
             place = (word for block in line.blocks if block.name == "location" for word in block.arguments)
             site = first_words.get((line.blocks[1], "server_name"), ["_"])[0]
-            servers[" ".join(("site", site, *place))][address] = [address]
+            passes[" ".join(("site", site, *place))][line] = address
         elif "udp" not in (listen := first_words.get((line.blocks[1], "listen"), ["_"])):
-            servers[f"stream {listen[0]}"][address] = [address]
-    for name, addresses in servers.items():
-        yield upstreams.target_of(
-            fields.PLUGIN, name, addresses, Registrations({}, frozenset()), is_http=name.startswith("site")
+            passes[f"stream {listen[0]}"][line] = address
+    for name, lines in passes.items():
+        servers = {address: [address] for address in lines.values()}
+        target = upstreams.target_of(
+            fields.PLUGIN, name, servers, Registrations({}, frozenset()), is_http=name.startswith("site")
         )
+        if sites:
+            requests, options = sites.of_lines(list(lines))
+            target = comparison.with_requests(target, requests, dict.fromkeys(servers, options))
+        yield target
 
 
 def address_of(target: str) -> str:

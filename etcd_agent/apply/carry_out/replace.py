@@ -56,7 +56,7 @@ def replace_files(
     if work.resource.has_whole_files:
         is_exempt = bool(by_programs) or seen.override is not Override.NONE
         is_waived = is_exempt or rehearser.is_first_or_return(work.state, plan)
-        rehearser.note_change(work.resource, plan, is_waived=is_waived)
+        rehearser.note_change(work.resource, plan, work.plugins, is_waived=is_waived)
     evidence = comparison = None
     if by_programs:
         waiting = _admit_urgent(work, seen, plan, snapshot, by_programs)

@@ -20,6 +20,7 @@ from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.state_folder import StateFolder
+from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.settings import Resource
 
@@ -34,6 +35,7 @@ class Work:
 
     resource: Resource
     policy: Policy
+    plugins: PluginSet
     files: FileSystem
     state: StateFolder
     memory: Memory

@@ -27,11 +27,15 @@ from etcd_common.whole_files import has_pem_private_key
 logger = logging.getLogger(__name__)
 
 
-def note_change(resource: Resource, plan: Plan, *, is_waived: bool) -> None:
-    """Tell the health check of whole files about the plan that is applied next."""
+def note_change(resource: Resource, plan: Plan, plugins: PluginSet | None = None, *, is_waived: bool) -> None:
+    """Tell the health check of whole files about the next plan. The ``plugins`` describe its sites."""
     if resource.has_whole_files:
         changed, removed = (set(map(os.path.realpath, each)) for each in (plan.changed, plan.removed))
-        live.note_change(resource, live.Intent(changed, removed, plan.expected, is_waived))
+        new = {each.dest: each.after for each in plan.actions}
+        sites = None
+        with contextlib.suppress(CheckError):  # The check reports it.
+            sites = _sites(resource, plugins, new) if plugins and new and not is_waived else None
+        live.note_change(resource, live.Intent(changed, removed, plan.expected, is_waived, sites))
 
 
 def is_first_or_return(state: StateFolder, plan: Plan) -> bool:
@@ -88,7 +92,7 @@ class Rehearser:
             if _contents(old) == _contents(new) and old.keys() == new.keys() and not declares:
                 return Report()  # Any word would tell whether the proposed text differs from a secret.
         try:
-            before, after = self._sites(old), self._sites(new)
+            before, after = (_sites(self.resource, self.plugins, each) for each in (old, new))
         except CheckError as error:
             raise NoRehearsalError("the old files cannot be read") from error
         if before is None or after is None:
@@ -104,12 +108,13 @@ class Rehearser:
         url_of = partial(_public_url, text if secret and not self.is_unreviewed else None)
         return rehearse(change, old, new, self.resource.check.timeout_s, url_of, text)
 
-    def _sites(self, files: Files) -> Sites | None:
-        removed = [dest for dest, state in files.items() if state is None]
-        found: Sites | None = self.plugins.provide(
-            "agent_sites", resource=self.resource, files=_contents(files), removed=removed
-        )
-        return found
+
+def _sites(resource: Resource, plugins: PluginSet, files: Files) -> Sites | None:
+    gone = [dest for dest, state in files.items() if state is None]
+    found: Sites | None = plugins.provide(
+        "agent_sites", resource=resource, files=_contents(files), removed=gone
+    )
+    return found
 
 
 def _contents(files: Files) -> dict[str, bytes]:

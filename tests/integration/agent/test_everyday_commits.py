@@ -30,7 +30,8 @@ from tests.waiting import WAIT_S, wait_until
 MAIN = "user root; daemon off; pid TOP/pid; error_log TOP/log; events {}\nhttp { access_log off;\n"
 MAIN += "".join(f"{name}_temp_path TOP/temp;\n" for name in TEMPORARY)
 BACKENDS = """server { listen 127.0.0.11:9000; listen 127.0.0.12:9000; listen 127.0.0.13:9000;
-  location / { return 200; } location /v3/ { return 404; } } }
+  location / { return 200; } location /v3/ { return 404; } }
+server { listen 127.0.0.14:9000; return 500; } }
 """
 OF_NGINX = {
     "nginx.conf": MAIN
@@ -119,6 +120,10 @@ MISTAKES = {
     "proxy-protocol-for-all": ("-> no answer", (NEW, "", "server { listen 80 proxy_protocol; }")),
     "dead-server": ("connection refused", ("nginx.conf", ":9000", ":9001")),
     "dead-address": ("connection refused", (SHOP, "12:9000", "12:900")),
+    "dead-address-in-a-new-location": (
+        "connection refused",
+        (SHOP, "location /api/", "location /users { proxy_pass http://127.0.0.12:900; } location /api/"),
+    ),
     "two-sites-in-a-loop": ("in a loop", (BLOG, "root", "return 301 http://old.test/; root")),
     "redirect-to-a-missing-page": ("then 404", (OLD, "blog.test/", "blog.test/nwes/")),
     "dropped-login": ("/admin/: 401 -> 200", (SHOP, "auth_basic staff;", "")),
@@ -148,6 +153,10 @@ GOOD = {
     "deleted-site": ("http://old.test/ 404", (OLD, "", None)),
     "renamed-file": ("http://old.test/ 301", (OLD, "", None), (NEW, "", OF_NGINX[OLD])),
     "new-location": ("http://blog.test/up 204", (BLOG, "root", "location = /up { return 204; } root")),
+    "new-backend-without-a-front-page": (
+        "https://shop.test/v3/ 404",
+        (SHOP, "location /api/", "location /v3/ { proxy_pass http://127.0.0.13:9000; } location /api/"),
+    ),
     "new-root": ("http://blog.test/ 200", (BLOG, "www/blog", "www/blog2")),
     "header": ("http://blog.test/ 200", (BLOG, "root", "add_header X-Frame-Options DENY; root")),
     "compression": ("http://blog.test/ 200", ("nginx.conf", "include", "gzip on; include")),
@@ -382,6 +391,21 @@ def test_the_host_refuses_a_loss_that_nobody_has_checked_until_a_later_commit_de
         done = nginx.apply("--check", "--yes")
         assert done.returncode == 0, done
         wait_until(lambda: status_of("http://blog.test/docs/") == 451, nginx.agent.tail)
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        (SHOP, "location /api/", "location /users { proxy_pass http://127.0.0.14:9000; } location /api/"),
+        (SHOP, "0.12:", "0.14:"),
+    ],
+    ids=["new-location", "old-location"],
+)
+def test_an_address_that_answers_500_gets_no_request_of_a_visitor(nginx, edit):
+    with nginx.reverting(edit):
+        done = nginx.merge_job()
+        assert done.returncode == 8 and "its probe: site shop.test /" in done.stdout, done.stdout
+        assert "answers 500 to GET" in done.stdout
 
 
 def test_a_narrower_listen_arrives_by_the_advised_restart(backends, tmp_path, monkeypatch):

@@ -175,7 +175,7 @@ def test_mistakes_in_the_files_of_nginx_are_stopped(nginx, lost):
         (shop, "\n", lost, "by the default server"),
         (shop, good[shop].replace("shop.test", "shpo.test"), lost, "by the default server"),
         ("nginx.conf", None, 3, "would be deleted"),
-        (shop, nginx.site("return 500;"), lost, "/ 500` to .expected"),
+        (shop, nginx.site("return 500;"), lost, "500"),
         (shop, nginx.site("root /nowhere;"), lost, "/ 404` to .expected"),
         (shop, nginx.site("return 301 /;"), lost, "301 in a loop"),
     ):
@@ -183,6 +183,36 @@ def test_mistakes_in_the_files_of_nginx_are_stopped(nginx, lost):
         assert (found, nginx.status_of(), nginx.status_of("api.test")) == (status, 200, 200), said
         assert cause in said
         assert nginx.merge(good)[0] == 0
+
+
+def start_backend(host, status):
+    """Start a server on the dead port. It is another nginx, so that a rehearsal has a stub in its place."""
+    temporary = " ".join(f"{name}_temp_path {host.folder}/temp;" for name in TEMPORARY)
+    text = f"daemon off; user root; pid {host.folder}/backend.pid; error_log stderr; events {{}}\n"
+    text += (
+        f"http {{ access_log off; {temporary} server {{ listen 127.0.0.1:{host.dead}; return {status}; }} }}"
+    )
+    write_tree(host.folder, {"backend.conf": text})
+    host.processes.append(subprocess.Popen([NGINX, "-c", f"{host.folder}/backend.conf"]))
+    wait_until((host.folder / "backend.pid").exists, "the backend listens")
+
+
+def test_the_real_server_is_asked_for_a_new_location(nginx):
+    """No probe knows an address that has a variable."""
+    start_backend(nginx, 500)
+    good = (nginx.git / "conf.d/api.conf").read_text()
+    users = f"location /users {{ set $to 127.0.0.1:{nginx.dead}; proxy_pass http://$to; }} location"
+    found, said = nginx.merge({"conf.d/api.conf": good.replace("location", users)})
+    assert found == 5 and "site api.test: answers 500, and answered 200 before" in said, said
+    assert ".expected" not in said and (nginx.files / "conf.d/api.conf").read_text() == good
+
+
+def test_a_new_location_need_not_refuse_what_the_backend_of_another_does(nginx):
+    start_backend(nginx, 401)
+    text = nginx.site(f"location / {{ proxy_pass http://127.0.0.1:{nginx.dead}; }}", "login.test")
+    for each in (text, text.replace("location", "location /up { return 200; } location")):
+        found, said = nginx.merge({"conf.d/login.conf": each})
+        assert found == 0, said
 
 
 def test_sites_come_and_go_on_purpose(nginx, lost):
