@@ -26,11 +26,15 @@ class Report:
 
 def requests_of(change: Change, changed: Collection[str]) -> list[Request]:
     """Return what to ask: declared URLs, then new ones and those of the ``changed`` files, then the rest."""
-    files = {**change.new.requests, **change.old.requests}
+    known = set(change.old.bypasses())
+    bypasses = (each for each in change.new.bypasses() if each not in known)
     listeners = listeners_by_name([*change.new.requests, *change.old.requests])
     declared = (request_for(listeners, *each.parts) for each in change.expected if not each.is_pattern)
     untouched = {each for each, file in change.old.requests.items() if file not in changed}
-    derived = sorted(files, key=lambda each: (each in untouched, len(each.path)))
+    derived = sorted(
+        [*change.new.requests, *change.old.requests, *bypasses],
+        key=lambda each: (each in untouched, len(each.path)),
+    )
     return list(dict.fromkeys([*declared, *derived]))
 
 

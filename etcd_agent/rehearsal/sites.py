@@ -133,6 +133,8 @@ class Sites:
     requests: Mapping[Request, str]
     """Each with the real path of the file that calls for it."""
     site_of: Callable[[Request], Site | None]
+    bypasses: Callable[[], Sequence[Request]] = tuple
+    """Returns requests that one rule takes from another that may refuse them. Only new ones are asked."""
     program: Callable[[], Program] | None = None
     """None if the server cannot be run beside the real one."""
     backends: Mapping[str, str] = field(default_factory=dict)

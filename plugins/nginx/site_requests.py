@@ -10,7 +10,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, lru_cache
 from urllib.parse import quote, unquote, urlsplit
 
 from etcd_agent import UpstreamCheck
@@ -179,19 +179,38 @@ class SiteMap:
                     yield f"{pattern.rstrip('/')}/{_NO_FILE}"
             yield from self.sample_paths(location)
 
-    def refused_patterns(self, block: Directive) -> Iterator[tuple[Directive, list[str]]]:
-        """Yield each location that refuses a regular expression, with some paths that match it."""
+    def _locations(self, block: Directive) -> Iterator[tuple[str, str, Directive]]:
+        """Yield each location in a block after its modifier and its pattern, also the nested ones."""
         for location in self._lines(block, "location"):
-            modifier, pattern = _pattern_of(location)
-            if modifier.startswith("~") and self._refuses(location):
+            yield *_pattern_of(location), location
+            yield from self._locations(location)
+
+    def refused_patterns(self, server: Directive) -> Iterator[tuple[Directive, list[str]]]:
+        """Yield each location that refuses a regular expression, with some paths that match it."""
+        for modifier, pattern, location in self._locations(server):
+            if modifier.startswith("~") and self._may_refuse(location):
                 yield location, _paths_matching(pattern)
-            yield from self.refused_patterns(location)
+
+    def bypassing_paths(self, server: Directive) -> Iterator[str]:
+        """Yield paths that a regular expression takes away from a folder that may refuse them."""
+        locations = list(self._locations(server))
+        expressions = [(pattern, each) for modifier, pattern, each in locations if modifier.startswith("~")]
+        folders = [(pattern, each) for modifier, pattern, each in locations if modifier in ("", "^~")]
+        for pattern, each in expressions:
+            folders += ((it, each) for it in _paths_matching(pattern) if pattern[:1] == "^" or it[-1] == "/")
+        for folder, block in (("/", server), *folders):
+            if folder.startswith("/") and self._may_refuse(block):
+                for pattern, location in (each for each in expressions if each[1] is not block):
+                    paths = _paths_matching(pattern, folder.rstrip("/"))
+                    yield from (it for it in paths if self._location_for(server, it) is location)
 
     def looks_for_file(self, server: Directive, path: str) -> bool:
         """Whether anyone would get the file at a path, if it existed."""
         location = self._location_for(server, path) or server
         is_answered = self._redirects(server, path) or self._redirects(location, path)
-        is_answered = is_answered or self.pass_for(server, path) is not None
+        conditions = " ".join(self._words([location], "if"))
+        tests_file = "=404" in self._words([location], "try_files") or re.search("!-[fe] ", conditions)
+        is_answered = is_answered or (self.pass_for(server, path) is not None and not tests_file)
         return not (is_answered or self._refuses(location) or self._lines(location, "internal"))
 
     def pass_for(self, server: Directive, path: str) -> Directive | None:
@@ -246,6 +265,12 @@ class SiteMap:
             return False
         return has_login or ("all" in self._words(around, "deny") and not is_allowed)
 
+    def _may_refuse(self, block: Directive) -> bool:
+        """Whether a server or a location has a rule by which a stranger may get 401 or 403."""
+        statuses = {word for it in (block, *self._lines(block, "if")) for word in self._words([it], "return")}
+        is_denied = "all" in self._words((*block.blocks, block), "deny")
+        return is_denied or self._refuses(block) or not statuses.isdisjoint(("401", "403"))
+
     def limits_at(self, server: Directive, path: str) -> tuple[int, ...]:
         """Return the statuses from 500 with which nginx refuses too many requests for a path."""
         location = self._location_for(server, path) or server
@@ -295,11 +320,13 @@ def _pattern_of(location: Directive) -> tuple[str, str]:
     return found[1], found[2]
 
 
-def _paths_matching(pattern: str) -> list[str]:
-    """Try paths that are made of the words in a regular expression. Returns one for each word that fits."""
+@lru_cache(maxsize=1024)
+def _paths_matching(pattern: str, folder: str = "") -> list[str]:
+    """Try paths in a folder that are made of the words in a regular expression: one for each that fits."""
     forms = ("/file.{}", "/.{}", "/{}", "/{}/")
-    choices = [[re.sub(r"[\\^$]", "", pattern), "/.env", "/file~"]]
-    choices += ([form.format(word) for form in forms] for word in re.findall(r"[\w-]+", pattern))
+    choices = [[folder + each for each in (re.sub(r"[\\^$]", "", pattern), "/.env", "/file~")]]
+    words = re.findall(r"[\w-]+", pattern.replace("?", ""))
+    choices += ([folder + form.format(word) for form in forms] for word in words)
     fitting = (
         [it for it in paths if _PLAIN_PATH.fullmatch(it) and _matches(pattern, it)] for paths in choices
     )

@@ -28,6 +28,7 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
     sites, unasked = SiteMap(configuration), []
     choice = _Choice(sites)
     requests: dict[rehearsing.Request, str] = {}
+    front_pages: dict[rehearsing.Request, Directive] = {}
     for listener in sites.listeners:
         server, address = listener.server, sites.address_of(listener)
         hosts = [host.lower() for host in sites.host_headers(listener) if not host or _NAME.fullmatch(host)]
@@ -36,6 +37,7 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
             continue
         has_header = "proxy_protocol" in sites.options_of(listener)
         asked = rehearsing.Listener(address.strip("[]"), listener.port, sites.has_tls(listener), has_header)
+        front_pages.setdefault(rehearsing.Request(asked, hosts[0] or asked.host), server)
         refused = dict(sites.refused_patterns(server))
         unasked += (f"the location in {location.where}" for location, paths in refused.items() if not paths)
         samples = {"/", *sites.sample_paths(server), *chain(*refused.values())}
@@ -45,6 +47,11 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
             requests.setdefault(request, server.file.real)
     return rehearsing.Sites(
         requests=requests,
+        bypasses=lambda: [
+            page._replace(path=path)
+            for page, server in front_pages.items()
+            for path in sites.bypassing_paths(server)
+        ],
         site_of=choice.site_of,
         limits_of=choice.limits_of,
         looks_for_file=choice.looks_for_file,

@@ -129,6 +129,10 @@ MISTAKES = {
     "dropped-login": ("/admin/: 401 -> 200", (SHOP, "auth_basic staff;", "")),
     "dropped-auth-request": ("/orders/: 401 -> 200", (SHOP, "auth_request /login;", "")),
     "dropped-denial": ("/metrics: 403 -> 200", (SHOP, "deny all;", "")),
+    "expression-before-a-login": (
+        "/admin/file.css: 401 -> 404",
+        (SHOP, "location /api/", "location ~* \\.(css|js)$ { expires 7d; } location /api/"),
+    ),
     "deleted-password-file": ("the password file ... would be missing", (".htpasswd", "", None)),
     "wrong-declaration": (".expected:1 expects 200", (EXPECTED, "", "http://blog.test/shop/ 200")),
     "haproxy-misspelt-keyword": ("unknown keyword", (CFG, "default_backend", "default_backnd")),

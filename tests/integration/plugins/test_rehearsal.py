@@ -214,6 +214,50 @@ def test_a_page_that_breaks_behind_a_login_is_a_loss(tmp_path, login):
     assert (tmp_path / "users").read_text() == files["users"]
 
 
+STATIC = r"location ~* \.(css|jpe?g|html)$ { expires 7d; }"
+CLOSED = "location /in/ { allow 192.168.0.0/16; deny all; }"
+PHP = r"location ~ \.php$ { fastcgi_pass app; }"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_lost"),
+    [
+        (CLOSED, CLOSED + STATIC, True),
+        (CLOSED, CLOSED + PHP, True),
+        (CLOSED + STATIC.replace("|html", ""), CLOSED + STATIC, True),
+        (CLOSED.replace("/in/", "^~ /in/") + STATIC, CLOSED + STATIC, True),
+        (CLOSED, CLOSED + r"location ~ \.jpe?g$ { }", True),
+        (CLOSED, CLOSED + r"location ~ ^/in/.*\.css$ { }", True),
+        (CLOSED, CLOSED + r"location ~ \.php$ { try_files $uri =404; fastcgi_pass 10.0.0.9:9000; }", True),
+        (CLOSED, CLOSED + r"location ~ \.php$ { if (!-f $uri) { return 404; } fastcgi_pass app; }", True),
+        ("location /in { return 403; }", "location /in { return 403; }" + STATIC, True),
+        (
+            "location /in/ { allow 127.0.0.1; deny all; }",
+            "location /in/ { allow 127.0.0.1; deny all; }" + STATIC,
+            True,
+        ),
+        ("location ~ ^/(in|out)/ { deny all; }", STATIC + "location ~ ^/(in|out)/ { deny all; }", True),
+        ("location / { auth_basic a; }", "location / { auth_basic a; }" + STATIC, True),
+        ("auth_basic a;", "auth_basic a;" + STATIC.replace("expires 7d", "auth_basic off"), True),
+        ("auth_basic a;", "auth_basic a;" + STATIC, False),
+        (CLOSED, CLOSED.replace("/in/", "^~ /in/") + STATIC, False),
+        (CLOSED, CLOSED + r"location ~ \.sql$ { return 404; }", False),
+        (STATIC, CLOSED + STATIC, False),
+        (CLOSED + STATIC, CLOSED + STATIC.replace("7d", "9d"), False),
+        (CLOSED + PHP, CLOSED.replace("/in/", "^~ /in/") + PHP, False),
+    ],
+)
+def test_a_regular_expression_must_take_no_request_from_a_location_that_refuses_it(
+    tmp_path, old, new, is_lost
+):
+    require_rehearsals()
+    site = f"server {{ listen 80; server_name a.test; root TOP/www; auth_basic_user_file /dev/null; {old} }}"
+    nginx = Server(tmp_path, NGINX, {"nginx.conf": MAIN, "sites/a": site, "www/index.html": ""})
+    report = nginx.rehearse("sites/a", old, new)
+    assert bool(report.refusal) is is_lost, report
+    assert not is_lost or not nginx.rehearse("sites/a", old, new, declarations_in(report)).refusal
+
+
 def test_a_certificate_that_the_host_trusts_is_lost_to_one_that_it_does_not(nginx, pems):
     trusted = ssl.get_default_verify_paths().cafile
     certificate = pems["shop.pem"][pems["shop.pem"].index("-----BEGIN CERT") :]
