@@ -24,7 +24,7 @@ from etcd_agent.apply.bundles.host_pass import run_pass
 from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.dry_run import DryRuns
 from etcd_agent.apply.files.early_edits import is_taken_back
-from etcd_agent.apply.files.plan import Plan
+from etcd_agent.apply.files.plan import Plan, sha256
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.one_pass import Pass, unchanged
 from etcd_agent.apply.pass_versions import PassVersions, is_written_by_programs
@@ -182,6 +182,10 @@ class ResourceApplier:
         """Return the keys whose writes the running pass leaves out. From any thread."""
         return keys_of(self._context.memory(resource).held_parts)
 
+    def overwritten_edits(self, resource: Resource) -> Collection[str]:
+        """Return the warnings that name the saved copies of edits by hand. From any thread."""
+        return self._context.memory(resource).overwritten_edits.values()
+
     def notice(self, resource: Resource, read: Callable[[], Snapshot | None]) -> None:
         """Give a running pass the newer keys, so that urgent keys can end its waits. From any thread."""
         self._context.memory(resource).read_newest = read
@@ -307,6 +311,15 @@ class ResourceApplier:
         """Whether every file is unchanged since the last successful apply."""
         return bool(self.manifest(resource).current.hash) and not self._planner.drifted(resource)
 
+    def edited(self, resource: Resource) -> list[str]:
+        """The files that someone has edited or deleted since the last apply; none during an apply."""
+        with contextlib.suppress(FilesError):  # A plan reports it.
+            if resource.drift != "ignore" and (manifest := self.manifest(resource)).phase is Phase.IDLE:
+                records = manifest.current.files
+                states = ((dest, self._context.files.read(dest)) for dest in records)
+                return [dest for dest, it in states if not it or sha256(it.content) != records[dest].sha256]
+        return []
+
     def manifest(self, resource: Resource) -> Manifest:
         """What is on disk of the resource's files."""
         return self._context.manifest(resource)
@@ -354,7 +367,9 @@ class ResourceApplier:
         if not noop:
             self._context.renames.take_over(resource.name)
         resource = self._versions.with_parts(resource)
-        version = self._versions.newest(resource, snapshot)
+        version, memory = self._versions.newest(resource, snapshot), self._context.memory(resource)
+        if force or (version and memory.newest and not version.has_same_staged_writes(memory.newest)):
+            memory.overwritten_edits = {}
         one_pass = self._pass(
             resource,
             snapshot,
@@ -369,7 +384,6 @@ class ResourceApplier:
                 result = self._run_in_group(self._gate, one_pass)
             else:
                 result = self._run_alone(one_pass)
-        memory = self._context.memory(resource)
         earlier, memory.newest = memory.newest, version
         is_urgent = is_written_by_programs(earlier, version)
         if is_urgent and (others := self._other_parts.get(resource.name)):
@@ -395,6 +409,7 @@ class ResourceApplier:
         host = self._host_log(version) if version else None
         if number is None:
             self._refuse_stopped_generation(resource)
+        self._context.memory(resource).overwritten_edits = {}
         urgent = self._versions.urgent_keys(resource, held, snapshot)
         one_pass = self._pass(resource, snapshot, Timing.NOW, Override.NONE, urgent)
         with self._concealed(resource, snapshot):

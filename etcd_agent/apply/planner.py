@@ -228,8 +228,7 @@ class Planner:
                 certificate_guard.warnings(resource, plan, manifest.on_disk, self._context.clock())
             ) + containers.warnings(resource)
             warnings += stray_files.warnings(resource, plan, self._plugins, self._files_of_resources)
-        edited_hash, of_edits = self._context.memory(resource).overwritten_edits
-        warnings += of_edits if edited_hash == plan.target.hash and override is not Override.ALL else ()
+        warnings += tuple(self._context.memory(resource).overwritten_edits.values())
         of_backend = apis.warnings(self._config.backend, snapshot)
         warnings = (*of_backend, *plan.warnings, *warnings)
         is_pending = state.record().is_reload_pending

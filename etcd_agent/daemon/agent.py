@@ -243,7 +243,8 @@ class Agent:
         config, gate, self._planner = self._config, self._services.gate, None
         if config.plan.is_answering:
             holds = gate.without_held_parts if gate else None
-            self._planner = PlanResponder(config, self._store, partial(passes.applier_of, config), holds)
+            new_applier, edits = partial(passes.applier_of, config), self._applier.overwritten_edits
+            self._planner = PlanResponder(config, self._store, new_applier, holds, edits)
 
     def _expect_applied(self) -> None:
         """Refuse keys from the store that are older than those applied here."""

@@ -8,6 +8,7 @@
     <prefix>/group/<group>/<id>   the same, for the hosts of one group, with only the keys that they read
     <prefix>/answer/<host>/<id>   {resources: [{name, diff, error}]}, with a lease of ``ANSWER_TTL_S``
                                   a resource has fails_anyway if it has the same error without the change
+                                  and with whole files by_hand: a line for each edited or stray file
 
 A host whose resources do not read the key does not answer. For a resource that shares keys with a
 sensitive one, an answer has no diff, and only the public part of an error. Declared secrets are masked. The
@@ -23,7 +24,7 @@ import shlex
 import threading
 from base64 import b64decode
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from copy import copy
 from dataclasses import replace
 from functools import partial
@@ -34,7 +35,7 @@ from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.apply.service.probe_memory import ProbeMemory
 from etcd_agent.fleet.own_faults import fails_anyway
 from etcd_agent.model.probe import LOGINS_LABEL, REHEARSAL
-from etcd_agent.model.settings import AgentConfig
+from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, grant_command, read_resource
 from etcd_agent.store.keyspace import key_text
@@ -47,6 +48,7 @@ from etcd_fleet.protocol.codec import load, parse_object
 from etcd_fleet.protocol.exclusion import Exclusion
 from etcd_fleet.protocol.paths import PLAN_PARTS, host_key, plan_part, plan_requests
 from etcd_fleet.protocol.records import MAX_ERROR
+from etcd_fleet.protocol.reports import changes_by_hand
 from etcd_fleet.protocol.subtrees import overlap
 
 logger = logging.getLogger(__name__)
@@ -55,6 +57,7 @@ ANSWER_TTL_S = 60
 MAX_DIFF = 16_000
 """Characters for each resource: thousands of hosts may answer one request."""
 MAX_RESOURCES = 20
+_MOST_BY_HAND = 20
 _MAX_BACKOFF_S = 15.0
 """Less than `--check` waits, so that it works right after a permission is granted."""
 
@@ -148,7 +151,7 @@ class PlanResponder:
 
     ``new_applier`` is called for each request, because a plan claims the destinations of its files, which
     must affect neither real passes nor other plans. ``denial`` names a missing permission, until a request
-    has been handled.
+    has been handled. ``overwritten_edits`` is that of the applier of the real passes.
     """
 
     def __init__(
@@ -157,12 +160,14 @@ class PlanResponder:
         store: Store,
         new_applier: Callable[[], ResourceApplier],
         group_holds: GroupHolds | None = None,
+        overwritten_edits: Callable[[Resource], Collection[str]] = lambda resource: (),
     ) -> None:
         self.denial = ""
         self._config = config
         self._store = store
         self._new_applier = new_applier
         self._group_holds = group_holds
+        self._overwritten_edits = overwritten_edits
         self._probes: defaultdict[str, ProbeMemory] = defaultdict(ProbeMemory)
         self._closing = threading.Event()
         self._follow = Follow(store.client, requests_prefix(config))
@@ -265,6 +270,10 @@ class PlanResponder:
                 preview = plan(change)
                 has_secrets = applier.has_secrets(preview.resource)
                 documents.append(document_of(preview, has_secrets=has_secrets))
+                if resource.has_whole_files and preview.plan:
+                    warnings = [*preview.plan.warnings, *self._overwritten_edits(resource)]
+                    found = changes_by_hand({"drift": applier.edited(resource), "warnings": warnings})
+                    documents[-1]["by_hand"] = found[:_MOST_BY_HAND]
                 if has_secrets and (
                     reason := str(preview.error or preview.held)
                 ):  # The answer refers to the log.

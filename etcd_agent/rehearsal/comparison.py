@@ -45,11 +45,13 @@ def rehearse(
     start_s: float,
     url_of: Callable[[Request], str],
     public: bytes,
+    other_advice: str = "",
 ) -> Report:
     """Compare the answers. Raises NoRehearsalError.
 
     ``url_of`` gives a request's URL for the report. A name or a path that the server has sent may be a
     secret, so the report quotes it only if the ``public`` text has it too.
+    ``other_advice`` replaces the advice to declare a loss.
     """
     if change.old.program is None or change.new.program is None:
         raise launch.NoRehearsalError("the server runs in a container")
@@ -73,7 +75,9 @@ def rehearse(
     advice = [f"if the lines with ! are meant, add these to {NAME}:"] * bool(losses)
     advice += (f"  {line}" for line in declarations)
     refusal = next(iter(unmet), "")
-    if losses:
+    if losses and other_advice:
+        refusal, advice = f"{other_advice}: {next(iter(losses))}", []
+    elif losses:
         more = f", and {len(losses) - 1} more" if len(losses) > 1 else ""
         refusal = f"{next(iter(losses))}{more}; if that is meant, add `{declarations[0]}` to {NAME}"
     return Report(refusal, (count, *lines[:_MOST_LINES], *_unasked(change, untried, url_of), *advice))

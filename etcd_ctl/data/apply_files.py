@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -13,6 +13,7 @@ from etcd_client._tools.sealed_text import has_plain_private_key
 from etcd_client.changeset import MAX_CHANGES, KeyChange, plan, stored
 from etcd_client.client import Client
 from etcd_client.errors import PermissionDenied
+from etcd_client.types import KeyValue
 from etcd_common import expected_answers
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
@@ -91,6 +92,9 @@ class FilesApply:
                 if changes:
                     echo_diff(line for lines in diffs.values() for line in lines)
             save = partial(last_apply.save, wanted, present, changes, ())
+            is_edited = self.exit_code and self._report_changes_by_hand(client, present)
+            if is_edited:  # A refusal that the edit may have caused must not replace its status.
+                delivery = replace(delivery, check=False)
             if changes:
                 self.carry_out(
                     client,
@@ -103,11 +107,11 @@ class FilesApply:
             elif not self.dry_run:
                 save()
                 delivery.after(client, last_apply.in_force(wanted))
-            is_edited = self.exit_code and self._report_changes_by_hand(client)
             return bool(changes or last_apply.staying or is_edited)
 
-    def _report_changes_by_hand(self, client: Client) -> bool:
+    def _report_changes_by_hand(self, client: Client, present: Mapping[bytes, KeyValue]) -> bool:
         """Name what was edited or added on the folder's hosts, and return whether anything was."""
+        from etcd_ctl.fleet.check import look_on_hosts
         from etcd_fleet.protocol.reports import changes_by_hand, hosts_of, roots_read
         from etcd_fleet.protocol.subtrees import overlap
 
@@ -117,12 +121,14 @@ class FilesApply:
         except PermissionDenied:
             echo(f"Warning: edits on the hosts are not reported: this user may not read {top}/", err=True)
             return False
+        values = {key_text(key): kv.value for key, kv in present.items()}
+        seen = look_on_hosts(client, self.delivery, hosts, values) if self.delivery.check else {}
         lines = [
             f"{host.name}: {name}: {line}"
             for host in hosts
             for name, report in host.resources.items()
             if host.is_alive and any(overlap(folder, root) for root in roots_read(report))
-            for line in changes_by_hand(report)
+            for line in seen.get((host.name, name), changes_by_hand(report))
         ]
         for line in lines:
             echo(printable(line), err=True)

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 
 from etcd_client._tools.proposal_format import Proposal
 from etcd_client.client import Client
 from etcd_client.types import base64_text
+from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import REJECTED, Failure
+from etcd_ctl.fleet.delivery_options import DeliveryOptions
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.plans import Answer, ResourcePlan, ask_hosts
 from etcd_fleet.operator.queries import read_hosts
 from etcd_fleet.operator.stored_keys import Values
 from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.exclusion import Exclusion
+from etcd_fleet.protocol.reports import HostReports, keys_read
 
 _SHOWN = 5
 
@@ -34,20 +38,18 @@ def check_on_hosts(
     """Print the hosts' plans on standard error. Raises Failure unless each reader accepts."""
     # Only the proposal's readers learn its values from this request.
     request = {"proposal": base64_text(proposal.key), "number": proposal.number} if proposal else None
-    try:
-        with waiting("asking the hosts"):
-            answers, silent, stopped = ask_hosts(
-                client, agents_prefix, values, request, exclusion, has_permit=has_permit
-            )
-    except NotApplicable as error:
-        raise Failure(str(error)) from error
+    with _asking():
+        answers, silent, stopped = ask_hosts(
+            client, agents_prefix, values, request, exclusion, has_permit=has_permit
+        )
     hosts_by_plan: dict[ResourcePlan, list[str]] = {}
     for host in sorted(answers):
         for plan in answers[host].resources:
             hosts_by_plan.setdefault(plan, []).append(host)
     for plan in sorted(hosts_by_plan, key=lambda plan: (not plan.error, plan.fails_anyway))[:_SHOWN]:
         verdict = plan.error or ("would change" if plan.diff else "no file changes")
-        echo(f"{_named(hosts_by_plan[plan])}: {plan.name}: {verdict}", *plan.diff.splitlines(), err=True)
+        lines = [*plan.diff.splitlines(), *(f"# {printable(each)}" for each in plan.by_hand or ())]
+        echo(f"{_named(hosts_by_plan[plan])}: {plan.name}: {verdict}", *lines, err=True)
     if len(hosts_by_plan) > _SHOWN:
         echo(f"and {counted(len(hosts_by_plan) - _SHOWN, 'other plan')}", err=True)
     reasons = [
@@ -78,6 +80,36 @@ def check_on_hosts(
     for reason in reasons:
         echo(f"Warning: {reason}", err=True)
     echo(f"checked on {counted(len(accepting), 'host')}", err=True)
+
+
+def look_on_hosts(
+    client: Client, delivery: DeliveryOptions, hosts: Sequence[HostReports], stored: Mapping[str, bytes]
+) -> dict[tuple[str, str], Sequence[str]]:
+    """Return what is changed by hand just now, by host and resource. Warns of hosts that have not looked.
+
+    A host only answers about its own keys, so each resource is asked about the smallest of the ``stored``.
+    """
+    by_size = sorted(stored, key=lambda key: len(stored[key]))
+    reports = (report for host in hosts for report in host.resources.values())
+    values = {key: stored[key] for report in reports for key in keys_read(report, by_size)[:1]}
+    if not values:
+        return {}
+    with _asking():
+        answers, silent, _ = ask_hosts(client, delivery.agents_prefix, values, None, delivery.exclusion)
+    plans = [(host, plan) for host, answer in answers.items() for plan in answer.resources]
+    failing = {host: plan.error for host, plan in plans if plan.error and plan.by_hand is None}
+    for host, reason in list({**silent, **failing}.items())[:_SHOWN]:
+        echo(f"Warning: {host} has not looked at its files: {reason}", err=True)
+    return {(host, plan.name): plan.by_hand for host, plan in plans if plan.by_hand is not None}
+
+
+@contextmanager
+def _asking() -> Iterator[None]:
+    try:
+        with waiting("asking the hosts"):
+            yield
+    except NotApplicable as error:
+        raise Failure(str(error)) from error
 
 
 def _hosts_of(

@@ -38,6 +38,8 @@ class ResourcePlan:
     error: str = ""
     fails_anyway: bool = False
     """The host fails in the same way without the change."""
+    by_hand: tuple[str, ...] | None = None
+    """A line for each whole file that was edited or added on the host; None if the host has not looked."""
 
 
 @dataclass(frozen=True, slots=True)

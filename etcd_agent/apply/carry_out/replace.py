@@ -9,7 +9,7 @@ from functools import partial
 
 from etcd_agent.apply.carry_out import urgent
 from etcd_agent.apply.carry_out.work import Work
-from etcd_agent.apply.files.plan import Plan, sha256
+from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.new_rules import refusal_warning
 from etcd_agent.apply.rules import transitions
@@ -23,7 +23,7 @@ from etcd_agent.disk.record import ServiceRecord
 from etcd_agent.errors import CheckError, FilesError, ProbeError, fit_for_all, printable
 from etcd_agent.model.probe import NO_CONTAINER
 from etcd_agent.model.protection import NextChange
-from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, ActionKind, PassOutcome, Snapshot
+from etcd_agent.model.results import UNCHANGED, WAITING, WRITTEN, PassOutcome, Snapshot
 from etcd_agent.model.service import Owed
 from etcd_agent.process import workers
 from etcd_fleet.protocol.reports import BY_HAND
@@ -89,7 +89,9 @@ def replace_files(
         swap(work, plan, record, is_delayed=True)
         return PassOutcome(WRITTEN, revision, plan.changed, hash=plan.target.hash)
     swap(work, plan, record)
-    seen.warnings += tuple(each for each in work.memory.overwritten_edits[1] if each not in plan.warnings)
+    seen.warnings += tuple(
+        each for each in work.memory.overwritten_edits.values() if each not in plan.warnings
+    )
     if seen.override is Override.BAKE and not plan.actions:
         work.state.save_record(transitions.reloaded(work.state.record()))
     seen.plan, seen.has_slot, seen.has_replaced = None, True, True
@@ -269,16 +271,14 @@ def _report_overwritten_edits(work: Work, plan: Plan, written: Content, generati
     """Name the saved copy of each file that has other bytes than the agent has given it."""
     name = work.resource.name
     cure = f"the edit is saved, and `etcd-py-agent rollback {name} --to {generation}` restores it"
-    lines = tuple(
-        f"{printable(each.dest)} was edited outside the agent, and is overwritten; {cure}"
-        for each in plan.actions
-        if each.before and each.dest in written.files and each.kind is not ActionKind.ATTRIBUTES
-        if sha256(each.before.content) != written.files[each.dest].sha256
-    )
-    for line in lines:
+    for dest in plan.edited(written):
+        line = f"{printable(dest)} was edited outside the agent, and is overwritten; {cure}"
         logger.warning("%s: %s", name, line)
-    if work.resource.has_whole_files:
-        work.memory.overwritten_edits = plan.target.hash, tuple(fit_for_all(BY_HAND + each) for each in lines)
+        if work.resource.has_whole_files:
+            work.memory.overwritten_edits = {
+                **work.memory.overwritten_edits,
+                dest: fit_for_all(BY_HAND + line),
+            }
 
 
 def put_back(work: Work, destinations: tuple[str, ...]) -> None:

@@ -77,6 +77,15 @@ class Plan:
         """Nothing to write, remove or reload."""
         return not self.actions and not self.reload_pending
 
+    def edited(self, written: Content) -> list[str]:
+        """Return those of the files to be changed that have other bytes than the agent has ``written``."""
+        return [
+            each.dest
+            for each in self.actions
+            if each.before and each.dest in written.files and each.kind is not ActionKind.ATTRIBUTES
+            if sha256(each.before.content) != written.files[each.dest].sha256
+        ]
+
     def declares_anew(self, standing: Content) -> bool:
         """Whether it has declared answers that were written since the ``standing`` files."""
         keys = differing_keys(standing.keys, self.target.keys) if self.expected else ()

@@ -50,8 +50,8 @@ class Memory:
     """The holds that the latest apply has left out; in a group, those that the latest pass has reported."""
     next_change: NextChange | None = None
     """As in the latest plan."""
-    overwritten_edits: tuple[str, tuple[str, ...]] = ("", ())
-    """The hash of the latest whole files, and a warning for each edit by hand that they have replaced."""
+    overwritten_edits: Mapping[str, str] = field(default_factory=dict)
+    """A warning for each whole file whose edit by hand was overwritten since the latest keys have come."""
     traffic_lock: threading.Lock = field(default_factory=threading.Lock)
     returning: threading.Thread | None = None
     """The thread that puts the host back into its load balancers, as soon as the service is healthy."""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from etcd_agent.apply.files.plan import Plan, sha256
+from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.modes import Override
 from etcd_agent.apply.rules import parts
 from etcd_agent.apply.service import impatient, probe_command, probes, rehearser
@@ -22,7 +22,7 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.masking.redact import masked
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.probe import NO_CONTAINER, REHEARSAL, Probe, ProbeResult, SavedTarget, Target
-from etcd_agent.model.results import NO_KEYS, ActionKind, FileState, Snapshot
+from etcd_agent.model.results import NO_KEYS, ActionKind, Snapshot
 from etcd_agent.model.settings import Resource
 
 _Contents = Callable[[], Mapping[str, bytes]]
@@ -280,8 +280,7 @@ class Prober:
 
     def _edited_targets(self, plan: Plan, standing: Content) -> dict[str, tuple[str, ...]] | None:
         """Return the addresses that show in files whose edit the plan overwrites; None if there is none."""
-        replaced = (each for each in plan.actions if each.kind is ActionKind.REPLACE)
-        if not standing.hash or not any(_was_edited(each.dest, each.before, standing) for each in replaced):
+        if not standing.hash or set(plan.edited(standing)) <= set(plan.removed):
             return None
         found = self._targets(self._on_disk(standing), "", NO_KEYS, {})
         return {each.name: each.addresses for each in found if each.addresses and each.login is None}
@@ -498,11 +497,6 @@ def _untried(name: str) -> Probe:
 
 def _bare(saved: Mapping[str, SavedTarget]) -> dict[str, Target]:
     return {name: each.target for name, each in saved.items()}
-
-
-def _was_edited(dest: str, state: FileState | None, written: Content) -> bool:
-    """Whether a file has other bytes than the agent has given it."""
-    return state is not None and dest in written.files and sha256(state.content) != written.files[dest].sha256
 
 
 def _is_open(saved: SavedTarget) -> bool:

@@ -13,7 +13,7 @@ from urllib.parse import unquote_to_bytes
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.state_folder import StateFolder
-from etcd_agent.errors import CheckError, FilesError
+from etcd_agent.errors import CheckError, FilesError, printable
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import FileState
 from etcd_agent.model.settings import Resource
@@ -106,7 +106,17 @@ class Rehearser:
         public += (each.before.content for each in plan.actions if each.before and each.dest not in secret)
         text = b"\n".join(public)
         url_of = partial(_public_url, text if secret and not self.is_unreviewed else None)
-        return rehearse(change, old, new, self.resource.check.timeout_s, url_of, text)
+        advice = self._advice_on_edits(plan, secret if self.is_unreviewed else ())
+        return rehearse(change, old, new, self.resource.check.timeout_s, url_of, text, advice)
+
+    def _advice_on_edits(self, plan: Plan, unseen: Collection[str]) -> str:
+        """The old side of a rehearsal has the edits by hand, so a loss may be theirs. "" if there is none."""
+        edited = [each for each in plan.edited(self.state.manifest().on_disk) if each not in unseen]
+        if not edited:
+            return ""
+        more = f", as were {len(edited) - 1} more" if edited[1:] else ""
+        cure = f"commit the edit, or drop it with `etcd-py-agent apply {self.resource.name}` there"
+        return f"{printable(edited[0])} was edited on this host{more}; {cure}. Without the edit"
 
 
 def _sites(resource: Resource, plugins: PluginSet, files: Files) -> Sites | None:

@@ -456,3 +456,38 @@ def test_the_nightly_job_reports_what_was_done_by_hand(nginx):
     with nginx.reverting((OLD, "301", "302")):
         nginx.merges()
         wait_until(lambda: nightly().returncode == 0, "the next commit ends the report")
+
+
+def test_the_nightly_job_has_the_hosts_look_at_their_files(nginx):
+    def nightly():
+        return nginx.apply("--check", "--dry-run", "--exit-code")
+
+    original = (nginx.files / OLD).read_text()
+    for name, text, said in ((NEW, "", f"loads {nginx.files}/{NEW}"), (OLD, "# by hand", f"{OLD} is edited")):
+        write_tree(nginx.files, {name: text})
+        done = nightly()
+        (nginx.files / NEW).unlink(missing_ok=True)
+        write_tree(nginx.files, {OLD: original})
+        assert done.returncode == 11 and said in done.stderr, done
+    write_tree(nginx.files, {NEW: ""})
+    assert nginx.command("apply", "edge")[0] == 0
+    wait_until(lambda: nginx.apply("--dry-run", "--exit-code").returncode == 11, "the report has the file")
+    (nginx.files / NEW).unlink()
+    assert nightly().returncode == 0
+
+
+def test_an_edit_that_a_commit_would_overwrite_is_named_before_and_after(nginx):
+    path = nginx.files / BLOG
+    path.write_text(path.read_text().replace("root", "location = /index.html { deny all; } root", 1))
+    with nginx.reverting((OLD, "server", "# A comment\nserver")):
+        done = nginx.apply("--check", "--dry-run")
+        assert done.returncode == 7 and ".expected" not in done.stderr, done
+        assert re.search(rf"^\S+: edge: .*{path} was edited.*commit the edit, or drop it", done.stderr, re.M)
+        done = nginx.apply("--check", "--dry-run", "--exit-code")
+        assert done.returncode == 11 and f"{path} is edited" in done.stderr, done
+        assert nginx.merge_job().returncode == 0
+        saved = re.compile(f"{path} was edited.*`etcd-py-agent rollback edge --to")
+        wait_until(lambda: saved.search(nginx.command("status")[1]), "the status names the saved copy")
+        done = nginx.apply("--check", "--dry-run", "--exit-code")
+        assert done.returncode == 11 and saved.search(done.stderr), done
+    assert nginx.apply("--check", "--dry-run", "--exit-code").returncode == 0
