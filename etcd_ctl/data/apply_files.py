@@ -75,7 +75,7 @@ class FilesApply:
                 present = {key: kv for key, kv in present.items() if key in wanted or not kv.lease}
                 changes = last_apply.spare_others(plan(present, wanted))
             permanent = {prefix: [key for key, kv in present.items() if not kv.lease]}
-            last_apply.guard(changes, lambda: permanent, {}, dry_run=self.dry_run)
+            last_apply.guard(changes, lambda: permanent, _moved_to(skipped, changes), dry_run=self.dry_run)
             require_one_transaction(client, changes, _REMEDY)
             if not self.propose:
                 delivery = retrying.for_commit(delivery, client, changes, last_apply.staying)
@@ -173,6 +173,14 @@ def _refuse_too_many_new(client: Client, prefix: bytes, files: int) -> None:
             if (new := files - client.get_prefix(prefix, count_only=True).count) > MAX_CHANGES:
                 text = f"{new} or more new files do not fit into one transaction; nothing was changed"
                 raise Failure(f"{text}. {_REMEDY}")
+
+
+def _moved_to(skipped: Iterable[Path], changes: Iterable[KeyChange]) -> dict[bytes, str]:
+    """Return for each deleted key the skipped file that has its value, as after a rename to `.bak`."""
+    deleted = {each.key: each.old_value for each in changes if each.value is None and each.old_value}
+    sizes = set(map(len, deleted.values()))
+    copies = {it.read_bytes(): it for it in skipped if it.is_file() and it.stat().st_size in sizes}
+    return {key: printable(os.fsencode(copies[value])) for key, value in deleted.items() if value in copies}
 
 
 def _warn_of_private_keys(changes: Iterable[KeyChange]) -> None:

@@ -30,12 +30,26 @@ logger = logging.getLogger(__name__)
 def note_change(resource: Resource, plan: Plan, plugins: PluginSet | None = None, *, is_waived: bool) -> None:
     """Tell the health check of whole files about the next plan. The ``plugins`` describe its sites."""
     if resource.has_whole_files:
-        changed, removed = (set(map(os.path.realpath, each)) for each in (plan.changed, plan.removed))
+        changed, removed = set(map(os.path.realpath, plan.changed)), _deleted(plan)
         new = {each.dest: each.after for each in plan.actions}
         sites = None
         with contextlib.suppress(CheckError):  # The check reports it.
             sites = _sites(resource, plugins, new) if plugins and new and not is_waived else None
         live.note_change(resource, live.Intent(changed, removed, plan.expected, is_waived, sites))
+
+
+def _deleted(plan: Plan, secret: Collection[str] = ()) -> set[str]:
+    """Return the real paths of the removed files, except those whose content goes to a new file.
+
+    A ``secret`` file is not compared, because the result would confirm a guess of its content.
+    """
+    created = {each.after.content for each in plan.actions if each.after and not each.before}
+    removed = {each.dest: each.before.content for each in plan.actions if each.before and not each.after}
+    return {
+        os.path.realpath(dest)
+        for dest, content in removed.items()
+        if dest in secret or content not in created
+    }
 
 
 def is_first_or_return(state: StateFolder, plan: Plan) -> bool:
@@ -100,7 +114,7 @@ class Rehearser:
         added = (each.after for each in plan.actions if each.dest in secret and each.before is None)
         if self.is_unreviewed and any(each and not has_pem_private_key(each.content) for each in added):
             return Report(lines=("not before the merge, because the change adds a file with a secret",))
-        removed = set(map(os.path.realpath, plan.removed))
+        removed = _deleted(plan, secret if self.is_unreviewed else ())
         change = Change(old=before, new=after, removed=removed, expected=plan.expected, is_return=is_return)
         public = [file.content for file in plan.files if file.dest not in secret]
         public += (each.before.content for each in plan.actions if each.before and each.dest not in secret)

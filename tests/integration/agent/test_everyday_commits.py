@@ -112,6 +112,12 @@ MISTAKES = {
     "dropped-second-name": ("http://www.blog.test/: 200 -> 404", (BLOG, " www.blog.test", "")),
     "copied-site": ("would ignore the second site", (NEW, "", OF_NGINX[OLD])),
     "misspelt-include": ("by the default server", ("nginx.conf", "sites/*", "site/*")),
+    "misspelt-suffix": ("by the default server", (OLD, "", None), ("sites/old.cnf", "", OF_NGINX[OLD])),
+    "renamed-to-a-backup": (
+        "old.conf.bak, which is not read",
+        (OLD, "", None),
+        (f"{OLD}.bak", "", OF_NGINX[OLD]),
+    ),
     "misspelt-root": ("http://blog.test/: 200 -> 404", (BLOG, "www/blog", "www/blgo")),
     "root-for-alias": ("/docs/: 200 -> 404", (BLOG, "alias", "root")),
     "misspelt-root-behind-a-login": ("404 after a login", (SHOP, "www/staff", "www/staf")),

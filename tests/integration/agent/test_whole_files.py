@@ -253,6 +253,15 @@ def test_a_loss_arrives_with_its_declaration_or_by_force_and_a_revert_needs_neit
     assert (found, nginx.status_of()) == (0, 500), said
 
 
+def test_a_site_whose_file_is_only_renamed_is_lost(nginx, lost):
+    renamed = {"conf.d/api.conf": None, "conf.d/api.cnf": (nginx.git / "conf.d/api.conf").read_text()}
+    found, said = nginx.merge(renamed)
+    assert (found, nginx.status_of("api.test")) == (lost, 200), said
+    if lost == 3:  # A commit that was rolled back needs a retry as well.
+        found, said = nginx.merge({".expected": f"http://api.test:{nginx.port}/ 204 other-site"})
+        assert (found, nginx.status_of("api.test")) == (0, 204), said
+
+
 def test_a_refused_commit_arrives_when_a_later_one_declares_its_loss(nginx):
     require_rehearsals()
     assert nginx.merge({"sites-available/shop": nginx.site("return 410;")})[0] == 3
