@@ -16,6 +16,7 @@ from etcd_agent.errors import SEE_THE_LOG
 # and "..." stands for any text.
 _KINDS = (
     "the password file ... would be missing", "the password file ... would become empty",
+    "the line has no hash of a password",
     "the server name ... would ignore the second site", "main file ... would be deleted",
     "unknown directive", "unknown keyword", "unknown option", "unknown log format", "unexpected end of file",
     "directive is not allowed here", "directive is not terminated", "directive is duplicate",

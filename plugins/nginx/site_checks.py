@@ -6,6 +6,7 @@ A rehearsal has no login, and asks a name only once. A fault that the present fi
 from __future__ import annotations
 
 import os
+import re
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cached_property
@@ -18,6 +19,11 @@ from .site_requests import SiteMap
 from .whole_files import password_files
 
 _NO_NAMES = ("_", "")
+# nginx knows three schemes in braces and $apr1$, and leaves the rest to crypt(3), whose results begin with $
+# or are those of DES. "!" and "*" lock a user out on purpose.
+_PASSWORD_LINE = re.compile(
+    rb"#|\s*\Z|[^:]*:([$!*]|\{(PLAIN|S?SHA)\}|(_[\w./]{19}|[\w./]{13}([\w./]{11})*)(:|\Z))"
+)
 
 
 def check_sites(conf: str, staged: Staged) -> None:
@@ -25,7 +31,7 @@ def check_sites(conf: str, staged: Staged) -> None:
     change = _Change(conf, staged)
     if change.future.main.real in change.removed:
         raise CheckError(f"nginx's main file {conf} would be deleted")
-    for faults in (_emptied_password_files, _missing_password_files, _shared_names):
+    for faults in (_useless_password_files, _missing_password_files, _shared_names):
         try:
             fault = next(faults(change), "")
         except CheckError:  # The present files cannot be read, so the change may be the repair.
@@ -54,11 +60,20 @@ class _Change:
         return SiteMap(self.present)
 
 
-def _emptied_password_files(change: _Change) -> Iterator[str]:
+def _useless_password_files(change: _Change) -> Iterator[str]:
     for path in sorted(path for path, content in change.changed.items() if not content.strip()):
         has_logins = os.path.exists(path) and os.path.getsize(path)
         if has_logins and path in password_files(change.future) and path in password_files(change.present):
             yield f"the password file {path} would become empty; to let nobody in, keep a comment"
+    for path in sorted(change.changed.keys() & password_files(change.future)):
+        before = _lines_without_hash(Path(path).read_bytes()) if os.path.isfile(path) else []
+        if len(numbers := _lines_without_hash(change.changed[path])) > len(before):
+            cure = "expected USER:HASH, with a hash from `htpasswd` or `openssl passwd -6`"
+            yield f"{path}:{numbers[-1]}: the line has no hash of a password; {cure}"
+
+
+def _lines_without_hash(content: bytes) -> list[int]:
+    return [at for at, line in enumerate(content.splitlines(), start=1) if not _PASSWORD_LINE.match(line)]
 
 
 def _missing_password_files(change: _Change) -> Iterator[str]:

@@ -140,6 +140,7 @@ MISTAKES = {
         (SHOP, "location /api/", "location ~* \\.(css|js)$ { expires 7d; } location /api/"),
     ),
     "deleted-password-file": ("the password file ... would be missing", (".htpasswd", "", None)),
+    "password-without-a-hash": (".htpasswd:2: the line has no hash", (".htpasswd", "{PLAIN}b", "b")),
     "wrong-declaration": (".expected:1 expects 200", (EXPECTED, "", "http://blog.test/shop/ 200")),
     "haproxy-misspelt-keyword": ("unknown keyword", (CFG, "default_backend", "default_backnd")),
     "haproxy-misspelt-host": ("shop.test:8080/: 200 from backend shop -> 404", (MAP, "shop.", "shpo.")),

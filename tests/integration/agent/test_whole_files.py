@@ -332,6 +332,18 @@ def test_a_password_file_stays_readable_for_the_workers(nginx):
         shutil.chown(users, group="root")
 
 
+def test_a_password_file_gains_no_line_that_nginx_cannot_match(nginx):
+    login = nginx.site(f"auth_basic a; auth_basic_user_file {nginx.files}/users;", "login.test")
+    hashes = ("$apr1$a$b", "$2y$05$a", "{SHA}a", "{SSHA}a", "{PLAIN}a b", "abJnggxhB/yWI:a comment", "!", "*")
+    good = "# Staff\r\n\r\n" + "".join(f"user{at}:{each}\r\n" for at, each in enumerate(hashes))
+    assert nginx.merge({"conf.d/login.conf": login, "users": good})[0] == 0
+    for line in ("ann:hunter2", "ann:", "ann hunter2", "ann: {PLAIN}hunter2", "ann:{SHA256}hunter2"):
+        found, said = nginx.merge({"users": good + line})
+        assert found == 3 and "users:11: the line has no hash" in said and "hunter2" not in said, said
+    write_tree(nginx.files, {"users": good + line})
+    assert nginx.merge({"users": f"bob:{{PLAIN}}b\n{line}"})[0] == 0
+
+
 def test_the_status_names_a_stray_file_and_an_overwritten_edit(nginx):
     write_tree(nginx.files, {"conf.d/stray.conf": "", "conf.d/unread": "", "conf.d/api.conf": "# by hand"})
     nginx.agent.start()
