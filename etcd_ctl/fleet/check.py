@@ -48,8 +48,10 @@ def check_on_hosts(
             hosts_by_plan.setdefault(plan, []).append(host)
     for plan in sorted(hosts_by_plan, key=lambda plan: (not plan.error, plan.fails_anyway))[:_SHOWN]:
         verdict = plan.error or ("would change" if plan.diff else "no file changes")
-        lines = [*plan.diff.splitlines(), *(f"# {printable(each)}" for each in plan.by_hand or ())]
-        echo(f"{_named(hosts_by_plan[plan])}: {plan.name}: {verdict}", *lines, err=True)
+        names = _named(hosts_by_plan[plan])
+        diff = plan.diff.replace("# rehearsal: ", f"# {names}: rehearsal: ", 1)  # It follows a long diff.
+        by_hand = (f"# {printable(each)}" for each in plan.by_hand or ())
+        echo(f"{names}: {plan.name}: {verdict}", *diff.splitlines(), *by_hand, err=True)
     if len(hosts_by_plan) > _SHOWN:
         echo(f"and {counted(len(hosts_by_plan) - _SHOWN, 'other plan')}", err=True)
     reasons = [

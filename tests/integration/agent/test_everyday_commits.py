@@ -374,6 +374,7 @@ def test_the_pull_request_shows_a_mistake(edge, name):
     with edge.reverting(*edits):
         done = edge.apply("--check", "--dry-run")
         assert done.returncode == (7 if name in MISTAKES else 0) and cause in done.stderr, done.stderr
+        assert name in MISTAKES or re.search(r"\n# \S+: rehearsal: \d+ of \d+ requests", done.stderr)
 
 
 @pytest.mark.parametrize("name", GOOD)
