@@ -25,11 +25,16 @@ class Report:
 
 
 def requests_of(change: Change, changed: Collection[str]) -> list[Request]:
-    """Return what to ask: the declared URLs, then the sites of the ``changed`` files, then all others."""
-    files = {**change.new.requests, **change.old.requests}
+    """Return what to ask: declared URLs, then new ones and those of the ``changed`` files, then the rest."""
+    known = set(change.old.bypasses())
+    bypasses = (each for each in change.new.bypasses() if each not in known)
     listeners = listeners_by_name([*change.new.requests, *change.old.requests])
     declared = (request_for(listeners, *each.parts) for each in change.expected if not each.is_pattern)
-    derived = sorted(files, key=lambda each: (files[each] not in changed, len(each.path)))
+    untouched = {each for each, file in change.old.requests.items() if file not in changed}
+    derived = sorted(
+        [*change.new.requests, *change.old.requests, *bypasses],
+        key=lambda each: (each in untouched, len(each.path)),
+    )
     return list(dict.fromkeys([*declared, *derived]))
 
 
@@ -40,11 +45,13 @@ def rehearse(
     start_s: float,
     url_of: Callable[[Request], str],
     public: bytes,
+    other_advice: str = "",
 ) -> Report:
     """Compare the answers. Raises NoRehearsalError.
 
     ``url_of`` gives a request's URL for the report. A name or a path that the server has sent may be a
     secret, so the report quotes it only if the ``public`` text has it too.
+    ``other_advice`` replaces the advice to declare a loss.
     """
     if change.old.program is None or change.new.program is None:
         raise launch.NoRehearsalError("the server runs in a container")
@@ -68,7 +75,9 @@ def rehearse(
     advice = [f"if the lines with ! are meant, add these to {NAME}:"] * bool(losses)
     advice += (f"  {line}" for line in declarations)
     refusal = next(iter(unmet), "")
-    if losses:
+    if losses and other_advice:
+        refusal, advice = f"{other_advice}: {next(iter(losses))}", []
+    elif losses:
         more = f", and {len(losses) - 1} more" if len(losses) > 1 else ""
         refusal = f"{next(iter(losses))}{more}; if that is meant, add `{declarations[0]}` to {NAME}"
     return Report(refusal, (count, *lines[:_MOST_LINES], *_unasked(change, untried, url_of), *advice))

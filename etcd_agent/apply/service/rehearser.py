@@ -13,7 +13,7 @@ from urllib.parse import unquote_to_bytes
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.state_folder import StateFolder
-from etcd_agent.errors import CheckError, FilesError
+from etcd_agent.errors import CheckError, FilesError, printable
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import FileState
 from etcd_agent.model.settings import Resource
@@ -27,11 +27,29 @@ from etcd_common.whole_files import has_pem_private_key
 logger = logging.getLogger(__name__)
 
 
-def note_change(resource: Resource, plan: Plan, *, is_waived: bool) -> None:
-    """Tell the health check of whole files about the plan that is applied next."""
+def note_change(resource: Resource, plan: Plan, plugins: PluginSet | None = None, *, is_waived: bool) -> None:
+    """Tell the health check of whole files about the next plan. The ``plugins`` describe its sites."""
     if resource.has_whole_files:
-        changed, removed = (set(map(os.path.realpath, each)) for each in (plan.changed, plan.removed))
-        live.note_change(resource, live.Intent(changed, removed, plan.expected, is_waived))
+        changed, removed = set(map(os.path.realpath, plan.changed)), _deleted(plan)
+        new = {each.dest: each.after for each in plan.actions}
+        sites = None
+        with contextlib.suppress(CheckError):  # The check reports it.
+            sites = _sites(resource, plugins, new) if plugins and new and not is_waived else None
+        live.note_change(resource, live.Intent(changed, removed, plan.expected, is_waived, sites))
+
+
+def _deleted(plan: Plan, secret: Collection[str] = ()) -> set[str]:
+    """Return the real paths of the removed files, except those whose content goes to a new file.
+
+    A ``secret`` file is not compared, because the result would confirm a guess of its content.
+    """
+    created = {each.after.content for each in plan.actions if each.after and not each.before}
+    removed = {each.dest: each.before.content for each in plan.actions if each.before and not each.after}
+    return {
+        os.path.realpath(dest)
+        for dest, content in removed.items()
+        if dest in secret or content not in created
+    }
 
 
 def is_first_or_return(state: StateFolder, plan: Plan) -> bool:
@@ -88,7 +106,7 @@ class Rehearser:
             if _contents(old) == _contents(new) and old.keys() == new.keys() and not declares:
                 return Report()  # Any word would tell whether the proposed text differs from a secret.
         try:
-            before, after = self._sites(old), self._sites(new)
+            before, after = (_sites(self.resource, self.plugins, each) for each in (old, new))
         except CheckError as error:
             raise NoRehearsalError("the old files cannot be read") from error
         if before is None or after is None:
@@ -96,20 +114,31 @@ class Rehearser:
         added = (each.after for each in plan.actions if each.dest in secret and each.before is None)
         if self.is_unreviewed and any(each and not has_pem_private_key(each.content) for each in added):
             return Report(lines=("not before the merge, because the change adds a file with a secret",))
-        removed = set(map(os.path.realpath, plan.removed))
+        removed = _deleted(plan, secret if self.is_unreviewed else ())
         change = Change(old=before, new=after, removed=removed, expected=plan.expected, is_return=is_return)
         public = [file.content for file in plan.files if file.dest not in secret]
         public += (each.before.content for each in plan.actions if each.before and each.dest not in secret)
         text = b"\n".join(public)
         url_of = partial(_public_url, text if secret and not self.is_unreviewed else None)
-        return rehearse(change, old, new, self.resource.check.timeout_s, url_of, text)
+        advice = self._advice_on_edits(plan, secret if self.is_unreviewed else ())
+        return rehearse(change, old, new, self.resource.check.timeout_s, url_of, text, advice)
 
-    def _sites(self, files: Files) -> Sites | None:
-        removed = [dest for dest, state in files.items() if state is None]
-        found: Sites | None = self.plugins.provide(
-            "agent_sites", resource=self.resource, files=_contents(files), removed=removed
-        )
-        return found
+    def _advice_on_edits(self, plan: Plan, unseen: Collection[str]) -> str:
+        """The old side of a rehearsal has the edits by hand, so a loss may be theirs. "" if there is none."""
+        edited = [each for each in plan.edited(self.state.manifest().on_disk) if each not in unseen]
+        if not edited:
+            return ""
+        more = f", as were {len(edited) - 1} more" if edited[1:] else ""
+        cure = f"commit the edit, or drop it with `etcd-py-agent apply {self.resource.name}` there"
+        return f"{printable(edited[0])} was edited on this host{more}; {cure}. Without the edit"
+
+
+def _sites(resource: Resource, plugins: PluginSet, files: Files) -> Sites | None:
+    gone = [dest for dest, state in files.items() if state is None]
+    found: Sites | None = plugins.provide(
+        "agent_sites", resource=resource, files=_contents(files), removed=gone
+    )
+    return found
 
 
 def _contents(files: Files) -> dict[str, bytes]:

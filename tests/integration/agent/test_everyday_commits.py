@@ -30,7 +30,8 @@ from tests.waiting import WAIT_S, wait_until
 MAIN = "user root; daemon off; pid TOP/pid; error_log TOP/log; events {}\nhttp { access_log off;\n"
 MAIN += "".join(f"{name}_temp_path TOP/temp;\n" for name in TEMPORARY)
 BACKENDS = """server { listen 127.0.0.11:9000; listen 127.0.0.12:9000; listen 127.0.0.13:9000;
-  location / { return 200; } location /v3/ { return 404; } } }
+  location / { return 200; } location /v3/ { return 404; } }
+server { listen 127.0.0.14:9000; return 500; } }
 """
 OF_NGINX = {
     "nginx.conf": MAIN
@@ -111,6 +112,12 @@ MISTAKES = {
     "dropped-second-name": ("http://www.blog.test/: 200 -> 404", (BLOG, " www.blog.test", "")),
     "copied-site": ("would ignore the second site", (NEW, "", OF_NGINX[OLD])),
     "misspelt-include": ("by the default server", ("nginx.conf", "sites/*", "site/*")),
+    "misspelt-suffix": ("by the default server", (OLD, "", None), ("sites/old.cnf", "", OF_NGINX[OLD])),
+    "renamed-to-a-backup": (
+        "old.conf.bak, which is not read",
+        (OLD, "", None),
+        (f"{OLD}.bak", "", OF_NGINX[OLD]),
+    ),
     "misspelt-root": ("http://blog.test/: 200 -> 404", (BLOG, "www/blog", "www/blgo")),
     "root-for-alias": ("/docs/: 200 -> 404", (BLOG, "alias", "root")),
     "misspelt-root-behind-a-login": ("404 after a login", (SHOP, "www/staff", "www/staf")),
@@ -119,12 +126,21 @@ MISTAKES = {
     "proxy-protocol-for-all": ("-> no answer", (NEW, "", "server { listen 80 proxy_protocol; }")),
     "dead-server": ("connection refused", ("nginx.conf", ":9000", ":9001")),
     "dead-address": ("connection refused", (SHOP, "12:9000", "12:900")),
+    "dead-address-in-a-new-location": (
+        "connection refused",
+        (SHOP, "location /api/", "location /users { proxy_pass http://127.0.0.12:900; } location /api/"),
+    ),
     "two-sites-in-a-loop": ("in a loop", (BLOG, "root", "return 301 http://old.test/; root")),
     "redirect-to-a-missing-page": ("then 404", (OLD, "blog.test/", "blog.test/nwes/")),
     "dropped-login": ("/admin/: 401 -> 200", (SHOP, "auth_basic staff;", "")),
     "dropped-auth-request": ("/orders/: 401 -> 200", (SHOP, "auth_request /login;", "")),
     "dropped-denial": ("/metrics: 403 -> 200", (SHOP, "deny all;", "")),
+    "expression-before-a-login": (
+        "/admin/file.css: 401 -> 404",
+        (SHOP, "location /api/", "location ~* \\.(css|js)$ { expires 7d; } location /api/"),
+    ),
     "deleted-password-file": ("the password file ... would be missing", (".htpasswd", "", None)),
+    "password-without-a-hash": (".htpasswd:2: the line has no hash", (".htpasswd", "{PLAIN}b", "b")),
     "wrong-declaration": (".expected:1 expects 200", (EXPECTED, "", "http://blog.test/shop/ 200")),
     "haproxy-misspelt-keyword": ("unknown keyword", (CFG, "default_backend", "default_backnd")),
     "haproxy-misspelt-host": ("shop.test:8080/: 200 from backend shop -> 404", (MAP, "shop.", "shpo.")),
@@ -148,6 +164,10 @@ GOOD = {
     "deleted-site": ("http://old.test/ 404", (OLD, "", None)),
     "renamed-file": ("http://old.test/ 301", (OLD, "", None), (NEW, "", OF_NGINX[OLD])),
     "new-location": ("http://blog.test/up 204", (BLOG, "root", "location = /up { return 204; } root")),
+    "new-backend-without-a-front-page": (
+        "https://shop.test/v3/ 404",
+        (SHOP, "location /api/", "location /v3/ { proxy_pass http://127.0.0.13:9000; } location /api/"),
+    ),
     "new-root": ("http://blog.test/ 200", (BLOG, "www/blog", "www/blog2")),
     "header": ("http://blog.test/ 200", (BLOG, "root", "add_header X-Frame-Options DENY; root")),
     "compression": ("http://blog.test/ 200", ("nginx.conf", "include", "gzip on; include")),
@@ -354,6 +374,7 @@ def test_the_pull_request_shows_a_mistake(edge, name):
     with edge.reverting(*edits):
         done = edge.apply("--check", "--dry-run")
         assert done.returncode == (7 if name in MISTAKES else 0) and cause in done.stderr, done.stderr
+        assert name in MISTAKES or re.search(r"\n# \S+: rehearsal: \d+ of \d+ requests", done.stderr)
 
 
 @pytest.mark.parametrize("name", GOOD)
@@ -382,6 +403,21 @@ def test_the_host_refuses_a_loss_that_nobody_has_checked_until_a_later_commit_de
         done = nginx.apply("--check", "--yes")
         assert done.returncode == 0, done
         wait_until(lambda: status_of("http://blog.test/docs/") == 451, nginx.agent.tail)
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        (SHOP, "location /api/", "location /users { proxy_pass http://127.0.0.14:9000; } location /api/"),
+        (SHOP, "0.12:", "0.14:"),
+    ],
+    ids=["new-location", "old-location"],
+)
+def test_an_address_that_answers_500_gets_no_request_of_a_visitor(nginx, edit):
+    with nginx.reverting(edit):
+        done = nginx.merge_job()
+        assert done.returncode == 8 and "its probe: site shop.test /" in done.stdout, done.stdout
+        assert "answers 500 to GET" in done.stdout
 
 
 def test_a_narrower_listen_arrives_by_the_advised_restart(backends, tmp_path, monkeypatch):
@@ -428,3 +464,38 @@ def test_the_nightly_job_reports_what_was_done_by_hand(nginx):
     with nginx.reverting((OLD, "301", "302")):
         nginx.merges()
         wait_until(lambda: nightly().returncode == 0, "the next commit ends the report")
+
+
+def test_the_nightly_job_has_the_hosts_look_at_their_files(nginx):
+    def nightly():
+        return nginx.apply("--check", "--dry-run", "--exit-code")
+
+    original = (nginx.files / OLD).read_text()
+    for name, text, said in ((NEW, "", f"loads {nginx.files}/{NEW}"), (OLD, "# by hand", f"{OLD} is edited")):
+        write_tree(nginx.files, {name: text})
+        done = nightly()
+        (nginx.files / NEW).unlink(missing_ok=True)
+        write_tree(nginx.files, {OLD: original})
+        assert done.returncode == 11 and said in done.stderr, done
+    write_tree(nginx.files, {NEW: ""})
+    assert nginx.command("apply", "edge")[0] == 0
+    wait_until(lambda: nginx.apply("--dry-run", "--exit-code").returncode == 11, "the report has the file")
+    (nginx.files / NEW).unlink()
+    assert nightly().returncode == 0
+
+
+def test_an_edit_that_a_commit_would_overwrite_is_named_before_and_after(nginx):
+    path = nginx.files / BLOG
+    path.write_text(path.read_text().replace("root", "location = /index.html { deny all; } root", 1))
+    with nginx.reverting((OLD, "server", "# A comment\nserver")):
+        done = nginx.apply("--check", "--dry-run")
+        assert done.returncode == 7 and ".expected" not in done.stderr, done
+        assert re.search(rf"^\S+: edge: .*{path} was edited.*commit the edit, or drop it", done.stderr, re.M)
+        done = nginx.apply("--check", "--dry-run", "--exit-code")
+        assert done.returncode == 11 and f"{path} is edited" in done.stderr, done
+        assert nginx.merge_job().returncode == 0
+        saved = re.compile(f"{path} was edited.*`etcd-py-agent rollback edge --to")
+        wait_until(lambda: saved.search(nginx.command("status")[1]), "the status names the saved copy")
+        done = nginx.apply("--check", "--dry-run", "--exit-code")
+        assert done.returncode == 11 and saved.search(done.stderr), done
+    assert nginx.apply("--check", "--dry-run", "--exit-code").returncode == 0

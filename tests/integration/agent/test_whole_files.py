@@ -175,7 +175,7 @@ def test_mistakes_in_the_files_of_nginx_are_stopped(nginx, lost):
         (shop, "\n", lost, "by the default server"),
         (shop, good[shop].replace("shop.test", "shpo.test"), lost, "by the default server"),
         ("nginx.conf", None, 3, "would be deleted"),
-        (shop, nginx.site("return 500;"), lost, "/ 500` to .expected"),
+        (shop, nginx.site("return 500;"), lost, "500"),
         (shop, nginx.site("root /nowhere;"), lost, "/ 404` to .expected"),
         (shop, nginx.site("return 301 /;"), lost, "301 in a loop"),
     ):
@@ -183,6 +183,36 @@ def test_mistakes_in_the_files_of_nginx_are_stopped(nginx, lost):
         assert (found, nginx.status_of(), nginx.status_of("api.test")) == (status, 200, 200), said
         assert cause in said
         assert nginx.merge(good)[0] == 0
+
+
+def start_backend(host, status):
+    """Start a server on the dead port. It is another nginx, so that a rehearsal has a stub in its place."""
+    temporary = " ".join(f"{name}_temp_path {host.folder}/temp;" for name in TEMPORARY)
+    text = f"daemon off; user root; pid {host.folder}/backend.pid; error_log stderr; events {{}}\n"
+    text += (
+        f"http {{ access_log off; {temporary} server {{ listen 127.0.0.1:{host.dead}; return {status}; }} }}"
+    )
+    write_tree(host.folder, {"backend.conf": text})
+    host.processes.append(subprocess.Popen([NGINX, "-c", f"{host.folder}/backend.conf"]))
+    wait_until((host.folder / "backend.pid").exists, "the backend listens")
+
+
+def test_the_real_server_is_asked_for_a_new_location(nginx):
+    """No probe knows an address that has a variable."""
+    start_backend(nginx, 500)
+    good = (nginx.git / "conf.d/api.conf").read_text()
+    users = f"location /users {{ set $to 127.0.0.1:{nginx.dead}; proxy_pass http://$to; }} location"
+    found, said = nginx.merge({"conf.d/api.conf": good.replace("location", users)})
+    assert found == 5 and "site api.test: answers 500, and answered 200 before" in said, said
+    assert ".expected" not in said and (nginx.files / "conf.d/api.conf").read_text() == good
+
+
+def test_a_new_location_need_not_refuse_what_the_backend_of_another_does(nginx):
+    start_backend(nginx, 401)
+    text = nginx.site(f"location / {{ proxy_pass http://127.0.0.1:{nginx.dead}; }}", "login.test")
+    for each in (text, text.replace("location", "location /up { return 200; } location")):
+        found, said = nginx.merge({"conf.d/login.conf": each})
+        assert found == 0, said
 
 
 def test_sites_come_and_go_on_purpose(nginx, lost):
@@ -221,6 +251,15 @@ def test_a_loss_arrives_with_its_declaration_or_by_force_and_a_revert_needs_neit
     assert nginx.merge({shop: nginx.site("return 500;")})[0] == lost
     found, said = nginx.command("apply", "--force", "edge")
     assert (found, nginx.status_of()) == (0, 500), said
+
+
+def test_a_site_whose_file_is_only_renamed_is_lost(nginx, lost):
+    renamed = {"conf.d/api.conf": None, "conf.d/api.cnf": (nginx.git / "conf.d/api.conf").read_text()}
+    found, said = nginx.merge(renamed)
+    assert (found, nginx.status_of("api.test")) == (lost, 200), said
+    if lost == 3:  # A commit that was rolled back needs a retry as well.
+        found, said = nginx.merge({".expected": f"http://api.test:{nginx.port}/ 204 other-site"})
+        assert (found, nginx.status_of("api.test")) == (0, 204), said
 
 
 def test_a_refused_commit_arrives_when_a_later_one_declares_its_loss(nginx):
@@ -291,6 +330,18 @@ def test_a_password_file_stays_readable_for_the_workers(nginx):
         assert (found, users.stat().st_mode & 0o777, users.group()) == (status, 0o640, group), said
         assert ("workers may not read it" in said) == bool(status)
         shutil.chown(users, group="root")
+
+
+def test_a_password_file_gains_no_line_that_nginx_cannot_match(nginx):
+    login = nginx.site(f"auth_basic a; auth_basic_user_file {nginx.files}/users;", "login.test")
+    hashes = ("$apr1$a$b", "$2y$05$a", "{SHA}a", "{SSHA}a", "{PLAIN}a b", "abJnggxhB/yWI:a comment", "!", "*")
+    good = "# Staff\r\n\r\n" + "".join(f"user{at}:{each}\r\n" for at, each in enumerate(hashes))
+    assert nginx.merge({"conf.d/login.conf": login, "users": good})[0] == 0
+    for line in ("ann:hunter2", "ann:", "ann hunter2", "ann: {PLAIN}hunter2", "ann:{SHA256}hunter2"):
+        found, said = nginx.merge({"users": good + line})
+        assert found == 3 and "users:11: the line has no hash" in said and "hunter2" not in said, said
+    write_tree(nginx.files, {"users": good + line})
+    assert nginx.merge({"users": f"bob:{{PLAIN}}b\n{line}"})[0] == 0
 
 
 def test_the_status_names_a_stray_file_and_an_overwritten_edit(nginx):
