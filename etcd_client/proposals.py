@@ -98,7 +98,7 @@ def roles(prefix: bytes) -> dict[str, list[Permission]]:
     """The permissions of those who read, propose and approve below `prefix`. Raises InputError."""
     # Only whole folders keep the proposals of /shop/a apart from those of /shop/ab.
     if not (prefix.startswith(b"/") and prefix.endswith(b"/")) or prefix.startswith(PREFIXES):
-        raise InputError(f"{printable(prefix)}: expected a folder of your own keys, such as /shop/")
+        raise InputError(f"{printable(prefix)}: expected a directory of your own keys, such as /shop/")
     keys, proposals = Span(*prefix_of(prefix)), Span(*prefix_of(stored_prefix(prefix)))
     masks = Permission("read", Span(*prefix_of(f"{SECRETS}/")))  # etcd needs it for masking
     return {

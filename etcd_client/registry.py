@@ -237,7 +237,7 @@ class BaseService(Scope):
     change, and ends with `close`. Thread-safe; each iterator belongs to one thread.
     `cache_file` keeps a local copy, which is loaded if the store is down at the start.
     `other_formats`: False reads only etcd's format and `host:port`, not the JSON of other frameworks.
-    `exact_prefix`: the prefix `/orders` also has the folder `/orders-admin/`.
+    `exact_prefix`: the prefix `/orders` also has the directory `/orders-admin/`.
     `on_change_in_children`: as for a `LiveConfig`.
     """
 
@@ -406,8 +406,8 @@ def _without_other_services(values: Mapping[str, str], prefix: str) -> Mapping[s
 @lru_cache
 def _warn_once_of_missing_slash(prefix: str) -> None:
     logger.warning(
-        "the prefix %r also matches longer names: such keys count as endpoints, such folders do not; "
-        'end it with "/" to get one service, or pass exact_prefix=True to get the folders too',
+        "the prefix %r also matches longer names: such keys count as endpoints, such directories do not; "
+        'end it with "/" to get one service, or pass exact_prefix=True to get the directories too',
         prefix,
     )
 

@@ -80,4 +80,6 @@ def check_count(top: Path, count: int) -> None:
     limit.
     """
     if count > MAX_FILES:
-        raise TooManyFiles(errno.EFBIG, f"too many files and subfolders: expected at most {MAX_FILES}", top)
+        raise TooManyFiles(
+            errno.EFBIG, f"too many files and subdirectories: expected at most {MAX_FILES}", top
+        )

@@ -149,7 +149,7 @@ def read_files(path: Path, is_excluded: Callable[[str], bool] = lambda name: Fal
         if (target in files.values or is_left_alone) and not name_fault(name):
             files.values[name] = link_value(target)
         else:
-            text = f"it is a link to {os.readlink(link)}; expected a link to a file of this folder"
+            text = f"it is a link to {os.readlink(link)}; expected a link to a file of this directory"
             files.unusable[name] = name_fault(name) or text
     files.values = dict(sorted(files.values.items()))
     return files

@@ -219,6 +219,8 @@ STANDARD_TERMS = {
     r"\b(certificate|CA)s? (that )?ends? (after|within|soon)\b": "expires",
     r"\bhealth pages?\b": "endpoint",
     r"\bhealth tests?\b": "health check",
+    r"(?<!adopt )\b(sub)?folders?\b": "directory",
+    r"\bmend(s|ed)?\b": "fix",
 }
 """Wording that readers do not search for, and the term that they do."""
 MANUAL = [path for path in DOCUMENTS if re.match(r"docs/(?!adr/)|plugins/\w+/README|README", path)]

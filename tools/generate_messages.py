@@ -63,7 +63,7 @@ def generate(output: Path) -> list[Path]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.split("\n\n")[0])
     parser.add_argument(
-        "--output", type=Path, default=ROOT, help="write under this folder (default: the project)"
+        "--output", type=Path, default=ROOT, help="write under this directory (default: the project)"
     )
     for path in generate(parser.parse_args().output):
         print(path)

@@ -62,9 +62,9 @@ function mayOpen(view: (typeof VIEWS)[number]["name"]): boolean {
 const SHORTCUTS: [string, Text][] = [
   ["/", "Go to the search field"],
   ["↑ ↓ Home End", "Move in the tree"],
-  ["→ ←", "Open or close a folder"],
+  ["→ ←", "Open or close a directory"],
   ["Enter", "Show a key"],
-  ["Space", "Mark a key or a folder"],
+  ["Space", "Mark a key or a directory"],
   ["Ctrl+Enter", "Save the value"],
   ["Esc", "Close a dialog"],
   ["?", "Show this help"],

@@ -17,9 +17,9 @@ export const CHINESE = {
   Action: "操作",
   "Go to the search field": "跳到搜索框",
   "Move in the tree": "在树中移动",
-  "Open or close a folder": "展开或收起目录",
+  "Open or close a directory": "展开或收起目录",
   "Show a key": "显示键",
-  "Mark a key or a folder": "标记键或目录",
+  "Mark a key or a directory": "标记键或目录",
   "Save the value": "保存值",
   "Close a dialog": "关闭对话框",
   "Show this help": "显示此帮助",
@@ -477,7 +477,7 @@ export const CHINESE = {
   "Choose the writes to take back. The others stay in the store.":
     "请选择要撤回的写入。其余写入保留在存储中。",
   "runs the last good version": "运行上一个正常版本",
-  "In place of the folder": "替换的原目录",
+  "In place of the directory": "替换的原目录",
   "This value is not UTF-8. It is shown and saved as Latin-1.": "该值不是 UTF-8，按 Latin-1 显示和保存。",
   "Latin-1 lacks the character {character}.": "Latin-1 中没有字符 {character}。",
   // Proposals

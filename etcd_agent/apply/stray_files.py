@@ -39,4 +39,4 @@ def warnings(
         return ()
     more = f" and {len(strays) - _MOST_NAMED} more" if strays[_MOST_NAMED:] else ""
     text = f"{BY_HAND}the service loads {', '.join(strays[:_MOST_NAMED])}{more}, which no key has"
-    return (fit_for_all(f"{text}: commit such a file, move it out of the folder, or delete it"),)
+    return (fit_for_all(f"{text}: commit such a file, move it out of the directory, or delete it"),)

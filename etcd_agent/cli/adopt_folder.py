@@ -49,7 +49,7 @@ def request_of(draft: Draft, options: Mapping[str, Any], settings: Mapping[str, 
     container = container_option.chosen({**options, "plugin": "none", "target": path})
     path = container_option.target_for(container, "none", path) if container else path
     if not os.path.exists(path) or path == "/":
-        raise ConfigError(f"{path}: expected a file, or a folder, which may be empty")
+        raise ConfigError(f"{path}: expected a file, or a directory, which may be empty")
     name = options["name"] or "-".join(NAME.findall(prefix))[:100] or "files"
     return FilesRequest(
         path=path,

@@ -39,7 +39,7 @@ def check_config(load_config: LoadConfig, sandbox: bool, fix: bool, is_inside: b
     """Check the configuration, without the store.
 
     Checks agent.toml, resource files, all branches of templates and the settings of plugins, and that
-    programs, folders and owners exist. Warns of what SELinux would deny to the services. Exit status 1 if
+    programs, directories and owners exist. Warns of what SELinux would deny to the services. Exit status 1 if
     there is an error.
 
     With --sandbox it also renders and checks each resource inside the sandbox of the agent's systemd unit,

@@ -24,8 +24,8 @@ CONTAINER = click.option(
 )
 _PLUGINS = ("none", "nginx", "haproxy", "database", "files")
 _MOUNTS = {
-    "nginx": "-v FOLDER:/etc/nginx/conf.d:z",
-    "haproxy": "-v FOLDER:/etc/haproxy/conf.d:z, and HAProxy's option -f /etc/haproxy/conf.d",
+    "nginx": "-v DIRECTORY:/etc/nginx/conf.d:z",
+    "haproxy": "-v DIRECTORY:/etc/haproxy/conf.d:z, and HAProxy's option -f /etc/haproxy/conf.d",
 }
 
 
@@ -53,7 +53,7 @@ def target_for(container: Container, plugin: str, given: str | None) -> str:
         return given if is_of_host else container.as_mounted(given) or given
     if found := derived.default_target(container, plugin):
         return found
-    mount = _MOUNTS.get(plugin, "-v FOLDER:FOLDER:z or --env-file")
+    mount = _MOUNTS.get(plugin, "-v DIRECTORY:DIRECTORY:z or --env-file")
     raise ConfigError(
         f"the container {container.name} does not show which file it reads from this host: "
         f"name the file with --target, or create the container with {mount}"

@@ -18,7 +18,7 @@ from etcd_common.display.streams import echo
 @click.argument("program", metavar="confd|consul-template", type=click.Choice(["confd", "consul-template"]))
 @click.argument("source", metavar="DIR")
 @click.option("--output", metavar="DIR", default="converted", show_default=True, help="where to write")
-@click.option("--force", is_flag=True, help="replace files that exist in the output folder")
+@click.option("--force", is_flag=True, help="replace files that exist in the output directory")
 def convert(program: str, source: str, output: str, force: bool) -> None:
     """Translate the files of confd or consul-template.
 
@@ -30,7 +30,7 @@ def convert(program: str, source: str, output: str, force: bool) -> None:
       etcd-py-agent convert consul-template /etc/consul-template.d --output /tmp/agent
     """
     if os.path.realpath(output) == os.path.realpath(source):
-        raise FilesError(f"{output}: the output needs a folder of its own")
+        raise FilesError(f"{output}: the output needs a directory of its own")
     conversion = (confd if program == "confd" else consul_template).convert(source)
     files = {os.path.join(output, name): text for name, text in sorted(conversion.files.items())}
     _write(files, force=force)

@@ -184,7 +184,7 @@ def init(context: click.Context, /, **options: Any) -> None:
 
     If the store has no keys below the prefix yet, the plan uses example keys. The checks are repeated inside
     the sandbox of the agent's unit. If the new configuration does not load, the old one is restored. To try
-    the agent without root, point --config into an empty folder.
+    the agent without root, point --config into an empty directory.
 
     Exit status 0: done; 1: an error, or a refused target; 3 or 4: the files are written, but a check failed
     or the store is unreachable.

@@ -12,7 +12,7 @@ from etcd_client import Client, EtcdError, PermissionDenied
 from etcd_client.errors import FailedPrecondition
 from etcd_client.proposals import NotOpen, Proposals
 
-_REMEDY = "the agent needs the reader's role of `etcd-pyctl proposal roles` for the proposal's folder"
+_REMEDY = "the agent needs the reader's role of `etcd-pyctl proposal roles` for the proposal's directory"
 
 
 def proposed_change(config: AgentConfig, client: Client, number: int) -> Change:

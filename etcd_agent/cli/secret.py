@@ -23,7 +23,7 @@ from etcd_client.sealing import MOST_KEY_FILE_BYTES, private_keys
 def secret() -> None:
     """Keep the private keys that open sealed values.
 
-    They are in the folder agent.keys, beside agent.toml. A host can have several.
+    They are in the directory agent.keys, beside agent.toml. A host can have several.
     """
 
 

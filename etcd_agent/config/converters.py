@@ -126,11 +126,11 @@ def children(value: Any) -> str:
     return text
 
 
-@tables.accepts(type="string", description="A key; with a slash at its end, a folder of keys.")
+@tables.accepts(type="string", description="A key; with a slash at its end, a directory of keys.")
 def copied_key(value: Any) -> str:
     text = tables.string(value)
     if not text.startswith("/") or "//" in text:
-        raise ValueError(f'expected a key such as "/app.conf", or a folder such as "/", not {text!r}')
+        raise ValueError(f'expected a key such as "/app.conf", or a directory such as "/", not {text!r}')
     return text
 
 

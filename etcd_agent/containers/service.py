@@ -147,7 +147,7 @@ class ContainerService:
             elif container.inside(dest) is None:
                 return (
                     f"the container {self.name} does not see {dest}: create it with a -v that mounts "
-                    f"{os.path.dirname(dest)}, or a folder above, where its service reads the file"
+                    f"{os.path.dirname(dest)}, or a directory above, where its service reads the file"
                 )
             elif (
                 container.get("HostConfig", "AutoRemove")

@@ -149,7 +149,7 @@ class _Volumes:
         while (source := self._container.on_host(top)) and not os.path.isdir(source):
             top = os.path.dirname(top)
         if source is None:
-            raise FileNotFoundError(f"{dest}: its mounted folder is missing")
+            raise FileNotFoundError(f"{dest}: its mounted directory is missing")
         place = Path(self._copies.get(top) or self._copy_folder(source, top))
         for name in Path(target).relative_to(top).parts:
             if not place.exists():

@@ -65,7 +65,7 @@ def convert_with(
     found = conversion.files_below(f"{directory}/conf.d")
     paths = [path for path in found if path.endswith("toml")]  # confd asks for no dot before it
     if not paths:
-        raise ConfigError(f"{directory}: expected the folder of confd, with conf.d/*.toml and templates/")
+        raise ConfigError(f"{directory}: expected the directory of confd, with conf.d/*.toml and templates/")
     conversion.notes += [
         f"{path}: is left out; confd does not read it either" for path in found if not path.endswith("toml")
     ]

@@ -86,7 +86,7 @@ class Conversion:
         """Translate the template ``name``; ``origin`` is for messages. Raises ConfigError."""
         path = posixpath.normpath(f"templates/{jinja_name(name)}")
         if not path.startswith("templates/"):
-            raise ConfigError(f"{origin}: expected a file below the folder of the templates")
+            raise ConfigError(f"{origin}: expected a file below the directory of the templates")
         translation = translate(source, rules, delimiters, is_included=is_included)
         if path not in self.files:
             self.problems += [f"{origin}:{line}: {reason}" for line, reason in translation.problems]

@@ -194,7 +194,7 @@ class FileSystem:
         except OSError as error:
             hint = ""
             if error.errno in (errno.EROFS, errno.EACCES) and descriptor is None and _is_writable(path):
-                hint = " (only its folder is not writable: allow that, or set in_place = true)"
+                hint = " (only its directory is not writable: allow that, or set in_place = true)"
             raise FilesError(f"{path}: cannot be written: {error.strerror}{hint}") from error
 
     def _sync_temporary(self, descriptor: int, path: str) -> None:
@@ -614,7 +614,9 @@ def _check_overwritable(place: paths.Place, status: os.stat_result) -> None:
         raise OSError(errno.EINVAL, "not a regular file")
     folder = os.fstat(place.directory)
     if status.st_nlink > 1 and (paths.foreign(folder) or folder.st_mode & (stat.S_IWGRP | stat.S_IWOTH)):
-        raise OSError(errno.EPERM, "it has several hard links, in a folder where other users can make them")
+        raise OSError(
+            errno.EPERM, "it has several hard links, in a directory where other users can make them"
+        )
 
 
 def _is_writable(path: str) -> bool:

@@ -85,7 +85,7 @@ def place(path: str, *, follow: bool = True, strict: bool = False) -> Iterator[P
             if not is_link:
                 directory, at = entry, os.path.normpath(here)
                 continue
-            reason = f"is in a folder that {reason}" if reason else foreign(status)
+            reason = f"is in a directory that {reason}" if reason else foreign(status)
             if reason and (rest or strict):
                 raise PermissionError(errno.EPERM, f"the link {here} {reason}: it is not followed")
             if reason:

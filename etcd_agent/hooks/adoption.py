@@ -27,7 +27,7 @@ class Adoption:
     files: Mapping[str, bytes] = field(default_factory=dict)
     """The new contents of the administrator's own files, by real path."""
     writable: tuple[str, ...] = ()
-    """The folders in which the agent or the service's check writes, for the agent's unit."""
+    """The directories in which the agent or the service's check writes, for the agent's unit."""
     moved: tuple[str, ...] = ()
     """What will follow keys."""
     unmoved: tuple[str, ...] = ()

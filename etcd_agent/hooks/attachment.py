@@ -20,7 +20,7 @@ def attached(resource: Resource, plugin: str) -> Table | None:
 def templates_beside(
     module: str, plugin: str, syntaxes: Mapping[str, Syntax] | None = None
 ) -> Callable[..., None]:
-    """The hook ``agent_register_templates`` for the folder ``templates`` beside a module (its ``__file__``).
+    """The hook ``agent_register_templates`` for the ``templates`` beside a module (its ``__file__``).
 
     ``syntaxes`` names the syntax of each template that is written value by value.
     """

@@ -174,7 +174,7 @@ def _stale_mount(applied: Applied) -> Problem | None:
     for mount in mounts.of_files(applied.files):
         if mount.is_stale:
             reader = f"process {mount.pid} ({procfs.name(mount.pid)})"
-            remedy = "restart its container, or mount the folder instead"
+            remedy = "restart its container, or mount the directory instead"
             return Problem(
                 f"{reader} has mounted an earlier file of this name; {remedy}", mount.dest, check="mount"
             )

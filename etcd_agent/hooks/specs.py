@@ -63,8 +63,8 @@ class AgentSpecs:
 
         That module has ``NGINX``, ``HAPROXY``, ``HOSTS``, ``DNSMASQ`` and ``SYSTEMD``; for another format,
         create a ``Syntax``. A value of the type ``syntax.Quoted`` may contain any printable character, and
-        ``syntax.Verbatim`` is for extra lines. For a folder ``templates`` beside the plugin, the whole hook
-        is ``agent_register_templates = templates_beside(__file__, "NAME")``.
+        ``syntax.Verbatim`` is for extra lines. For a directory ``templates`` beside the plugin, the whole
+        hook is ``agent_register_templates = templates_beside(__file__, "NAME")``.
         """
 
     @hookspec
@@ -292,7 +292,7 @@ class AgentSpecs:
         and each pass over whole files. The agent concludes what SELinux would deny, which drop-in its own
         unit needs, and which stray files the service loads.
 
-        If the service's check creates missing logs or folders, run it inside ``with
+        If the service's check creates missing logs or directories, run it inside ``with
         etcd_agent.labelling_new_files(function):``, so that they get labels that the service can use.
         """
 

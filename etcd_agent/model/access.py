@@ -18,7 +18,7 @@ class Use(Enum):
     SERVE = "serve files from"
     LOG = "write the log"
     PID_FILE = "write the pid file"
-    STORE = "write in the folder"
+    STORE = "write in the directory"
     SET_LIMITS = "raise its limit of"
 
 

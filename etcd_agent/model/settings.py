@@ -224,7 +224,7 @@ class Resource:
     ``layers``: absolute prefixes that ``keys`` are read below; a later one wins. ``prefix`` is then the
     first. ``layer_patterns`` are the same with their placeholders.
 
-    ``sources``: the names and texts of its template files, if they are not to be read from their folder.
+    ``sources``: the names and texts of its template files, if they are not to be read from their directory.
     ``allow_no_keys``: without any key, it may still replace a file that the agent has not written.
     ``probe``: None if its changes are not tried first. ``urgent_keys``: the absolute patterns that plugins
     have named for the running pass. ``parts``: likewise; without any, the resource is one part.

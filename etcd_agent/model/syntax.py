@@ -57,7 +57,7 @@ class Syntax:
 
 @dataclass(frozen=True, slots=True)
 class PluginTemplates:
-    """The folder of a plugin's templates, and the syntax of those whose values are checked one by one."""
+    """The directory of a plugin's templates, and the syntax of those whose values are checked one by one."""
 
     directory: str
     syntaxes: Mapping[str, Syntax] = field(default_factory=dict)

@@ -59,7 +59,7 @@ def _folders(resource: Resource, made: set[str]) -> Iterator[str]:
         while (template.make_directories or folder in made) and not os.path.lexists(folder):
             folder = os.path.dirname(folder)
         if not os.path.isdir(folder):
-            yield f"{template.dest}: there is no folder {folder} (make_directories = true makes it)"
+            yield f"{template.dest}: there is no directory {folder} (make_directories = true makes it)"
 
 
 def missing_programs(resource: Resource) -> Iterator[str]:

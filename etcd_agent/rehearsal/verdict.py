@@ -141,7 +141,7 @@ def described(sites: Sites, request: Request, answer: Answer, loss: Loss | None 
     if answer.end_origin:
         text += f" to {answer.end_origin}, then {answer.end or 'no answer'}"
     if answer.is_folder:
-        text += " for a folder without an index"
+        text += " for a directory without an index"
     if answer.backend:
         text += f" from {sites.backends.get(answer.backend, 'a backend')}"
     if loss is Loss.OF_SITE and (site := sites.site_of(request)):

@@ -120,9 +120,13 @@ def _destination(template: Template, name: str, key: str) -> str:
         )
     dest = f"{folder}/{name}"
     if os.path.isdir(dest):
-        raise RenderError(f"the key {key} names a folder of this host: choose another name, or remove {dest}")
+        raise RenderError(
+            f"the key {key} names a directory of this host: choose another name, or remove {dest}"
+        )
     if file := next((each for each in Path(dest).parents if each.is_file()), None):
-        raise RenderError(f"the key {key} needs the folder {file}, which is a file: delete that file first")
+        raise RenderError(
+            f"the key {key} needs the directory {file}, which is a file: delete that file first"
+        )
     return dest
 
 

@@ -175,7 +175,7 @@ class _Review:
         if use in (Use.PID_FILE, Use.BIND_SOCKET) and not domain.creates(use, domain.label_of(folder), name):
             # The service makes these anew at each start.
             if folder not in self._own_folders:
-                return (f"# move it from {printable(folder)} to a folder of its own, and label that",)
+                return (f"# move it from {printable(folder)} to a directory of its own, and label that",)
             can_create = partial(domain.creates, use, name=name)
             return (*remedy, *self._relabel(use, folder, stat.S_IFDIR, can_create, scope=folder))
         if use is Use.SERVE:
@@ -245,7 +245,7 @@ class _Review:
         if default and is_usable(default):
             return (restore,)
         if _is_system_folder(top):
-            return (f"# {printable(top)} must keep its label: use another folder",)
+            return (f"# {printable(top)} must keep its label: use another directory",)
         name = self._type(use, default or present, is_usable)
         if name is None:
             return (_NO_REMEDY,)

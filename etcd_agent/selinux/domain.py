@@ -85,10 +85,10 @@ class Domain:
 def labelling_new_files(service: Callable[[], ServiceAccess]) -> Iterator[None]:
     """Label the files that the block creates.
 
-    It is used around a check that creates the service's missing pid file, logs and folders, as ``nginx -t``
-    does.
+    It is used around a check that creates the service's missing pid file, logs and directories, as ``nginx
+    -t`` does.
 
-    They would keep the label of their folder, and the service could not start. ``service`` is called only
+    They would keep the label of their directory, and the service could not start. ``service`` is called only
     on a host with SELinux.
     """
     host = policy.loaded()

@@ -36,7 +36,7 @@ class Problem(Enum):
 
     FORMAT = "it is not in the format of a proposal"
     TOO_LARGE = f"a proposal has at most {MAX_KEYS} keys, and {MAX_SIZE_BYTES} bytes of keys and values"
-    OUTSIDE = "it has a key outside its folder"
+    OUTSIDE = "it has a key outside its directory"
     INTERNAL = "it has a key of etcd-py itself"
     FUTURE = "it depends on a revision after its own"
     AMBIGUOUS = "several proposals have this number"

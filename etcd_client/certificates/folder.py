@@ -56,7 +56,7 @@ class Folder:
         existing = [name for name in AUTHORITIES if self._file(name, "key").exists()]
         if existing and not force:
             raise CertificateError(
-                f"{self._file(existing[0], 'key')} exists: expected a folder without it, or --force; "
+                f"{self._file(existing[0], 'key')} exists: expected a directory without it, or --force; "
                 "certificates of the former CA are then useless"
             )
         for name, title in AUTHORITIES.items():

@@ -318,7 +318,7 @@ def document_of(entries: Iterable[Entry], values: Quotes, names: Quotes) -> dict
         found = {names.written(name): written(child) for name, child in folder.items()}
         if len(found) < len(folder):
             name = next(name for name in folder if name != names.written(name) in folder)
-            raise TextError(f"the name {shown((name,))} is in one folder with and without quotes")
+            raise TextError(f"the name {shown((name,))} is in one directory with and without quotes")
         return found
 
     def written(child: Any) -> Any:

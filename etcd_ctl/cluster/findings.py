@@ -451,7 +451,7 @@ def certificates(cluster: Cluster) -> Iterator[Finding]:
     for each in cluster.members:
         fix = (
             f"etcd-pyctl cert renew --within {_CERTIFICATE_DAYS} *.crt */*.crt"
-            f"  # in the folder of the CA; then copy the changed files to {each.name}"
+            f"  # in the directory of the CA; then copy the changed files to {each.name}"
         )
         if _is_from_setup(cluster):
             fix = (
@@ -664,7 +664,7 @@ def _agent_certificates(cluster: Cluster) -> Iterator[Finding]:
         text = Wording.AGENT_CERTIFICATE(n=_CERTIFICATE_DAYS, names=listed(hosts))
         fix = (
             f"etcd-pyctl cert renew --within {_CERTIFICATE_DAYS} *.crt */*.crt"
-            "  # in the folder of the CA; then copy the changed files to these hosts"
+            "  # in the directory of the CA; then copy the changed files to these hosts"
         )
         if _is_from_setup(cluster):
             fix = (

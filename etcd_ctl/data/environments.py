@@ -122,7 +122,7 @@ def _value(keys: Keys, name: bytes) -> bytes | None:
 @click.argument("target", shell_complete=complete_key)
 @click.argument("names", nargs=-1)
 @click.option(
-    "--exclude", "excluded", multiple=True, metavar="NAME", help="Leave this key or folder as it is."
+    "--exclude", "excluded", multiple=True, metavar="NAME", help="Leave this key or directory as it is."
 )
 @click.option("--prune", is_flag=True, help="Delete the chosen keys that only TARGET has.")
 @ALLOW_UNMASKED
@@ -152,8 +152,9 @@ def copy(
 ) -> None:
     """Make keys below TARGET equal to those below SOURCE: all that differ, or only NAMES.
 
-    A name is a key or a folder without the prefix; * stands for any text. Shows the changes first, and makes
-    them in one transaction, unless one of the keys has changed meanwhile. Keys with a lease are left out.
+    A name is a key or a directory without the prefix; * stands for any text. Shows the changes first, and
+    makes them in one transaction, unless one of the keys has changed meanwhile. Keys with a lease are left
+    out.
 
     \b
     Examples:
@@ -217,7 +218,7 @@ def _check_limits(client: Client, changes: Sequence[KeyChange], *, dry_run: bool
     try:
         changeset.check(client, changes)
     except changeset.TooLarge as error:
-        raise Failure(f"{error.text}; nothing was changed; copy one folder at a time") from None
+        raise Failure(f"{error.text}; nothing was changed; copy one directory at a time") from None
     except PermissionDenied:
         if not dry_run:
             raise
@@ -248,7 +249,7 @@ def _chosen(known: Sequence[bytes], names: Sequence[str], excluded: Sequence[str
             pattern = to_bytes(text).strip(b"/").replace(b"[", b"[[]").replace(b"?", b"[?]")
             matches = {name for name in known if fnmatchcase(name.lstrip(b"/") + b"/", pattern + b"/*")}
             if not matches:
-                reason = "neither side has such a key or folder; expected a name without the prefix"
+                reason = "neither side has such a key or directory; expected a name without the prefix"
                 raise Failure(f"{printable(to_bytes(text))}: {reason}", ARGUMENTS)
             found |= matches
         return found

@@ -65,7 +65,7 @@ def list_files(
     except OSError as error:
         raise InputError(f"{error.filename}: {error.strerror}") from None
     if not listing.files:
-        hint = "; subfolders need --recursive" if listing.unread_folders and not recursive else ""
+        hint = "; subdirectories need --recursive" if listing.unread_folders and not recursive else ""
         raise InputError(f"{path}: expected files with the suffix {', '.join(suffixes)}{hint}")
     return listing
 
@@ -93,7 +93,9 @@ def _add_folder(
         elif is_folder and recursive and not path.is_symlink():
             _add_folder(listing, path, suffixes, is_excluded, recursive=True)
         elif is_folder:
-            reason = "links to folders are not followed" if recursive else "subfolders need --recursive"
+            reason = (
+                "links to directories are not followed" if recursive else "subdirectories need --recursive"
+            )
             below = sorted(islice(_files_below(path), limits.MAX_FILES + 1))
             listing.count(len(below))
             listing.skipped |= dict.fromkeys(below or [path], reason)

@@ -140,7 +140,7 @@ def diff(
     """Compare the keys below PREFIX with those below OTHER, or with an earlier revision or time.
 
     The first one that is given is the old side. Internal keys are left out unless PREFIX names them.
-    With OTHER, both prefixes are folders, and one --rev or --at applies to both.
+    With OTHER, both prefixes are directories, and one --rev or --at applies to both.
 
     \b
     Examples:

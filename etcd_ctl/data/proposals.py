@@ -45,7 +45,9 @@ _REMEDIES: dict[type[Exception], str] = {
 
 def _one_proposal(command: F) -> F:
     number = click.argument("number", type=click.IntRange(1, 2**62))
-    prefix = click.option("--prefix", default="/", help="Look only below this folder; a token may need that.")
+    prefix = click.option(
+        "--prefix", default="/", help="Look only below this directory; a token may need that."
+    )
     return number(prefix(command))
 
 
@@ -54,7 +56,7 @@ def _proposals(settings: Settings, prefix: str) -> Iterator[tuple[Client, Propos
     if settings.write_out not in ("simple", "json", "table"):
         raise Unsupported(settings.write_out)
     if not prefix.startswith("/"):
-        raise Failure(f"{printable(prefix)}: expected a folder such as /shop/", ARGUMENTS)
+        raise Failure(f"{printable(prefix)}: expected a directory such as /shop/", ARGUMENTS)
     with settings.client(lasting=True) as client:
         yield client, Proposals(client, settings.user_name(), to_bytes(prefix))
 
@@ -275,7 +277,7 @@ def _refusals(verb: str, number: int) -> Iterator[None]:
     except PermissionDenied:
         role = "proposer" if verb == "withdraw" else "approver"
         raise Failure(
-            f"this user may not {verb} proposal {number}: that needs the {role}'s role for its folder; "
+            f"this user may not {verb} proposal {number}: that needs the {role}'s role for its directory; "
             "see `etcd-pyctl proposal roles`"
         ) from None
 
@@ -298,7 +300,7 @@ def roles(
     pipeline: bool,
     agents_prefix: str,
 ) -> None:
-    """Print the commands that create the roles for the folder PREFIX.
+    """Print the commands that create the roles for PREFIX.
 
     A reader, such as an agent, reads the keys and their proposals. A proposer also writes proposals. Only an
     approver writes the keys, and steers rollouts; that is also the role of a pipeline that runs `apply`. With

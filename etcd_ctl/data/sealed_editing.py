@@ -38,7 +38,7 @@ _PRIVATE_KEY = click.option(
 )
 _FILES = click.option(
     "--files", type=click.Path(exists=True, path_type=Path),
-    help="Work on the sealed line in this file or folder, and not on the store.",
+    help="Work on the sealed line in this file or directory, and not on the store.",
 )  # fmt: skip
 
 

@@ -152,7 +152,7 @@ def seal(settings: Settings, /, *, key: str, public_key: str | None, **options: 
 @click.option("--private-key", required=True, metavar="FILE", help="The old key pairs.")
 @click.option(
     "--files", type=click.Path(exists=True, path_type=Path),
-    help="Change the lines in this file or folder, and not the store.",
+    help="Change the lines in this file or directory, and not the store.",
 )  # fmt: skip
 @PUBLIC_KEY
 @override_options(Override.FORCE)

@@ -105,7 +105,7 @@ def secret() -> None:
 def add(settings: Settings, *, pattern: str, fields: tuple[str, ...]) -> None:
     """Declare the keys of PATTERN, and those below them, secret.
 
-    * is any text without a slash, and /**/ any number of folders. It warns if nothing is masked by that.
+    * is any text without a slash, and /**/ any number of directories. It warns if nothing is masked by that.
 
     \b
     Example:
@@ -139,7 +139,7 @@ def _doubt(settings: Settings, client: Client, pattern: str, fields: list[str]) 
         return f"no key of {pattern} {lack}, so nothing is masked yet"
     return (
         f"{pattern} matches no key that you may read, so nothing is masked yet; a pattern matches whole "
-        "names, in their letter case: * is any text without a slash, and /**/ any number of folders"
+        "names, in their letter case: * is any text without a slash, and /**/ any number of directories"
     )
 
 

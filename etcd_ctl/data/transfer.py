@@ -72,13 +72,17 @@ _NESTED_FORMS = {
 
 @click.command()
 @click.argument("prefix", shell_complete=complete_key)
-@click.argument("folder", required=False, type=click.Path(file_okay=False, path_type=Path))
-@click.option("--files", "as_files", is_flag=True, help="Write each key as a file below FOLDER.")
+@click.argument(
+    "folder", metavar="[DIRECTORY]", required=False, type=click.Path(file_okay=False, path_type=Path)
+)
+@click.option("--files", "as_files", is_flag=True, help="Write each key as a file below DIRECTORY.")
 @click.option(
     "--as", "form", type=click.Choice(list(dict.fromkeys([*WRITERS, *_NESTED_FORMS.values()]))),
     default="yaml", show_default=True, help="Form; toml and properties need --nested.",
 )  # fmt: skip
-@click.option("--nested", is_flag=True, help="Write the folders below PREFIX as the levels of a document.")
+@click.option(
+    "--nested", is_flag=True, help="Write the directories below PREFIX as the levels of a document."
+)
 @click.option(
     "--quotes", type=click.Choice(["drop", "keep"]),
     help="With --nested: what becomes of quotes that `apply --quotes keep` has stored for another format.",
@@ -116,7 +120,7 @@ def export(
       etcd-pyctl export --files /edge/ edge/
     """
     if as_files != (folder is not None) or (as_files and nested):
-        raise Failure("expected --files and a FOLDER together, and without --nested", ARGUMENTS)
+        raise Failure("expected --files and a DIRECTORY together, and without --nested", ARGUMENTS)
     if quotes and not nested:
         raise Failure("--quotes needs --nested", ARGUMENTS)
     if form not in (_NESTED_FORMS if nested else WRITERS):
@@ -163,7 +167,7 @@ def _export_files(prefix: bytes, keys: Mapping[bytes, bytes], folder: Path) -> N
     "--prune", is_flag=True, help="Delete the keys below --prefix that are in no file, except internal ones."
 )
 @click.option(
-    "--nested", is_flag=True, help="The levels of a YAML, JSON, TOML or .properties file become folders."
+    "--nested", is_flag=True, help="The levels of a YAML, JSON, TOML or .properties file become directories."
 )
 @click.option(
     "--quotes", type=click.Choice(["drop", "keep"]),
@@ -176,7 +180,7 @@ def _export_files(prefix: bytes, keys: Mapping[bytes, bytes], folder: Path) -> N
     metavar="NAME",
     help="With --nested: an active profile of Spring, for a file with several documents; can be repeated.",
 )
-@click.option("-R", "--recursive", is_flag=True, help="Read subfolders too; their names follow --prefix.")
+@click.option("-R", "--recursive", is_flag=True, help="Read subdirectories too; their names follow --prefix.")
 @click.option(
     "--exclude", "excluded", multiple=True, metavar="KEY",
     help="Leave this key and those below it alone. It may omit --prefix, have * and ?, and be repeated.",
@@ -216,18 +220,18 @@ def apply(
     in_parts: bool = False,
     as_files: bool = False,
 ) -> None:
-    """Make keys equal to those in a file, or in the *.yaml, *.json and *.env files of a folder.
+    """Make keys equal to those in a file, or in the *.yaml, *.json and *.env files of a directory.
 
     Shows the changes first. A key that changes meanwhile is not overwritten: the command then ends, and can
     be repeated. Up to 1,500 changes are made in one transaction, so that nobody sees a part of them.
     Changes that do not fit into one are refused, unless you give --in-parts.
 
-    Each skipped file of a folder is named. --prune keeps keys with a lease, and those that only a skipped
-    file or subfolder has ever had. With `-w json`, a dry run prints its plan as JSON.
+    Each skipped file of a directory is named. --prune keeps keys with a lease, and those that only a skipped
+    file or subdirectory has ever had. With `-w json`, a dry run prints its plan as JSON.
 
-    A folder, or a file of git, leaves a record for its --prefix. What others change afterwards stays, and is
-    named, until the files change that key. The job of a commit that precedes the recorded one is refused. A
-    line such as `Etcd-Override: --allow-deletions` in a commit message gives that option for one commit.
+    A directory, or a file of git, leaves a record for its --prefix. What others change afterwards stays, and
+    is named, until the files change that key. The job of a commit that precedes the recorded one is refused.
+    A line such as `Etcd-Override: --allow-deletions` in a commit message gives that option for one commit.
 
     Values are text, and stay as they are written; bytes are `!!binary` in YAML, and
     `{"base64": "..."}` in JSON. A *.env file has lines
@@ -238,9 +242,9 @@ def apply(
     that is not clear, the command asks for --keys. Keys that are in no file stay, except with --prune.
     A list in a nested file replaces the stored list.
 
-    With --files, nothing in a file is interpreted, and subfolders are read. The plan is a diff, and changes
-    that do not fit into one transaction are refused. READMEs, backups, and the files of git, editors and
-    pipelines are skipped. --exit-code also reports files that were edited or added on a host.
+    With --files, nothing in a file is interpreted, and subdirectories are read. The plan is a diff, and
+    changes that do not fit into one transaction are refused. READMEs, backups, and the files of git, editors
+    and pipelines are skipped. --exit-code also reports files that were edited or added on a host.
 
     Before its first write, it has the server check sizes and permissions, and compares the values with the
     free quota; if that fails, nothing is changed. After a later failure it says how many changes were made.
@@ -285,7 +289,7 @@ def apply(
         if not selection.prefix or kind == "whole":
             raise Failure("--nested expects a --prefix to put before the keys of its files", ARGUMENTS)
         if path.is_dir() and not recursive:
-            raise Failure("--nested expects one file, or a folder and --recursive", ARGUMENTS)
+            raise Failure("--nested expects one file, or a directory and --recursive", ARGUMENTS)
         kind = "relative"
     if selection.prefix and (nested or recursive):
         selection = replace(selection, prefix=as_folder(selection.prefix))
@@ -368,7 +372,9 @@ def apply(
         if not in_parts:
             require_one_transaction(client, changes, FEWER_OR_IN_PARTS)
         if kept:
-            warn(f"--prune keeps the keys of files and subfolders that are not read: {some(sorted(kept))}")
+            warn(
+                f"--prune keeps the keys of files and subdirectories that are not read: {some(sorted(kept))}"
+            )
         _warn_of_leases(leased.values(), "--prune keeps them" if prune else "they stay")
         if prune:
             selection.tell_left_out(client, "deletes those that are in no file")

@@ -36,7 +36,7 @@ def read_files(path: Path, is_excluded: Callable[[str], bool]) -> Files:
     }
     for name, reason in (files.unusable | absent).items():
         place = printable(os.fsencode(path / name if path.is_dir() else path))
-        raise InputError(f"{place}: {printable(reason)}; mend that, or leave it out with --exclude")
+        raise InputError(f"{place}: {printable(reason)}; fix that, or leave it out with --exclude")
     return files
 
 
@@ -111,9 +111,9 @@ def _obstacle(folder: Path, name: str, values: Mapping[str, bytes]) -> str:
     if fault := whole_files.name_fault(name):
         return fault
     if os.path.lexists(folder / name) or whole_files.leaves_folder(str(folder), name):
-        return "it exists and differs; remove it, or export into a new folder"
+        return "it exists and differs; remove it, or export into a new directory"
     if any(str(parent) in values for parent in Path(name).parents):
-        return "its folder is a key too"
+        return "its directory is a key too"
     target = whole_files.link_target(values[name])
     return "" if target is None or target in values else "it is a link to a key that does not exist"
 

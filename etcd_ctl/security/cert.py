@@ -34,8 +34,8 @@ TITLES = ("FILE", "NAME", "HOSTS", "USE", "LAST DAY", "DAYS LEFT", "CHAIN", "STA
 def cert() -> None:
     """Create, renew, revoke and show certificates for etcd-py and etcd.
 
-    Everything is in one folder (--dir). It has two CAs: "ca" for the port for clients and "peer-ca"
-    for the port for members, so that a client cannot connect as a member. Keep this folder on a machine
+    Everything is in one directory (--dir). It has two CAs: "ca" for the port for clients and "peer-ca"
+    for the port for members, so that a client cannot connect as a member. Keep this directory on a machine
     that is no member; who can read its keys can issue certificates.
 
     \b
@@ -49,7 +49,7 @@ def cert() -> None:
 
 _DIRECTORY = click.option(
     "--dir", "directory", type=click.Path(file_okay=False, path_type=Path), default=".",
-    help="Folder of the CAs and of the new files. [default: the working folder]",
+    help="Directory of the CAs and of the new files. [default: the working directory]",
 )  # fmt: skip
 _FORCE = click.option("--force", is_flag=True, help="Replace keys that exist.")
 _HOSTS = click.option(
@@ -266,7 +266,7 @@ def show(*, files: tuple[Path, ...], cacert: Path | None, form: str) -> None:
     "--installed",
     default=INSTALLED,
     show_default=True,
-    metavar="FOLDER",
+    metavar="DIRECTORY",
     help="Where a member will have its files.",
 )
 @click.option(
@@ -281,7 +281,7 @@ def cluster(
 ) -> None:
     """Create everything for a cluster, and print the settings of each member.
 
-    Each member has a folder with its certificates, keys and settings. The CAs are created if they
+    Each member has a directory with its certificates, keys and settings. The CAs are created if they
     do not exist. Repeat the command with all members to add one or to change hosts: keys that exist are
     kept. --force replaces the keys of the members, but not the CAs.
 

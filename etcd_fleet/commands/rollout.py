@@ -407,7 +407,7 @@ def rollout_promote(
                 undo = command_for("undo", paths.group, each.resource, each.number)
                 raise NotApplicable(
                     f"rollout {each.resource} #{each.number} stays {each.state}: {errors[0]}. "
-                    f"Mend that and promote again, or run: {caller.program} {undo} --keys"
+                    f"Fix that and promote again, or run: {caller.program} {undo} --keys"
                 )
     if not promoted:
         remark = f"; the group is halted, see `rollout status {paths.group}`" if records.halt else ""

@@ -108,7 +108,7 @@ class Wording(Enum):
     TOO_MANY_KEYS = "The layers have more than {count} keys. Give longer prefixes."
     PROPOSAL_FORMAT = "It is not in the format of a proposal."
     PROPOSAL_TOO_LARGE = "A proposal has at most {keys} keys, and {bytes} bytes of keys and values."
-    PROPOSAL_OUTSIDE = "It has a key outside its folder."
+    PROPOSAL_OUTSIDE = "It has a key outside its directory."
     PROPOSAL_INTERNAL = "It has a key of etcd-py itself."
     PROPOSAL_FUTURE = "It depends on a revision after its own."
     PROPOSAL_AMBIGUOUS = "Several proposals have this number."

@@ -109,7 +109,7 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
         yield f"next     {rollout.next}"
     elif hosts := view.rolled_back.get(rollout.resource, []):
         retry = shlex.join(["etcd-py-agent", "apply", "--force", rollout.resource])
-        yield f"next     when the cause is mended, on {_first_of(hosts)}: {retry}"
+        yield f"next     when the cause is fixed, on {_first_of(hosts)}: {retry}"
 
 
 def _problems_of_hosts(rollout: Progress, view: GroupView) -> Iterator[Problem]:

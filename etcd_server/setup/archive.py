@@ -22,7 +22,7 @@ from etcd_server.storage.archive.owner import is_locked, owner_of
 from etcd_server.storage.errors import StorageError
 
 ARCHIVE = Path("/var/backups/etcd-py")
-_ADVICE = "repair that, or set ETCD_ARCHIVE_DIR in etcd-py.conf to a folder for this member alone"
+_ADVICE = "repair that, or set ETCD_ARCHIVE_DIR in etcd-py.conf to a directory for this member alone"
 
 
 def choose(name: str, data_dir: Path, *, is_fixed: bool) -> Path:
@@ -103,4 +103,4 @@ def _check_writable(folder: Path) -> None:
     """Raises SetupError unless this process can create the folder, or files in it."""
     nearest = next(path for path in (folder, *folder.parents) if os.path.lexists(path))
     if not (nearest.is_dir() and os.access(nearest, os.W_OK | os.X_OK)):
-        raise SetupError(f"{nearest}: expected a folder in which root can write backups: {_ADVICE}")
+        raise SetupError(f"{nearest}: expected a directory in which root can write backups: {_ADVICE}")

@@ -83,7 +83,9 @@ def _try_to_write(folder: Path) -> None:
         with tempfile.TemporaryFile(dir=nearest, buffering=0) as file:
             file.write(bytes(4096))
     except OSError as error:
-        raise SetupError(f"{nearest}: {error.strerror}: expected a folder in which root can write") from None
+        raise SetupError(
+            f"{nearest}: {error.strerror}: expected a directory in which root can write"
+        ) from None
 
 
 def _ask_inside(unit: Unit, question: str, *, as_root: bool = False) -> dict[str, Any]:

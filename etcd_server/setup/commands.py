@@ -141,7 +141,7 @@ def renew() -> None:
 @click.option(
     "--copy-to",
     type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
-    help="The folder for the copy of the data.  [default: beside them]",
+    help="The directory for the copy of the data.  [default: beside them]",
 )
 @click.option("--dry-run", is_flag=True, help="Only compare the members, and show the plan.")
 @click.option("--yes", is_flag=True, help="Do not ask.")

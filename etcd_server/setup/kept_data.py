@@ -24,7 +24,7 @@ def place_for_copy(data_dir: Path, folder: Path | None = None) -> Path:
     data_dir = data_dir.resolve()
     folder = (folder or data_dir.parent).resolve()
     if folder.is_relative_to(data_dir):
-        raise SetupError(f"{folder}: expected a folder outside of {data_dir} for the copy of the data")
+        raise SetupError(f"{folder}: expected a directory outside of {data_dir} for the copy of the data")
     needed_bytes = sum(_size_bytes(path) for path in (*data_dir.rglob("*"), *_log_elsewhere(data_dir)))
     if (free_bytes := shutil.disk_usage(folder).free) < needed_bytes:
         raise SetupError(

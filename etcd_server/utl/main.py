@@ -160,9 +160,9 @@ def restore(file: str, skip_hash_check: bool, initial_memory_map_size: int, **me
 def take_over(source: str, source_wal_dir: str, leave_v2: bool, **member: Any) -> None:
     """Make the data directory of a new member from the data of an etcd that is stopped.
 
-    SOURCE is the data directory of the etcd or its folder "member". A crashed etcd may have changes that are
-    only in its log; they are taken over, too. A database file alone is accepted as well. For a cluster,
-    import a copy of ONE directory on all hosts. The rest is as for `snapshot restore`.
+    SOURCE is the data directory of the etcd or its subdirectory "member". A crashed etcd may have changes
+    that are only in its log; they are taken over, too. A database file alone is accepted as well. For a
+    cluster, import a copy of ONE directory on all hosts. The rest is as for `snapshot restore`.
 
     Keys of the v2 API are not taken over, so the directory is refused if it has some that v3 lacks.
 

@@ -176,7 +176,7 @@ class Keys(Reader):
                 )
                 if not set(folders[near]).isdisjoint(fields):
                     key, meant = self._view.absolute(f"/{name}"), self._view.absolute(f"/{near}")
-                    refuse_change(f"key {key}: unknown folder; did you mean {meant}?", is_public=True)
+                    refuse_change(f"key {key}: unknown directory; did you mean {meant}?", is_public=True)
 
     def folder(self, top: str, table: Table, folders: Sequence[str] = ()) -> Values:
         """The values of a table with one key for each field. The caller reads the ``folders``."""

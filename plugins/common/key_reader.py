@@ -225,7 +225,7 @@ def _socket_below(setting: str, allowed: str | Sequence[str], value: str) -> str
     if not FILE.fullmatch(path):
         raise ValueError(f"expected unix:/absolute/path, not {shown(value)}")
     if not allowed:
-        raise ValueError(f"sockets are refused: the plugin's setting {setting} names no folder for them")
+        raise ValueError(f"sockets are refused: the plugin's setting {setting} names no directory for them")
     places = [allowed] if isinstance(allowed, str) else allowed
     is_listed = not isinstance(allowed, str) and path in allowed
     is_allowed = is_listed or any(path.startswith(place.rstrip("/") + "/") for place in places)

@@ -71,7 +71,7 @@ def below(setting: str, pattern: str = "{}") -> Callable[[Any, str], str]:
 
     def convert(value: Any, folder: str) -> str:
         if not folder:
-            raise ValueError(f"is refused: the plugin's setting {setting} names no folder")
+            raise ValueError(f"is refused: the plugin's setting {setting} names no directory")
         found = posixpath.join(folder, pattern.format(value)) if isinstance(value, str) else ""
         inside = found.startswith(folder.rstrip("/") + "/") and posixpath.normpath(found) == found
         if not inside or not FILE.fullmatch(found):

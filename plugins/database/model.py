@@ -474,7 +474,7 @@ def _host(name: str) -> str:
     except ValueError:
         known = (_SOCKET if name.startswith("/") else HOST).fullmatch(name)
     if not known or re.fullmatch(r"[0-9.]+", name):
-        raise ValueError(f"host: expected a host name, an IP address or a folder, not {shown(name)}")
+        raise ValueError(f"host: expected a host name, an IP address or a directory, not {shown(name)}")
     return name
 
 

@@ -71,7 +71,7 @@ def read(text: str) -> tuple[dict[str, Any], Notation]:
     """The fields that the URL has, with unchecked values, and its notation. Raises ValueError."""
     url = _URL.fullmatch(text.strip())
     if url is None and re.match(r"[^/]*://(?:[^/]*@)?//", text):
-        raise ValueError(f"{_FORM}; write a socket as ?host=/FOLDER")
+        raise ValueError(f"{_FORM}; write a socket as ?host=/DIRECTORY")
     # Without a path, an "@" in the options is the end of a password with a question mark.
     if url is None or (url["path"] is None and "@" in (url["query"] or "")):
         raise ValueError(_FORM)

@@ -62,7 +62,9 @@ def to_ini(leaves: Iterable[tuple[tuple[str, ...], str]], section: str = "") -> 
         shown = "/" + "/".join(path)
         head = ".".join(path[:-1]) or section
         if not head:
-            raise RenderError(f"{shown}: an INI file has sections; put the key into a folder, or set section")
+            raise RenderError(
+                f"{shown}: an INI file has sections; put the key into a directory, or set section"
+            )
         if not _INI_NAME.fullmatch(path[-1]) or path[-1] != path[-1].strip() or _wrong_section(head):
             raise RenderError(f"{shown}: INI cannot hold this name")
         if value != value.strip() or "\n" in value or _CONTROL.search(value):

@@ -117,7 +117,7 @@ def settings_of(resource: Resource) -> Settings | None:
 def _paths(value: Any) -> tuple[str, ...]:
     paths = (value,) if isinstance(value, str) else tables.strings(value)
     if not paths:
-        raise ValueError("expected at least one file or folder")
+        raise ValueError("expected at least one file or directory")
     return tuple(tables.absolute_path(path) for path in paths)
 
 

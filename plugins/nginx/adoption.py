@@ -148,7 +148,9 @@ def _require_mounts(configuration: Configuration, proposal: _Proposal) -> None:
             raise CheckError(f"{file.path} is only in the container {container.name}: {remedy}")
     if view.on_host(folder := in_container.folder_for(configuration, FOLDER)) is None:
         remedy = in_container.missing_mount(container, folder, has_files=False)
-        raise CheckError(f"the container {container.name} has no folder for the files of servers: {remedy}")
+        raise CheckError(
+            f"the container {container.name} has no directory for the files of servers: {remedy}"
+        )
 
 
 def _mounted_folder(configuration: Configuration) -> str:

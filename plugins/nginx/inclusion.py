@@ -111,7 +111,7 @@ def _unread(configuration: Configuration, ours: Mapping[str, bytes]) -> Iterator
         key = servers_key(ours[dest])
         container = surroundings.container()
         if container and container.inside(dest) is None and (key is None or key in blocks):
-            remedy = "create the container with a -v that mounts this file's folder, not a copy"
+            remedy = "create the container with a -v that mounts this file's directory, not a copy"
             yield Unread(f"the container {container.name} does not see {dest}: {remedy}", True)
         elif key is None:
             yield Unread(f"nginx does not read {dest}: nothing includes it, starting from {conf}", True)

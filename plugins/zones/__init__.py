@@ -55,7 +55,7 @@ _SERVERS = {
 _ZONE_FILE = re.compile(r"[^{]*/db\.\{\{\s*item\.name\s*\}\}")
 _HOW_TO_LOAD = {
     _UNBOUND: "unbound.conf must include the rendered configuration (on EL it includes /etc/unbound/conf.d)",
-    _DNSMASQ: "dnsmasq.conf needs a conf-dir with the folder of this file",
+    _DNSMASQ: "dnsmasq.conf needs a conf-dir with the directory of this file",
     _ZONE: "the server's configuration must name this file",
 }
 
@@ -106,7 +106,7 @@ def agent_check_settings(resource: Resource) -> Problem | None:
         if template.src == _ZONE and not (
             template.for_each == "/zones/*" and _ZONE_FILE.fullmatch(template.dest)
         ):
-            return Problem('expected for_each = "/zones/*" and dest = "FOLDER/db.{{ item.name }}"', _ZONE)
+            return Problem('expected for_each = "/zones/*" and dest = "DIRECTORY/db.{{ item.name }}"', _ZONE)
         if template.src == _UNBOUND and not _folder(resource):
             return Problem(f"it names the files of {_ZONE}; add that template", _UNBOUND)
         if template.src == _DNSMASQ and (_folder(resource) or _server(resource) != _DNSMASQ):

@@ -123,7 +123,7 @@ def test_an_export_is_imported_into_another_folder(world: Invited) -> None:
         button(page, "Import").click()
         upload(page, "keys.json", content)
         page.get_by_label("Put before each key").fill(prefix)
-        page.get_by_label("In place of the folder").fill(source)
+        page.get_by_label("In place of the directory").fill(source)
         button(page, "Compare").click()
         confirm(page, "Write")
         assert [*world.site.values(prefix)] == [

@@ -158,7 +158,7 @@ def test_ones_own_and_invalid_proposals(site: Site, team: Team) -> None:
     expect(button(page, "Review")).to_have_count(2)
     expect(row(page, "<b>urgent</b>")).to_contain_text("invalid")
     review(page, invalid)
-    expect(page.get_by_text("It has a key outside its folder.")).to_be_visible()
+    expect(page.get_by_text("It has a key outside its directory.")).to_be_visible()
     expect(button(page, "Approve")).to_have_count(0)
     confirm(page, "Reject")
 

@@ -104,7 +104,7 @@ def test_what_is_left_to_a_person_is_listed_and_fails(tmp_path: Path) -> None:
     )
     for part in (
         "a.tmpl:2: the agent does not decrypt",
-        "below the folder",
+        "below the directory",
         "missing: cannot be read",
         "not TOML",
     ):
@@ -154,7 +154,7 @@ def test_no_file_is_replaced_unasked(tmp_path: Path) -> None:
     with pytest.raises(FilesError, match=r"a\.j2: exists already; nothing was written"):
         convert("confd", old, new)
     assert os.listdir(new) == ["templates"]
-    with pytest.raises(FilesError, match="a folder of its own"):
+    with pytest.raises(FilesError, match="a directory of its own"):
         convert("confd", old, old, "--force")
     assert convert("confd", old, new, "--force").exit_code == 0
     assert (new / "templates/a.j2").read_text() == "a"

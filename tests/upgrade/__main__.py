@@ -33,7 +33,7 @@ def checkout_of(name: str) -> Path:
     commit = subprocess.run(asked, cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip()
     if not commit:
         sys.exit(
-            f'test-upgrade: "{name}" is neither a commit of this repository nor a folder with {PROGRAM}; '
+            f'test-upgrade: "{name}" is neither a commit of this repository nor a directory with {PROGRAM}; '
             "in a shallow clone, run `git fetch --unshallow`"
         )
     folder = ROOT / "build" / "releases" / commit

@@ -33,7 +33,9 @@ def directives(message: str) -> str:
     """The lines of a drop-in that would prevent this error; "" if a sandbox does not cause it."""
     if found := _READ_ONLY.search(message):
         paths = _PATH.findall(message[: found.start()])[-1:] or _PATH.findall(message[found.end() :])[:1]
-        folder = (paths[0] if os.path.isdir(paths[0]) else os.path.dirname(paths[0])) if paths else "FOLDER"
+        folder = (
+            (paths[0] if os.path.isdir(paths[0]) else os.path.dirname(paths[0])) if paths else "DIRECTORY"
+        )
         return f"ReadWritePaths=-{folder}"  # without the dash, a missing folder fails the agent's start
     return _permission(message)
 

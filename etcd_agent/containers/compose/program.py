@@ -64,7 +64,7 @@ class Program:
         """Return why compose cannot create the same containers, with the cure; or ""."""
         container = self._container
         if not self._definition.service:
-            return "its compose files cannot be read: mend them"
+            return "its compose files cannot be read: fix them"
         if container.is_of_podman and not container.is_of_podman_compose:
             for other in engine.all_of(container.engine):
                 if any(map(other.needs, self._replicas)):

@@ -46,8 +46,8 @@ def lock(folder: str) -> int:
     # The folder is not created: below a mount point without its device, that would fill another one.
     if not os.path.lexists(folder):
         raise DiskFailed(
-            f"{folder}: No such file or directory; mount its device, or on a new one create the folder for "
-            f"the server's user: install -d -o etcd-py -g etcd-py -m 700 {shlex.quote(folder)}"
+            f"{folder}: No such file or directory; mount its device, or on a new one create the directory "
+            f"for the server's user: install -d -o etcd-py -g etcd-py -m 700 {shlex.quote(folder)}"
         )
     with failures_of(folder):
         descriptor = os.open(f"{folder}/{LOCK}", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -54,7 +54,7 @@ def test_json_and_single_keys_are_equivalent() -> None:
         ({"app": '{"user": "u", "password": 5}'}, "password: expected a text, not int"),
         ({"app__user": "u", "app__password": "secret\n"}, "is there a line feed at its end"),
         ({"app__user": ""}, "user: expected a text that is not empty"),
-        ({"app__user": "u", "app__host": "a b"}, "host: expected a host name, an IP address or a folder"),
+        ({"app__user": "u", "app__host": "a b"}, "host: expected a host name, an IP address or a directory"),
         ({"app__user": "u", "app__host": "1.2.3"}, "host: expected a host name"),
         ({"app__user": "u", "app__port": "x"}, "expected a port from 1"),
         ({"app__user": "u", "app__host": "a,b,c", "app__port": "1,2"}, "expected one port or 3"),

@@ -101,7 +101,7 @@ def test_a_small_site_is_a_configuration_for_haproxy(tmp_path: Path) -> None:
         ("/frontends/web/routes/x", '{"backend": "app", "path": "/ }"}', "path: expected a path"),
         ("/frontends/web/routes/x", '{"backend": "app", "if": "!a"}', "/frontends/web/acls/a is not there"),
         ("/frontends/web/routes/x", '{"backend": "app", "sni": "a"}', "sni needs mode tcp"),
-        ("/frontends/web/routes/x", '{"map": "a"}', "the plugin's setting maps names no folder"),
+        ("/frontends/web/routes/x", '{"map": "a"}', "the plugin's setting maps names no directory"),
         ("/frontends/web/acls/x", '{"host": "a", "path": "/"}', "expected exactly one of source"),
         ("/frontends/web/bind_tls", "443", "bind_tls needs certificate"),
         ("/frontends/web/users", '{"ann": "secret"}', "expected a hash"),
@@ -157,7 +157,7 @@ def test_sockets_are_only_allowed_below_the_configured_folder(path: str) -> None
     with pytest.raises(RenderError, match="expected a socket below /run/web"):
         build({**BASE, "/ha/frontends/web/bind": f"unix:{path}"})
     bare = resource_of("haproxy", prefix="/ha", keys=("/backends", "/frontends"))
-    with pytest.raises(RenderError, match="the plugin's setting sockets names no folder"):
+    with pytest.raises(RenderError, match="the plugin's setting sockets names no directory"):
         plugin_module("haproxy.model").build(
             view_of(bare, {**BASE, "/ha/frontends/web/bind": "unix:/run/web/a"})
         )

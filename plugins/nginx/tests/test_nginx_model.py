@@ -138,7 +138,7 @@ def test_the_socket_of_a_server_must_be_below_the_configured_folder() -> None:
     values = {**BASE, "/nginx/upstreams/app/servers/a": "unix:/run/app/a"}
     allowed = resource({"server_sockets": "/run/app"})
     assert "    server unix:/run/app/a weight=1 " in rendered("nginx", allowed, values, "http.conf.j2")
-    with pytest.raises(RenderError, match="the plugin's setting server_sockets names no folder"):
+    with pytest.raises(RenderError, match="the plugin's setting server_sockets names no directory"):
         build(values)
 
 
@@ -239,8 +239,8 @@ def test_bad_addresses(address: str) -> None:
         ("servers/web/locations/root", '{"upstream": "app", "upstream_name": "a"}', 'the scheme "https"'),
         ("servers/web/listen_tls", "443", "listen_tls needs certificate"),
         ("servers/web/http2", "true", "http2 needs listen_tls"),
-        ("servers/web/certificate", "a.pem", "the plugin's setting certificates names no folder"),
-        ("servers/web/access_log", "a", "the plugin's setting logs names no folder"),
+        ("servers/web/certificate", "a.pem", "the plugin's setting certificates names no directory"),
+        ("servers/web/access_log", "a", "the plugin's setting logs names no directory"),
         ("servers/web/limits", "none", "names /limits/none, which is not there"),
         ("servers/web/allow", "10.0.0.1/8", "expected an address or a network"),
         ("servers/web/rewrites", '[{"regex": "a"}]', "the field 'to' is missing"),

@@ -208,7 +208,7 @@ def test_an_edit_between_show_and_approve_makes_another_proposal_by_its_editor(t
 def test_what_a_proposer_writes_by_hand_is_validated(team: Team) -> None:
     good = encode([team.change("~/a", b"1")], "")
     raw = {
-        "outside its folder": encode([team.change("~/a", b"1"), team.change("/bank/limit", b"1")], ""),
+        "outside its directory": encode([team.change("~/a", b"1"), team.change("/bank/limit", b"1")], ""),
         "revision after its own": encode([team.change("~/a", b"1", 2**40)], ""),
         "not in the format": good[:-1] + b',"proposer":"ops2"}',
     }

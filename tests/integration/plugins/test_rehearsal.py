@@ -151,7 +151,7 @@ def declarations_in(report):
         ),
         ("sites/shop", "auth_basic staff;", "", "https://shop.test/admin/: 401 -> 200 from unix:"),
         ("sites/shop", "auth_request /login;", "", "/staff/: 401 -> 200 from 127.0.0.1:9000"),
-        ("sites/shop", "auth_basic staff;", "alias TOP/www/; } location /b/ {", "401 -> 403 for a folder"),
+        ("sites/shop", "auth_basic staff;", "alias TOP/www/; } location /b/ {", "401 -> 403 for a directory"),
         ("sites/shop", "deny all;", "", "/private/: 403 -> 200 from 10.0.0.6:443"),
         ("sites/blog", "known) { deny all;", "known) {", "http://blog.test/.env: 403 -> 404"),
         ("sites/blog", "sql|", "", "http://blog.test/file.sql: 403 -> 404"),

@@ -46,7 +46,7 @@ CHANGES = (
            before={"/frontends/old/bind": "127.0.0.1:<port2>", "/frontends/old/backend": "old",
                    "/backends/old/servers/a": "<web3>"}),
     Change(JSON, "a setting", {"/debug": DELETED}),
-    Change(in_a_group(JSON), "a folder of settings in a group", {"/log/": DELETED}),
+    Change(in_a_group(JSON), "a directory of settings in a group", {"/log/": DELETED}),
     Change(JSON, "all settings under their old names",
            {"/": DELETED, **{f"/shop{key}": value for key, value in JSON.keys.items()}}),
     Change(OWN_TEMPLATE, "a key that has a default", {"/port": DELETED}, before={"/port": "9090"}),

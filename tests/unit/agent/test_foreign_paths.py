@@ -84,7 +84,7 @@ def test_a_folder_that_is_a_link_of_another_user_is_refused(
 ) -> None:
     link(theirs / "conf", victim.parent, owner)
     with pytest.raises(
-        FilesError, match=rf"the link {theirs}/conf is in a folder that belongs to uid {STRANGER}"
+        FilesError, match=rf"the link {theirs}/conf is in a directory that belongs to uid {STRANGER}"
     ):
         host_of(tmp_path, theirs / "conf/victim").apply("one")
     with pytest.raises(FilesError, match="it is not followed"):

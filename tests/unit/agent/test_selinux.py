@@ -163,7 +163,7 @@ def test_a_folder_is_only_relabelled_if_it_holds_nothing_else(host, tmp_path):
 @pytest.mark.parametrize("use", [Use.PID_FILE, Use.BIND_SOCKET])
 def test_what_the_service_creates_at_each_start(host, tmp_path, name, use):
     assert advice(tmp_path, use, "/run/no-such-nginx.pid") == []
-    assert advice(tmp_path, use, "F/a.pid") == ["# move it from F to a folder of its own, and label that"]
+    assert advice(tmp_path, use, "F/a.pid") == ["# move it from F to a directory of its own, and label that"]
     labelled(host, tmp_path / "run", "usr_t")
     assert advice(tmp_path, use, "F/run/a.pid") == relabel(name, "F/run")
 

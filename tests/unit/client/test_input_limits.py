@@ -87,7 +87,7 @@ def test_a_folder_is_measured_before_it_is_read(tmp_path, monkeypatch, read):
     with pytest.raises(InputError, match="its files have 90 MiB: expected at most 64 MiB"):
         read(tmp_path / "all")
     monkeypatch.setattr(limits, "MAX_FILES", 2)
-    with pytest.raises(InputError, match="too many files and subfolders: expected at most 2"):
+    with pytest.raises(InputError, match="too many files and subdirectories: expected at most 2"):
         read(tmp_path / "all")
 
 

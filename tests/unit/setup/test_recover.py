@@ -84,7 +84,7 @@ def test_the_copy_has_the_log_and_outlasts_the_directory(data_dir: Path) -> None
 def test_a_place_without_room_or_within_the_data_is_refused(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with pytest.raises(SetupError, match="expected a folder outside"):
+    with pytest.raises(SetupError, match="expected a directory outside"):
         kept_data.place_for_copy(data_dir, data_dir / "snapshot")
     monkeypatch.setattr(shutil, "disk_usage", lambda _: Mock(free=10))
     with pytest.raises(SetupError, match="10 B free"):

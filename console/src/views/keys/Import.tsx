@@ -137,7 +137,7 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
           />
         </Field>
         {input.prefix && (
-          <Field label={t("In place of the folder")}>
+          <Field label={t("In place of the directory")}>
             <input
               placeholder={plan ? escaped(plan.source) : ""}
               value={input.source}

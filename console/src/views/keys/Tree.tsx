@@ -183,7 +183,7 @@ export function Tree(props: Props) {
               {child ? (
                 <>
                   <Literal of={(level > 1 && slice(child.key, parent.length)) || child.key} />
-                  <span class="mark" title={t("Mark a key or a folder")} aria-hidden />
+                  <span class="mark" title={t("Mark a key or a directory")} aria-hidden />
                 </>
               ) : (
                 <span class="quiet">
