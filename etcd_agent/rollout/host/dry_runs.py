@@ -60,14 +60,18 @@ class PartTester:
                     return write.revision
         return 0
 
-    def test_held(self, names: Collection[str]) -> Generator[ApplyStep, PassResult, None]:
-        """Test the waiting writes of these parts that are due, and release each part that passes."""
+    def test_held(self, names: Collection[str], *, is_done: bool) -> Generator[ApplyStep, PassResult, None]:
+        """Test the waiting writes of these parts that are due, and release each part that passes.
+
+        ``is_done``: the host's files are those of all writes that are not held. The test then includes those
+        writes, also any that have changed no file, because a held write may have waited for one of them.
+        """
         versions, holds = self._versions, self._versions.holds
         for part in self._to_test(names):
             if self._clock() < self._due_at.get((part.name, part.rollout), 0.0):
                 continue
             together = [each for each in holds.parts if not set(each.keys).isdisjoint(part.keys)]
-            base = versions.running() or versions.present
+            base = versions.present if is_done else versions.running() or versions.present
             result = yield self._step(
                 base.with_keys_of(versions.newest.entries, keys_of(together)), probes=True
             )

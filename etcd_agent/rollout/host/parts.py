@@ -85,7 +85,7 @@ class HostParts:
             and before.state in _AT_REST
             and not getattr(result, "reloaded", False)
         ):
-            yield from self._tester.test_held(guidance.tests)
+            yield from self._tester.test_held(guidance.tests, is_done=records.status.state == HostState.DONE)
             records.note_released(holds.released)
         yield from self._survey(guidance.tests)
         yield from self._check_health(guidance)

@@ -394,15 +394,17 @@ def test_a_good_commit_and_its_revert_arrive(edge, name):
     wait_until(lambda: state() == before, "the revert has arrived")
 
 
-def test_the_host_refuses_a_loss_that_nobody_has_checked_until_a_later_commit_declares_it(nginx):
-    with nginx.reverting((BLOG, "alias TOP/www/docs/", "return 451")):
+# From the fourth write in a row that changes no file, the host reports to its group only after a pause.
+@pytest.mark.parametrize("status", [451, 452, 453, 454, 455])
+def test_the_host_refuses_a_loss_that_nobody_has_checked_until_a_later_commit_declares_it(nginx, status):
+    with nginx.reverting((BLOG, "alias TOP/www/docs/", f"return {status}")):
         done = nginx.merge_job()
-        assert done.returncode == 8 and "/docs/: 200 -> 451" in done.stdout, done
+        assert done.returncode == 8 and f"/docs/: 200 -> {status}" in done.stdout, done
         assert "\nnext: git revert " in done.stdout
-        nginx.commit((EXPECTED, "", "http://blog.test/docs/ 451"))
+        nginx.commit((EXPECTED, "", f"http://blog.test/docs/ {status}"))
         done = nginx.apply("--check", "--yes")
         assert done.returncode == 0, done
-        wait_until(lambda: status_of("http://blog.test/docs/") == 451, nginx.agent.tail)
+        wait_until(lambda: status_of("http://blog.test/docs/") == status, nginx.agent.tail)
 
 
 @pytest.mark.parametrize(
