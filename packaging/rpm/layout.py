@@ -80,7 +80,8 @@ def unpack(wheel: Path, private: Path, owners: dict[str, str]) -> None:
         for name in members(archive):
             content = archive.read(name)
             target = private / folder / name
-            if target.exists() and target.read_bytes() != content:
+            # SQLite's extension does not depend on Python, but each wheel has its own build of it.
+            if target.exists() and target.read_bytes() != content and name != NEEDED:
                 raise SystemExit(f"layout: {wheel.name}: {name} differs from that of another wheel")
             target.parent.mkdir(parents=True, exist_ok=True)
             target.write_bytes(content)
