@@ -257,7 +257,7 @@ def test_a_signal_is_repeated_if_a_finalizer_drops_it(
 
 
 def test_a_lock_starts_no_command_after_a_dropped_signal(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     @contextmanager
     def holding() -> Iterator[None]:
@@ -270,8 +270,10 @@ def test_a_lock_starts_no_command_after_a_dropped_signal(
         return held
 
     monkeypatch.setattr("etcd_ctl.data.locks.Lock", lock)
+    monkeypatch.setattr("etcd_ctl.data.locks._refuse_other_keys", lambda client, name: None)
     with pytest.raises(SystemExit) as ended:
         main(["lock", "job", "touch", str(tmp_path / "started")])
+    assert "context canceled" in capsys.readouterr().err
     assert (ended.value.code, list(tmp_path.iterdir())) == (1, [])
 
 
