@@ -101,7 +101,7 @@ class Services:
             self._reporter.changed(status)
 
     def used_keys(self, name: str, use: KeyUse) -> None:
-        """Tell the reporter, if there is one, which keys the resource ``name`` has used in a pass."""
+        """Note, for the host's next report to the store, which keys the resource's templates have read."""
         if self._reporter is not None:
             self._reporter.used_keys(name, use)
 

@@ -55,9 +55,10 @@ class StoppedHosts:
         self._known: dict[tuple[frozenset[str], int], Entries | None] = {}
 
     def lacks(self, report: ResourceReport) -> bool:
-        """Whether a stopped host may be missing a change, judging by its last report about a resource.
+        """Whether a host whose agent does not run may be missing a change, judging by its last report.
 
-        It is false if the resource reads none of the keys in scope, or is known to run their present values.
+        It is false if the resource reads none of the keys that the command waits for, or is known to run
+        their present values.
         """
         roots = frozenset(roots_read(report))
         wanted = roots if self._scope is None else _common(roots, self._scope)

@@ -178,7 +178,8 @@ def agent_adapt(
 ) -> None:
     """Refuse a change whose files the application would misread. It changes no file.
 
-    That concerns secrets that dotenv would read differently, and lists that a gap would turn into maps.
+    That concerns secrets that dotenv would read differently, and lists with a missing number, such as the
+    keys ``0`` and ``2`` without ``1``, which would be written as maps.
     """
     if (settings := settings_of(resource)) is None:
         return
