@@ -88,7 +88,8 @@ get_wheels() {
             -r "$here/requirements.txt" -r "$here/encryption-requirements.txt"
     done
     pip wheel --no-deps --no-index --no-build-isolation --wheel-dir "$wheels/bundled" "$wheels"/bundled/*.tar.gz
-    rm -f "$wheels"/bundled/*.tar.gz
+    # Python 3.15 prefers wheels for abi3t, but the same package's wheel for abi3 serves all Pythons.
+    rm -f "$wheels"/bundled/*.tar.gz "$wheels"/bundled/*.abi3t-*.whl
     made "$wheels"
 }
 
