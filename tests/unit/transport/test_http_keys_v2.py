@@ -45,6 +45,11 @@ def test_huge_numbers() -> None:
         parse(put("ttl=1" + "0" * 400), NOW_NS)
 
 
+def test_a_redirect_keeps_the_query_in_ascii() -> None:
+    request = Request("GET", "/v2/keys//a", "a=%00&b=\u0663&c=%", *put()[3:])
+    assert dict(redirect(request).headers)["Location"] == "/v2/keys/a?a=%00&b=%D9%A3&c=%"
+
+
 @pytest.mark.parametrize(
     ("path", "location"),
     [("/v2/keys//a", "/v2/keys/a"), ("/v2/keys/a/../é/", "/v2/keys/%C3%A9/"), ("/v2/keys/a/./b?", None)],

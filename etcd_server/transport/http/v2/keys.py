@@ -12,6 +12,7 @@ import time
 from collections.abc import Mapping, Sequence
 from html import escape
 from posixpath import normpath
+from string import punctuation
 from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote_to_bytes
 
@@ -191,7 +192,8 @@ def redirect(request: Request) -> HttpAnswer | None:
     clean = normpath(path) + ("/" if path.endswith("/") else "")
     if clean == path:
         return None
-    location = quote(clean, safe="/$&+,:;=@~") + (f"?{request.query}" if request.query else "")
+    query = quote(request.query, safe=punctuation)  # A header can carry only ASCII.
+    location = quote(clean, safe="/$&+,:;=@~") + (f"?{query}" if query else "")
     headers: Headers = [("Location", location)]
     if request.method not in ("GET", "HEAD"):
         return HttpAnswer(301, headers, b"")
