@@ -113,6 +113,10 @@ def present(context: ssl.SSLContext, certificate: str, key: str, issuers: Iterab
         raise ValueError(
             f"certificate and key {certificate}, {key}: {_reason(error, certificate)}"
         ) from error
+    # Newer versions of OpenSSL load these, and each server would then refuse the handshake.
+    for link in _certificates_in(certificate):
+        if link.has_weak_hash:
+            raise ValueError(f"{certificate}: the certificate {link.title} {link.weakness}")
 
 
 def _certificates_in(path: str) -> list[Certificate]:
