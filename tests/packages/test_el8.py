@@ -61,12 +61,14 @@ def test_systemd_239_can_run_the_unit(unit):
 def test_a_forbidden_call_fails_and_does_not_kill(unit):
     """As in `haproxy -c` on a machine with NUMA, and in the agent when it waits for a command."""
     program = """
-import errno, os
-for call in (lambda: os.sched_setaffinity(0, os.sched_getaffinity(0)), lambda: os.pidfd_open(os.getpid())):
-    try:
-        call()
-    except OSError as error:
-        print(errno.errorcode[error.errno])
+import ctypes, errno, os
+try:
+    os.sched_setaffinity(0, os.sched_getaffinity(0))
+except OSError as error:
+    print(errno.errorcode[error.errno])
+# pidfd_open, which some builds of Python lack
+if ctypes.CDLL(None, use_errno=True).syscall(434, os.getpid(), 0) < 0:
+    print(errno.errorcode[ctypes.get_errno()])
 """
     assert run(confined(unit, sys.executable, "-c", program)).split() == ["ENOSYS", "ENOSYS"]
 

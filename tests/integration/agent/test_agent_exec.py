@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import select
 import signal
 import subprocess
 import sys
@@ -145,10 +143,18 @@ def test_a_signal_ends_the_program_of_a_start_script(
     script = f"{script_trap}; sh -c '{program_trap}; echo $$; exec sleep {SCENARIO_S}'; echo ended"
     with running(tmp_path, client, "--prefix /script --kill-timeout 100ms", script) as process:
         shows(tmp_path / "out", "\n")
-        with open(os.pidfd_open(int((tmp_path / "out").read_text()))) as program:
-            process.send_signal(number)
-            assert process.wait(WAIT_S) == status
-            assert select.select([program], [], [], WAIT_S)[0], "the program has ended"
+        status_file = Path(f"/proc/{int((tmp_path / 'out').read_text())}/status")
+        assert "(zombie)" not in status_file.read_text()
+        process.send_signal(number)
+        assert process.wait(WAIT_S) == status
+
+        def has_ended():
+            try:
+                return "(zombie)" in status_file.read_text()
+            except (FileNotFoundError, ProcessLookupError):
+                return True
+
+        wait_until(has_ended, "the program has ended")
 
 
 def test_a_child_that_ends_at_once_or_cannot_start(tmp_path: Path, client: Client) -> None:

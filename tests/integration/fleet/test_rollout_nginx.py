@@ -167,7 +167,8 @@ def test_a_bad_day(kind, tmp_path):
         backends["c"].revoke()
         site.serve(*["one: a b"] * 4)
         assert site.result() == (6, "halted")
-        assert site.run("fleet").stdout.count("APPLIED") == 0, "no host has the present keys"
+        shown = site.run("fleet")
+        assert shown.returncode == 6 and "4 resources: 3 APPLIED, 1 ROLLED_BACK" in shown.stdout
         with Client(server.url, user="ann", password="secret") as ann:
             assert not any(re.search(rb"\bone", kv.value) for kv in ann.get_prefix("/_agents/").kvs)
             with pytest.raises(PermissionDenied):
