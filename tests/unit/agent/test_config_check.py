@@ -71,7 +71,7 @@ def test_a_file_of_confd_needs_a_key_outside_its_keys(tmp_path: Path, template: 
 
 def test_folders_programs_and_owners(tmp_path: Path) -> None:
     assert found(tmp_path, "", dest="no/out") == [
-        "F/no/out: there is no folder F/no (make_directories = true makes it)"
+        "F/no/out: there is no directory F/no (make_directories = true makes it)"
     ]
     assert found(tmp_path, "", "make_directories = true", dest="no/sub/out") == []
     (tmp_path / "file").touch()
