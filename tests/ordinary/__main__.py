@@ -16,6 +16,8 @@ from pathlib import Path
 from tests.upgrade.__main__ import ROOT, checkout_of
 
 HERE = Path(__file__).parent
+SYSTEM_PYTHON = "/usr/bin/python3"
+"""Commits are built for it, as packages are: 0.7.0 cannot render all templates on Python 3.14 or later."""
 
 
 def main(arguments: list[str]) -> int:
@@ -24,7 +26,8 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--old", default="latest", help="default: the latest release")
     parser.add_argument("--new", default=str(ROOT), help="default: today's programs")
     options = parser.parse_args(arguments[:end])
-    checkouts = {"ORDINARY_OLD": str(checkout_of(options.old)), "ORDINARY_NEW": str(checkout_of(options.new))}
+    old, new = (str(checkout_of(each, SYSTEM_PYTHON)) for each in (options.old, options.new))
+    checkouts = {"ORDINARY_OLD": old, "ORDINARY_NEW": new}
     # Without the bytecode, each start of a program would compile its modules again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     signal.signal(signal.SIGINT, lambda *_: None)  # pytest gets it too, and must stop its servers

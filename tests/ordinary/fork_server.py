@@ -20,7 +20,7 @@ from typing import NoReturn
 
 PROGRAMS = ("etcd-py-agent", "etcd-pyctl")
 PACKAGES = ("etcd_agent", "etcd_agent_plugins", "etcd_client", "jinja2")
-NOT_IMPORTED = {"__main__", "tests"}
+NOT_IMPORTED = {"__main__", "tests", "aio"}  # The last needs aiohttp, which a release has only for its tests.
 
 
 def import_below(name: str) -> None:

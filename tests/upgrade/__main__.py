@@ -23,7 +23,7 @@ RUST = ("wire", "rows", ".cargo", ":!*.md")
 DEPENDENCIES = ("packaging/rpm/requirements.txt", "packaging/rpm/build-requirements.txt")
 
 
-def checkout_of(name: str) -> Path:
+def checkout_of(name: str, python: str = sys.executable) -> Path:
     """The built checkout of a commit, or the folder itself. Ends the program if it cannot be had."""
     if (Path(name) / PROGRAM).exists():
         return Path(name).resolve()
@@ -37,10 +37,12 @@ def checkout_of(name: str) -> Path:
             "in a shallow clone, run `git fetch --unshallow`"
         )
     folder = ROOT / "build" / "releases" / commit
+    if python != sys.executable:
+        folder = folder.with_name(f"{commit}-{Path(python).resolve().name}")
     if not (folder / "built").exists():
         print(f"test-upgrade: building {commit} in {folder} (once)", file=sys.stderr)
         try:
-            build(commit, folder)
+            build(commit, folder, python)
         except subprocess.CalledProcessError as error:
             sys.exit(f"test-upgrade: {commit} cannot be built: {error}")
     return folder
@@ -78,7 +80,7 @@ def share_dependencies(folder: Path) -> None:
     (packages / "shared.pth").write_text(sysconfig.get_path("purelib"))
 
 
-def build(commit: str, folder: Path) -> None:
+def build(commit: str, folder: Path, python: str = sys.executable) -> None:
     """Install the commit in a virtual environment of its own, without optimisation and without a console.
 
     Rust libraries and dependencies that have not changed since are taken from today's build.
@@ -88,7 +90,7 @@ def build(commit: str, folder: Path) -> None:
     files = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
     # With the times of the commit, cargo would take the library of another commit for up to date.
     subprocess.run(["tar", "-x", "--touch", "-C", folder], input=files, check=True)
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder / ".venv"], check=True)
+    subprocess.run([python, "-m", "venv", "--without-pip", folder / ".venv"], check=True)
     environment = {
         **os.environ,
         "PATH": f"{os.environ['PATH']}:{Path.home()}/.cargo/bin",
@@ -105,7 +107,7 @@ def build(commit: str, folder: Path) -> None:
             subprocess.run([folder / "scripts/build_crates.sh", "dev"], env=environment, check=True)
             environment["ETCD_PY_IN_PLACE"] = "1"
     install = ["install", "--quiet", "--editable", "."]
-    if is_unchanged(commit, DEPENDENCIES):
+    if python == sys.executable and is_unchanged(commit, DEPENDENCIES):
         share_dependencies(folder)
         install += ["--no-deps", "--no-build-isolation", "--ignore-installed"]
     pip = [sys.executable, "-m", "pip", "--python", ".venv/bin/python", "--disable-pip-version-check"]
