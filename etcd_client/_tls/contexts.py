@@ -115,7 +115,7 @@ def present(context: ssl.SSLContext, certificate: str, key: str, issuers: Iterab
         ) from error
     # Newer versions of OpenSSL load these, and each server would then refuse the handshake.
     for link in _certificates_in(certificate):
-        if link.has_weak_hash:
+        if link.weakness and link.hash_name in ("md2", "md5", "sha1"):
             raise ValueError(f"{certificate}: the certificate {link.title} {link.weakness}")
 
 

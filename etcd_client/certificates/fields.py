@@ -21,7 +21,6 @@ _SERVER_PURPOSES = {"server_auth", "any_extended_key_usage"}
 _PKCS1 = "1.2.840.113549.1.1."
 _CURVES = ("secp256r1", "secp384r1", "secp521r1")
 _ED25519_AND_ML_DSA = {"1.3.101.112", *(f"2.16.840.1.101.3.4.3.{number}" for number in (17, 18, 19))}
-_SIGNED_WITH = "is signed with"
 _WEAK_HASHES = {"md2": "MD2", "md5": "MD5", "sha1": "SHA-1", "sha224": "SHA-224"}
 _LEAST_RSA_BITS, _MOST_RSA_BITS = 2048, 8192
 _NEW_KEY = "issue it again with a key of RSA (2048 to 8192 bits), ECDSA (P-256, P-384, P-521) or Ed25519"
@@ -53,6 +52,8 @@ class Certificate:
     """A critical one that the listeners do not know."""
     weak_key: str
     weak_signature: str
+    hash_name: str
+    """The hash of its signature as asn1crypto names it, such as sha256; "" if that is not known."""
     lacks_server_auth: bool = False
     """Its extended key usage does not name serverAuth, which OpenSSL requires even beside "any purpose"."""
 
@@ -65,11 +66,6 @@ class Certificate:
     def weakness(self) -> str:
         """A weak key or signature. The signature of a root proves nothing, so it may be weak."""
         return self.weak_key or ("" if self.subject == self.issuer else self.weak_signature)
-
-    @property
-    def has_weak_hash(self) -> bool:
-        """Whether a CA has signed it with SHA-1 or an older hash."""
-        return self.weakness.startswith(_SIGNED_WITH)
 
 
 def blocks_of(pem: bytes) -> list[bytes]:
@@ -143,6 +139,7 @@ def _fields(der: bytes) -> Certificate:
         unknown_extension=next((name for name in critical if name not in _KNOWN_EXTENSIONS), ""),
         weak_key=_weak_key(key),
         weak_signature=_weak_signature(certificate),
+        hash_name=_hash_name(certificate),
         lacks_server_auth=bool(purposes) and "server_auth" not in purposes,
     )
 
@@ -177,10 +174,15 @@ def _weak_key(der: bytes) -> str:
     return ""
 
 
-def _weak_signature(certificate: x509.Certificate) -> str:
+def _hash_name(certificate: x509.Certificate) -> str:
     with suppress(ValueError):  # The algorithm is newer than asn1crypto.
-        if name := _WEAK_HASHES.get(certificate.hash_algo):
-            return f"{_SIGNED_WITH} {name}; issue it again with SHA-256"
+        return str(certificate.hash_algo)
+    return ""
+
+
+def _weak_signature(certificate: x509.Certificate) -> str:
+    if name := _WEAK_HASHES.get(_hash_name(certificate)):
+        return f"is signed with {name}; issue it again with SHA-256"
     bits = 8 * len(certificate.signature)  # A signature of RSA is as long as the key that has made it.
     if certificate["signature_algorithm"]["algorithm"].dotted.startswith(_PKCS1) and bits < _LEAST_RSA_BITS:
         return f"is signed by an RSA key of {bits} bits; issue it again from a CA with 2048 bits or more"

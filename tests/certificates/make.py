@@ -23,6 +23,7 @@ SIGNATURE, ENCIPHERMENT, CERTIFICATE_SIGNING = 0x80, 0x20, 0x04
 _HASHES = {
     "MD5": (hashes.MD5(), "4", ""),
     "SHA1": (hashes.SHA1(), "5", "1"),
+    "SHA224": (hashes.SHA224(), "14", "3.1"),
     "SHA256": (hashes.SHA256(), "11", "3.2"),
     "SHA384": (hashes.SHA384(), "12", "3.3"),
     "SHA512": (hashes.SHA512(), "13", "3.4"),

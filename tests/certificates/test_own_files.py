@@ -22,7 +22,7 @@ from etcd_server.runtime.tls.generated_certificates import with_generated
 from etcd_server.startup.joining import FetchFailed, fetch_page
 from etcd_server.startup.token_keys import signed_tokens
 from tests.certificates import make as m
-from tests.certificates.kinds import KINDS, Kind
+from tests.certificates.kinds import KINDS, NEITHER, ROOT, Kind, kind, leaf
 from tests.certificates.places import LOOPBACK, Server, presenting
 from tests.certificates.test_table import is_served, link_problem
 from tests.integration.wire_support import Owner, owner
@@ -77,6 +77,12 @@ def test_a_weak_certificate_is_refused_at_the_start(
     if not title.startswith("authority"):  # A client leaves that to its server, which may be etcd.
         with pytest.raises(ValueError, match=f"{files}/crt.*: the certificate '[a-z]+' {problem}"):
             Tls(None, (f"{files}/crt", f"{files}/key")).context()
+
+
+def test_a_client_presents_a_certificate_that_is_signed_with_sha224(tmp_path: Path) -> None:
+    """A client leaves that to its server, which may be etcd."""
+    flags_of(kind("SHA-224", NEITHER, [leaf(ROOT, how="SHA224")], [ROOT]), tmp_path / "a")
+    assert Tls(None, (f"{tmp_path}/a/crt", f"{tmp_path}/a/key")).context()
 
 
 def test_an_encrypted_key_is_named(served: Owner, tmp_path: Path) -> None:
