@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import tomllib
 from typing import Any
 
@@ -101,7 +102,10 @@ def test_older_toml_is_read_with_a_warning(text: str, expected: dict[str, Any]) 
 
 def test_an_inline_table_may_have_several_lines() -> None:
     """It is TOML 1.1, which Python reads since 3.15; before that, it gets a warning."""
-    assert parse_toml('a = [{b = 1,\n c = "d"}]', lambda _: None) == {"a": [{"b": 1, "c": "d"}]}
+    warnings: list[TextError] = []
+    assert parse_toml('a = [{b = 1,\n c = "d"}]', warnings.append) == {"a": [{"b": 1, "c": "d"}]}
+    expected = [] if sys.version_info >= (3, 15) else ["not TOML 1.0"]
+    assert [each.reason.partition(",")[0] for each in warnings] == expected
 
 
 @SEEDED

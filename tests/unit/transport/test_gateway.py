@@ -5,6 +5,7 @@ The texts about invalid JSON differ, because those of etcd come from Go's decode
 """
 
 import json
+import sys
 
 import pytest
 
@@ -119,6 +120,7 @@ def test_bodies_that_later_releases_accept(body: bytes, fields: dict[str, bytes 
     assert range_request(body) == rpc_pb2.RangeRequest(**fields)  # type: ignore[arg-type]
 
 
+PARSES_DEEPLY = sys.version_info >= (3, 13)
 WRONG = [
     (b"[]", "expected an object, got an array"),
     (b'"x"', "expected an object, got a string"),
@@ -156,6 +158,10 @@ WRONG = [
     (b'{"serializable":1}', "serializable: expected true or false, got a number"),
     (b'{"sort_order":"2"}', "sort_order: expected one of NONE, ASCEND, DESCEND, got '2'"),
     (b'{"sort_order":"descend"}', "sort_order: expected one of NONE, ASCEND, DESCEND, got 'descend'"),
+    (
+        b"[" * 9_000,
+        "not JSON at line 1, column 9001: Expecting value" if PARSES_DEEPLY else "nested too deeply",
+    ),
     (b'{"key":"Zm9v","key":"YQ=="}', "'key' is given twice"),
     (b'{"range_end":"","rangeEnd":""}', "rangeEnd: range_end is given as well, and only one of them can be"),
 ]
@@ -167,13 +173,6 @@ def test_bodies_that_etcd_refuses(body: bytes, text: str) -> None:
     assert answer.status == 400
     said = f"request body: {text}"
     assert json.loads(answer.body) == {"error": said, "code": 3, "message": said}
-
-
-def test_a_body_of_thousands_of_brackets_is_refused() -> None:
-    """Python 3.15 parses this depth, and 3.11 does not."""
-    answer = refused("/v3/kv/range", b"[" * 9_000)
-    assert answer.status == 400
-    assert json.loads(answer.body)["error"].startswith(("request body: nested too", "request body: not JSON"))
 
 
 def test_an_error_has_the_full_path_of_its_field() -> None:
