@@ -1,8 +1,9 @@
 """Refuses a change that lets the user of one database into another entry of a pool.
 
 An entry with a user lends that user's rights to each client that pgbouncer admits, and only
-``auth_type = hba`` admits a client to some entries but not to others. A pool that is open already may still
-change in other ways, so that its databases can move.
+``auth_type = hba`` admits a client to some entries but not to others. In a pool that is open already, an
+entry may still move to another server with the same user and database, because that is how a person
+fails over.
 """
 
 from __future__ import annotations
@@ -27,11 +28,13 @@ _WITH_KEYS = "to keep them apart, give each database with a user a key of its ow
 class _Access:
     """Which database users can get into which of pgbouncer's database entries.
 
-    ``users`` has the user of each entry that has one. ``admitted`` has the entries whose user can log in to
-    pgbouncer, and ``separated`` those that an hba file closes to each other's users.
+    ``users`` has the user of each entry that has one, and ``databases`` the database that it logs in to.
+    ``admitted`` has the entries whose user can log in to pgbouncer, and ``separated`` those that an hba file
+    closes to each other's users.
     """
 
     users: Mapping[str, str]
+    databases: Mapping[str, str]
     admitted: frozenset[str]
     separated: frozenset[str]
 
@@ -47,6 +50,12 @@ class _Access:
             pairs = ((own, other) for own in sorted(self.admitted) for other in self.users)
             yield from (pair for pair in pairs if self.is_open(*pair))
 
+    def lent(self, own: str, other: str) -> tuple[str, str, str] | None:
+        """Return who gets whose rights in which database through two entries; None if nobody does."""
+        if not self.is_open(own, other):
+            return None
+        return self.users[own], self.users[other], self.databases[other]
+
 
 def judge(
     resource: Resource,
@@ -54,7 +63,7 @@ def judge(
     previous: Mapping[str, bytes],
     running_auth_type: Callable[[], str],
 ) -> list[str]:
-    """Refuse a change that newly lets one database's user into another database's entry in pgbouncer.
+    """Refuse a change that gives one database's user new rights through another database's entry.
 
     Returns warnings about such access if the ``previous`` files already allowed it. ``running_auth_type``
     asks pgbouncer for its ``auth_type``, and returns "" if it cannot.
@@ -65,7 +74,8 @@ def judge(
         if (first := next(new.open_pairs(), None)) is None:
             continue
         old = _access(resource, dest, previous, ask)
-        opened = None if old == new else next((at for at in new.open_pairs() if not old.is_open(*at)), None)
+        pairs = () if old == new else new.open_pairs()
+        opened = next((pair for pair in pairs if old.lent(*pair) != new.lent(*pair)), None)
         own, other = opened or first
         line = (
             f"the user of /databases/{own} can use the entry {other} of the pool, with the rights of that "
@@ -87,8 +97,9 @@ def _access(resource: Resource, dest: str, files: Mapping[str, bytes], ask: Call
     sections = differences.sections(os.fsdecode(files.get(dest, b"")))
     entries = {name: differences.fields(entry) for name, entry in sections["databases"].items()}
     users = {name: fields["user"] for name, fields in entries.items() if "user" in fields}
+    databases = {name: entries[name].get("dbname", name) for name in users}
     if len(set(users.values())) < 2:
-        return _Access(users, frozenset(), frozenset())
+        return _Access(users, databases, frozenset(), frozenset())
 
     settings, hba_files = sections["pgbouncer"], pool_hba.dests(resource)
     if settings:
@@ -105,6 +116,7 @@ def _access(resource: Resource, dest: str, files: Mapping[str, bytes], ask: Call
     lists = [files[each] for each in other_users.dests(resource) if each in files]
     looks_users_up = any("auth_user" in each for each in (settings, *entries.values()))
     if not lists or looks_users_up or auth_type == "any":
-        return _Access(users, frozenset(users), separated)
+        return _Access(users, databases, frozenset(users), separated)
     listed = other_users.names(b"".join(lists))
-    return _Access(users, frozenset(name for name, user in users.items() if user in listed), separated)
+    admitted = frozenset(name for name, user in users.items() if user in listed)
+    return _Access(users, databases, admitted, separated)

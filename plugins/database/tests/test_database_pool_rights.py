@@ -18,8 +18,8 @@ INI, USERS, HBA = "pgbouncer.ini", "userlist.txt", "pgbouncer.hba"
 OPEN = "the user of /databases/main can use the entry reports"
 
 
-def entry(user: str, host: str = "db1") -> str:
-    return json.dumps({"host": host, "user": user, "password": f"secret of {user}"})
+def entry(user: str, host: str = "db1", **more: str) -> str:
+    return json.dumps({"host": host, "user": user, "password": f"secret of {user}", **more})
 
 
 MAIN, REPORTS = {"/databases/main": entry("writer")}, {"/databases/reports": entry("reader")}
@@ -111,10 +111,27 @@ def test_hba_cannot_be_turned_off(tmp_path: Path) -> None:
         host.apply(MAIN | REPORTS | {"/pgbouncer/auth_type": "md5"})
 
 
-def test_a_pool_that_is_open_already_can_move_but_not_open_further(tmp_path: Path) -> None:
+def test_a_pool_that_is_open_already_follows_a_failover_by_hand(tmp_path: Path) -> None:
     host = Host(tmp_path, INI, USERS)
     host.apply(MAIN | REPORTS, force=True)
-    moved = {"/databases/main": entry("next_writer", "db2")} | REPORTS
-    assert OPEN in host.apply(moved) and "host=db2" in host.text(INI)
-    with pytest.raises(RenderError, match="/databases/archive can use the entry main"):
-        host.apply(moved | {"/databases/archive": entry("reader")})
+    assert OPEN in host.apply({"/databases/main": entry("writer", "db2")} | REPORTS)
+    assert "host=db2" in host.text(INI)
+
+
+@pytest.mark.parametrize(
+    ("change", "opened"),
+    [
+        ({"/databases/archive": entry("reader")}, "/databases/archive can use the entry main"),
+        ({"/databases/main": entry("owner")}, "/databases/main can use the entry reports"),
+        ({"/databases/reports": entry("reader", database="payroll")}, OPEN),
+    ],
+)
+def test_a_pool_that_is_open_already_lends_no_further_rights(
+    tmp_path: Path, change: dict[str, str], opened: str
+) -> None:
+    host = Host(tmp_path, INI, USERS)
+    host.apply(MAIN | REPORTS, force=True)
+    before = host.text(INI)
+    with pytest.raises(RenderError, match=opened):
+        host.apply(MAIN | REPORTS | change)
+    assert host.text(INI) == before
