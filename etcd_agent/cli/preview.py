@@ -47,7 +47,7 @@ from etcd_client.changelog import note_warning
 from etcd_common.display.questions import is_confirmed
 from etcd_common.display.streams import joined, styled
 from etcd_common.overrides import Override, override_options, take_overrides
-from etcd_fleet.operator.undone import held_warnings, write_warnings
+from etcd_fleet.operator.undone import held_warnings
 
 _MOST_HOSTS = 5
 _SHOW_SECRETS = click.option(
@@ -424,16 +424,8 @@ def _prepare(
         name = printable(key.decode(errors="surrogateescape"))
         echo(f"Warning: {name} has a lease, and put makes it permanent; `etcd-pyctl edit` keeps it", err=True)
     user = user_of(config.credentials)
-    for warning in (
-        *write_warnings(store.client, config.rollout.prefix, user, change.keys),
-        *held_warnings(
-            store.client,
-            config.rollout.prefix,
-            config.report.prefix,
-            user,
-            change.keys,
-            program="etcd-py-agent",
-        ),
+    for warning in held_warnings(
+        store.client, config.rollout.prefix, config.report.prefix, user, change.keys, program="etcd-py-agent"
     ):
         echo(warning, err=True)
     return pending

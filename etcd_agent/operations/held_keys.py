@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import replace
+from itertools import chain
 
 from etcd_agent.daemon.status import present_status
 from etcd_agent.errors import FilesError, StoreError
@@ -14,13 +15,15 @@ from etcd_agent.rollout.host.version_file import StateFileOnDisk, VersionFile
 from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.follower import Store
 from etcd_agent.store.layers import read_keys
-from etcd_client import EtcdError, PermissionDenied
-from etcd_fleet.protocol.entries import tops_of, with_keys_from
-from etcd_fleet.protocol.holds import keys_of, wanted, wanted_with_write
+from etcd_client import EtcdError, PermissionDenied, ops
+from etcd_fleet.protocol.entries import Revisions, with_keys_from
+from etcd_fleet.protocol.group_log import merged
+from etcd_fleet.protocol.holds import wanted_with_write
 from etcd_fleet.protocol.paths import Paths
-from etcd_fleet.protocol.records import Change, HeldPart
-from etcd_fleet.protocol.subtrees import split_urgent, with_roots_of, within
-from etcd_fleet.state.last_good import LastGoodStore
+from etcd_fleet.protocol.subtrees import split_urgent, within
+from etcd_fleet.state.batches import read_all
+from etcd_fleet.state.group import Group, ResourceState
+from etcd_fleet.state.values import ValueStore
 
 
 def without_held_parts(
@@ -47,9 +50,10 @@ def read_keys_of_group(config: AgentConfig, store: Store, resource: Resource) ->
     stored, settings = read_keys(config, store, resource), config.rollout
     if not settings.group or is_of_v2(stored):
         return stored
-    records = _records_of(config, store, resource)
     try:
-        return replace(stored, entries=_without_stopped(records, stored.entries))
+        state = _read_log(config, store, resource)
+        held = state.log.left_out_of(state.log.free) if state.log.stable else {}
+        return _with_puts(config, store, resource, stored, state, held)
     except PermissionDenied:  # A person's login need not be allowed to see the group.
         return stored
     except EtcdError as error:
@@ -61,27 +65,33 @@ def read_last_good_keys(config: AgentConfig, store: Store, resource: Resource) -
 
     Raises EtcdError.
     """
-    stored, records = store.read(resource.ranges), _records_of(config, store, resource)
-    entries: Mapping[str, Entry] = stored.entries
-    for root, versions in records.read_records(resource.ranges).last_good.items():
-        if (good := records.read_entries(versions[0], stored.entries)) is not None:
-            staged = split_urgent({**good, **stored.entries}, urgent_patterns(resource)).staged
-            entries = with_keys_from(entries, good, within(staged, [root]))
-    return replace(stored, entries=dict(sorted(entries.items())))
+    stored, state = store.read(resource.ranges), _read_log(config, store, resource)
+    if not state.log.stable:
+        return stored
+    staged = within(split_urgent(stored.entries, urgent_patterns(resource)).staged, state.bases)
+    stable = dict.fromkeys(staged, 0) | state.log.staged(merged(state.bases)) | state.log.left_out_of(())
+    return _with_puts(config, store, resource, stored, state, stable)
 
 
-def _records_of(config: AgentConfig, store: Store, resource: Resource) -> LastGoodStore:
+def _read_log(config: AgentConfig, store: Store, resource: Resource) -> ResourceState:
+    """Read the resource's log and its bases, without the records of the group's hosts."""
     paths = Paths(config.rollout.prefix, config.rollout.group)
-    return LastGoodStore(store.client, paths, resource.name, config.rollout.last_good_prefix)
+    reads = [ops.get(paths.log(resource.name)), ops.get_prefix(paths.base(resource.name, ""))]
+    return Group(paths, chain.from_iterable(read_all(store.client, reads))).resources[resource.name]
 
 
-def _without_stopped(records: LastGoodStore, stored: Mapping[str, Entry]) -> Mapping[str, Entry]:
-    """Return the entries without the held writes, and without those of a rollout that has failed."""
-    rollout, good = records.read_whole_rollout(), dict(stored)
-    failed = Change(keys=rollout.keys if rollout.is_open and rollout.cause else ())
-    holds = (*records.read_held()[0].parts, HeldPart(changes=(failed,)))
-    roots = {top for key in keys_of(holds) for top in tops_of(key)}
-    for root, versions in records.read_records(roots).last_good.items():
-        if (values := records.read_entries(versions[0], stored)) is not None:
-            good = with_roots_of(good, values, [root])
-    return wanted(stored, good, holds)
+def _with_puts(
+    config: AgentConfig,
+    store: Store,
+    resource: Resource,
+    stored: Snapshot,
+    state: ResourceState,
+    puts: Revisions,
+) -> Snapshot:
+    """Return the keys with the puts of these revisions, where 0 is none. A lost put changes nothing."""
+    paths, puts = Paths(config.rollout.prefix, config.rollout.group), within(puts, resource.ranges)
+    values = ValueStore(store.client, paths, resource.name, config.rollout.last_good_prefix)
+    at = [state.log.revision, *(write.revision - 1 for write in state.log.pending)]
+    found = values.find({key: each for key, each in puts.items() if each}, resource.ranges, at=at)
+    entries = with_keys_from(stored.entries, found, {key for key in puts if key in found or not puts[key]})
+    return replace(stored, entries=dict(sorted(entries.items())))

@@ -14,7 +14,7 @@ from etcd_client import Client, EtcdError
 from etcd_client.types import prefix_range_end, to_bytes
 from etcd_fleet.operator.queries import read_hosts
 from etcd_fleet.protocol.paths import Paths
-from etcd_fleet.protocol.subtrees import overlap, root_of
+from etcd_fleet.protocol.subtrees import overlap
 
 
 @dataclass(slots=True)
@@ -67,6 +67,6 @@ def _groups(client: Client, prefix: str) -> Iterator[Paths]:
 
 
 def _roots(client: Client, paths: Paths) -> Iterator[str]:
-    """Yield the roots of the subtrees for which the group has a last good version."""
-    for kv in client.get_prefix(paths.folder("good"), keys_only=True).kvs:
-        yield root_of(unquote(kv.key.rpartition(b"/")[2]))
+    """Yield the roots of the subtrees that the group's logs cover."""
+    for kv in client.get_prefix(paths.folder("base"), keys_only=True).kvs:
+        yield unquote(kv.key.rpartition(b"/")[2])

@@ -25,7 +25,6 @@ from etcd_fleet.operator.actions import promotable
 from etcd_fleet.operator.status import (
     GroupView,
     all_held,
-    former_hosts,
     rollout_behind_halt,
     shared_names,
     template_remarks,
@@ -149,7 +148,7 @@ def _group(
 ) -> Document:
     group, name, halt = view.group, view.group.paths.group, view.group.halt
     own = [each for each in situations if each.group == name]
-    stopped = sorted(former_hosts(group).intersection(view.stopped))
+    stopped = list(view.stopped)
     done, total = sum(host.well for host in view.hosts), len(view.hosts) + len(stopped)
     remarks = list(template_remarks(group))
     is_outdated = done < total or bool(remarks or shared_names(group, {host.name for host in all_hosts}))

@@ -6,15 +6,14 @@ from collections.abc import Iterator, Sequence
 
 from etcd_ctl.console.asking import Document, Question, bytes_of
 from etcd_ctl.console.records import read_groups, read_hosts
-from etcd_fleet.operator.status import all_held
+from etcd_fleet.operator.status import all_held, revision_run_by, writes_run_by
 from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.entries import in_subtree, key_text
 from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.parts import keys_by_part
-from etcd_fleet.protocol.records import HostStatus
 from etcd_fleet.protocol.reports import ResourceReport, held_of, keys_read, roots_read
-from etcd_fleet.protocol.subtrees import overlap, root_of, subtree_of
-from etcd_fleet.state.group import Group
+from etcd_fleet.protocol.subtrees import is_urgent, overlap, root_of, subtree_of
+from etcd_fleet.state.group import Group, ResourceState
 
 ReadAt = int | str
 """The revision at which a host has read the value that it runs; or "changing", "held" or "unknown"."""
@@ -31,7 +30,7 @@ def answer_readers(question: Question) -> list[Document]:
         for name, report in host.resources.items()
         if keys_read(report, [key])
     ]
-    groups = read_groups(question, "position", "good", "exposed") if readers else []
+    groups = read_groups(question, "position", "base", "exposed") if readers else []
     recorded = {place: read_at for group in groups for place, read_at in _by_records(key, group)}
     return [
         {
@@ -80,31 +79,21 @@ def _by_records(key: str, group: Group) -> Iterator[tuple[tuple[str, str], ReadA
             elif resource in held:
                 yield (host, resource), "held"
             else:
-                yield (host, resource), _by_version(key, group, resource, subtree_id, status) or "unknown"
+                yield (host, resource), _by_log(key, state, member, subtree_id) or "unknown"
 
 
-def _by_version(key: str, group: Group, resource: str, subtree_id: str, status: HostStatus) -> ReadAt:
-    """Return the revision whose value of `key` a host in a group runs, or "held"; 0 if it is not known.
-
-    The host's status only names the version that it has applied, so this looks for a record that has both
-    that name and a revision.
-    """
-    subtree, state = subtree_of(subtree_id), group.resources[resource]
-    name, present, rollout = status.applied.get(subtree.root), status.subtrees[subtree_id], state.progress
-    if not name or status.is_v2:
+def _by_log(key: str, state: ResourceState, member: str, subtree_id: str) -> int:
+    """Return a revision at which the store had the value of `key` that a member runs; 0 if none is known."""
+    status, subtree = state.statuses[member], subtree_of(subtree_id)
+    if not status.running or status.is_v2:
         return 0
-    # With a trigger, the name stays while other keys change. So only the last good record has its revision.
-    if name == present.name and (not subtree.trigger or subtree.urgent):
-        return present.revision
-    # Urgent keys are in no version. A key that the rollout does not carry is as the host has last read it.
-    if subtree.urgent and key not in rollout.keys:
-        return present.revision if rollout.has_all_keys and rollout.is_open else 0
-    good = next((each for each in state.last_good.get(subtree.root, ()) if each.name == name), None)
-    if good:
-        # If the store did not have this version at its revision, the key may have been held until now.
-        return "held" if good.in_store and key in rollout.keys else good.revision
-    target = rollout.targets.get(subtree_id)
-    return target.revision if target and target.name == name else status.applied_revision
+    run = writes_run_by(state, member)
+    for write in state.log.writes:
+        if key in write.keys and write not in run:
+            return write.revision - 1
+    if subtree.trigger and not is_urgent(key, subtree.urgent):  # The store may have later values already.
+        return revision_run_by(state, member)
+    return status.subtrees[subtree_id].revision
 
 
 def answer_effects(question: Question) -> Document:
@@ -121,19 +110,14 @@ def answer_effects(question: Question) -> Document:
         for root in roots_read(report)
     }
     groups = {group for group, root in roots if any(overlap(key.rstrip("/"), root) for key in written)}
-    returning = {key for group in read_groups(question, "good") for key in _returning(group, written)}
+    returning = {key for group in read_groups(question, "base") for key in _returning(group, written)}
     return {"groups": sorted(groups - {""}), "returning": sorted(returning.difference(written))}
 
 
 def _returning(group: Group, written: Sequence[str]) -> Iterator[str]:
-    held = list(all_held(group))
-    for resource, state in group.resources.items():
-        rollout = state.progress
-        if rollout.is_undo_in_force and not rollout.blamed and rollout.is_touched_by(written):
-            yield from rollout.keys  # The resource cannot leave a write out.
-        roots = {*map(root_of, rollout.targets), *state.last_good}
-        followed = [key for key in written if any(in_subtree(key, root) for root in roots)]
-        own = [part for name, part in held if name == resource]
-        for parts, patterns in ((rollout.blamed, rollout.patterns), (own, state.held.patterns)):
-            touched = keys_by_part(followed, patterns)
-            yield from keys_of(part for part in parts if not part.is_stopped and part.name in touched)
+    for state in group.resources.values():
+        followed = [key for key in written if any(in_subtree(key, root) for root in state.bases)]
+        touched = keys_by_part(followed, state.log.patterns)
+        yield from keys_of(
+            part for part in state.log.whole_holds if not part.is_stopped and part.name in touched
+        )

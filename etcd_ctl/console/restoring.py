@@ -7,7 +7,6 @@ from dataclasses import replace
 
 from etcd_client import changeset
 from etcd_client.changeset import KeyChange
-from etcd_client.errors import OutOfRange
 from etcd_client.types import to_bytes
 from etcd_ctl.console.asking import Document, Question
 from etcd_ctl.console.records import change_documents
@@ -15,13 +14,19 @@ from etcd_ctl.console.writes import guard_changes
 from etcd_fleet.operator.errors import NotApplicable, needing
 from etcd_fleet.operator.held import held_by, plan_held_restore
 from etcd_fleet.operator.queries import read_group
-from etcd_fleet.operator.restore_keys import plan_restore
+from etcd_fleet.operator.restore_keys import (
+    find_puts,
+    logged,
+    plan_restore,
+    require_values,
+    revisions_after,
+    revisions_before,
+)
 from etcd_fleet.operator.review import undone_rollouts
 from etcd_fleet.operator.undo import plan_undo
-from etcd_fleet.protocol.entries import key_text
+from etcd_fleet.protocol.entries import key_text, keys_with_other_values, values_of
 from etcd_fleet.protocol.progress import merge_changes
 from etcd_fleet.protocol.records import Change
-from etcd_fleet.protocol.subtrees import root_of
 from etcd_fleet.state.group import Group
 
 
@@ -81,30 +86,20 @@ def answer_diff(question: Question) -> list[KeyChange]:
     Later writes to the store do not affect them.
     """
     group, resource = read_group(question.client, question.paths), question["resource"]
-    state, diff = group.resources[resource], []
-    rollout = state.progress
-    for subtree_id, target in rollout.targets.items():
-        root = root_of(subtree_id)
-        good = state.good_version(root)
-        try:
-            before = _subtree(question, root, good.revision or 1)
-        except OutOfRange:  # It is compacted. Just before the first change, the values were the same.
-            if not rollout.changes:
-                raise
-            before = _subtree(question, root, rollout.changes[0].revision - 1)
-        if good.in_store:  # While a part was held, the store's history does not have its last good values.
-            before |= {each.key: each.value for each in _plan(question, group, resource, rollout.number)[1]}
-        after = _subtree(question, root, target.revision)
-        for key in sorted({*before, *after}):
-            old, new = before.get(key), after.get(key)
-            if old != new and (not rollout.has_all_keys or key_text(key) in rollout.keys):
-                diff.append(KeyChange(key, new, int(old is not None), old))
-    return diff
-
-
-def _subtree(question: Question, root: str, revision: int) -> dict[bytes, bytes | None]:
-    kvs = list(question.read(f"{root}/", revision))
-    if not question.readable(f"{root}/") or (root and question.may_read(to_bytes(root))):
-        with needing(f"read {root}/"):
-            kvs += question.client.range(root or "/", revision=revision).kvs
-    return {kv.key: kv.value for kv in kvs}
+    state = group.resources[resource]
+    writes = logged(state, state.progress.changes)
+    keys = {key for write in writes for key in write.keys}
+    keys = {
+        key for key in keys if question.may_read(to_bytes(key))
+    } or keys  # The refusal names the permission.
+    sides = []
+    for revisions in (revisions_before(writes), revisions_after(writes)):
+        wanted = {key: revisions[key] for key in keys}
+        with needing(f"read {', '.join(f'{root}/' for root in state.progress.roots)}"):
+            sides.append(find_puts(question.client, group, resource, wanted, state.log.writes))
+        require_values(state, wanted, sides[-1])
+    old, new = map(values_of, sides)
+    return [
+        KeyChange(to_bytes(key), new.get(key), int(key in old), old.get(key))
+        for key in keys_with_other_values(*sides)
+    ]

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 
 from etcd_ctl.console.asking import Question
 from etcd_ctl.console.records import read_records
+from etcd_fleet.operator.status import revision_run_by, runs_stable_bundle
 from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.reports import HostReports
@@ -22,16 +23,16 @@ def read_returned(question: Question, groups: Iterable[Group]) -> Returned:
     """Find the hosts that an undo keeps at the last good values. Returns their revision by (host,
     resource).
     """
-    returned = {}
+    returned, kinds = {}, ("member", "position", "exposed", "log", "base")
     for summary in groups:
         undone = [name for name, state in summary.resources.items() if state.progress.is_undo_in_force]
         paths = Paths(question.rollout_prefix, summary.paths.group)
-        group = Group(paths, read_records(question, paths, ("member", "position", "good") if undone else ()))
+        group = Group(paths, read_records(question, paths, kinds if undone else ()))
         for resource in undone:
             state = group.resources[resource]
-            for member, status in group.living(resource).items():
-                if state.has_last_good_for(member) and not state.is_off_last_good(member):
-                    returned[group.members[member].host, resource] = status.applied_revision
+            for member in group.living(resource):
+                if runs_stable_bundle(state, member):
+                    returned[group.members[member].host, resource] = revision_run_by(state, member)
     return returned
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from dataclasses import replace
 
 from etcd_ctl.console.asking import Declined, Document, Question
 from etcd_ctl.console.records import rollout_document
@@ -13,11 +12,10 @@ from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.review import changes_of, other_authors, undone_rollouts
 from etcd_fleet.operator.undo import request_undo
-from etcd_fleet.protocol.codes import RolloutResult
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.wording import Wording
 from etcd_fleet.state.group import Group
-from etcd_fleet.state.undo_scope import UndoTargets, can_return_to, undo_targets, undoable_rollouts
+from etcd_fleet.state.undo_scope import UndoTargets, undo_targets, undoable_rollouts
 
 
 def answer_halt(question: Question) -> None:
@@ -91,18 +89,8 @@ def _reviewed_group(question: Question, resource: str | None = None) -> Group:
 
 
 def _undoable(group: Group, resource: str) -> list[Progress]:
-    """Return the resource's rollouts that can be undone: the open one, and those whose prior state is fully
-    recorded.
-    """
-    return [
-        each
-        for each in undoable_rollouts(group)
-        if each.resource == resource
-        and (
-            each.is_open
-            or can_return_to(group, replace(each, number=each.number - 1, result=RolloutResult.COMPLETED))
-        )
-    ]
+    """Return the resource's rollouts that can be undone."""
+    return [each for each in undoable_rollouts(group) if each.resource == resource]
 
 
 def _targets(group: Group, resource: str, first: int) -> UndoTargets:

@@ -160,10 +160,6 @@ class Delivery(DeliveryOptions):
 
     def warn_of_undone(self, client: Client, keys: Collection[str], revision: int = 0) -> None:
         """Name the held writes beside these keys; with --wait, after that. revision: the one before."""
-        from etcd_fleet.operator.undone import write_warnings
-
-        for warning in write_warnings(client, f"{self.agents_prefix}/rollout", self._user, keys, revision):
-            echo(warning, err=True)
         if not self.wait:
             self._warn_of_held(client, keys, revision)
 

@@ -464,7 +464,6 @@ def rollout_force(
             forced = force_held(client, caller, records, number, yes=yes)
         else:
             check_number(records, resource, number)
-            # The request names the changes in these records, so it releases none that come meanwhile.
             review(caller, changes_to_review(client, actions.forcible(records)), "Force", is_sure=yes)
             forced = actions.force(client, records, by=caller.signature())
     if not forced:

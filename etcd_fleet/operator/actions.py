@@ -87,9 +87,9 @@ def await_health(client: Client, paths: Paths, resource: str, requested_after: i
     """Wait a while for the health checks that precede a promotion. Returns the hosts' errors."""
     group = await_group(client, paths, lambda group: not group.resources[resource].promotion, _HEALTH_S)
     return [
-        f"{group.members[member].host} is {status.health_error}"
+        f"{group.members[member].host} is {status.health.error}"
         for member, status in group.living(resource).items()
-        if status.promotion > requested_after and status.health_error
+        if status.health.promotion > requested_after and status.health.error
     ]
 
 
@@ -126,7 +126,7 @@ def forcible(group: Group) -> list[Progress]:
     return [
         state.progress
         for resource, state in group.resources.items()
-        if any(status.waits_for for status in group.living(resource).values())
+        if any(status.refusal.waits_for for status in group.living(resource).values())
     ]
 
 
@@ -135,12 +135,9 @@ def force(client: Client, group: Group, *, by: str) -> dict[str, str]:
     forced = {}
     for resource in list(group.resources):
         statuses = group.living(resource).values()
-        if waiting := [status for status in statuses if status.waits_for]:
-            record = Force(
-                by=by,
-                changes=tuple(sorted({status.change for status in statuses})),
-                targets=tuple(sorted({target for status in waiting for target in status.waits_for})),
-            )
+        if waiting := [status for status in statuses if status.refusal.waits_for]:
+            targets = {target for status in waiting for target in status.refusal.waits_for}
+            record = Force(by=by, targets=tuple(sorted(targets)))
             with needing(f"write {group.paths.folder('promote')}", "--group", group.paths.group):
                 client.put(group.paths.force(resource), dump(record))
             forced[resource] = waiting[0].error

@@ -7,12 +7,10 @@ from collections.abc import Iterator, Sequence
 from etcd_client import Client, OutOfRange, PermissionDenied
 from etcd_fleet.operator.errors import KeysNotRestored
 from etcd_fleet.operator.held import advice_about
-from etcd_fleet.operator.restore_keys import read_good_entries
-from etcd_fleet.protocol.advice import is_revert, write_anew
+from etcd_fleet.operator.restore_keys import logged, way_back
+from etcd_fleet.protocol.advice import is_revert, takes_keys_back, write_anew
 from etcd_fleet.protocol.records import Change
-from etcd_fleet.protocol.subtrees import within
 from etcd_fleet.state.group import Group
-from etcd_fleet.state.last_good import LastGoodStore
 
 
 def substitutes(client: Client, group: Group) -> dict[str, str]:
@@ -20,14 +18,12 @@ def substitutes(client: Client, group: Group) -> dict[str, str]:
     found = {}
     for resource in group.resources:
         for advice, changes in _advice_with_writes(group, resource):
-            if not (is_revert(advice) or advice.endswith("--keys")) or not _is_compacted(
-                client, group, changes
-            ):
+            if not takes_keys_back(advice) or not _is_compacted(client, group, changes):
                 continue
             keys = sorted({key for change in changes for key in change.keys})
             if is_revert(advice):
                 found[advice] = write_anew(keys, "the history is compacted")
-            elif not _has_copy(client, group, resource, keys):
+            elif not _has_copy(client, group, resource, changes):
                 reason = "the history is compacted, and only an administrator may read the old value"
                 found[advice] = write_anew(keys, reason)
     return found
@@ -52,12 +48,10 @@ def _is_compacted(client: Client, group: Group, changes: Sequence[Change]) -> bo
     return False
 
 
-def _has_copy(client: Client, group: Group, resource: str, keys: Sequence[str]) -> bool:
-    """Whether the user can read the last good values of these keys."""
-    state, wanted = group.resources[resource], dict.fromkeys(keys)
-    versions = {root: each[0] for root, each in state.last_good.items() if within(wanted, [root])}
+def _has_copy(client: Client, group: Group, resource: str, changes: Sequence[Change]) -> bool:
+    """Whether the user can read the values that these writes have replaced."""
     try:
-        read_good_entries(LastGoodStore(client, group.paths, resource, state.progress.copies), versions, {})
+        way_back(client, group, resource, logged(group.resources[resource], changes))
     except (KeysNotRestored, PermissionDenied):
         return False
     return True

@@ -5,20 +5,22 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from itertools import chain
 from operator import attrgetter
 
 from etcd_fleet.operator.old_agents import command_to_go_on
 from etcd_fleet.operator.problems import reported_problems
 from etcd_fleet.operator.reach import without_other_holds
-from etcd_fleet.operator.status import Reports, all_held, rollouts_of
+from etcd_fleet.operator.status import Reports, all_held, has_stable_bundle, rollouts_of
 from etcd_fleet.operator.stored_keys import StoredKeys
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, State
+from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part
 from etcd_fleet.protocol.policy import Rollout
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import HeldPart, HostStatus
 from etcd_fleet.protocol.reports import ResourceReport, has_applied, held_of
-from etcd_fleet.protocol.subtrees import any_overlap, root_of, within
+from etcd_fleet.protocol.subtrees import any_overlap
 from etcd_fleet.state.group import Group, ResourceState
 
 MOMENT_S = 20.0
@@ -79,22 +81,24 @@ def find_doubts(
         yield Doubt(old_agents, advice=command_to_go_on(group, "etcd-py-agent"))
         return
     rollouts = rollouts_of(group, stored)
-    passed = {rollout.resource for rollout in rollouts if _carries_only_later_writes(group, rollout, stored)}
-    arrived = {rollout.resource for rollout in rollouts if own and _has_arrived(group, rollout, stored, own)}
-    passed |= arrived
-    unfinished = [
-        each for each in rollouts if each.state != RolloutPhase.DONE and each.resource not in passed
-    ]
+    passed = {each.resource for each in rollouts if _has_passed(group, each, stored, own)}
+    unfinished = [each for each in rollouts if each.is_open and each.resource not in passed]
     stopped = {each.resource for each in unfinished if each.state != RolloutPhase.IN_PROGRESS}
     is_stopped = group.halt is not None or bool(stopped)
     if not any(map(group.living, group.resources)):
         yield Doubt("no host of the group is alive", MOMENT_S)
     yield from _doubts_about_writes(group, unfinished, own)
-    for resource in sorted(group.resources.keys() - arrived):
+    for resource, state in sorted(group.resources.items()):
+        if state.log.error:
+            yield Doubt(f"{resource}: {state.log.error}")
+            continue
         yield from _doubts_about_health(group, resource, own)
-        doubts = list(_doubts_from_reports(group, resource, reports, is_stopped=is_stopped))
-        if resource not in passed:
-            doubts[:0] = _doubts_from_records(group, resource, stored, is_stopped=is_stopped)
+        if resource in passed:
+            continue
+        doubts = chain(
+            _doubts_from_records(group, resource, stored, is_stopped=is_stopped),
+            _doubts_from_reports(group, resource, reports, is_stopped=is_stopped),
+        )
         # A stopped rollout is the reason why its hosts wait or refuse.
         yield from filter(attrgetter("patience_s"), doubts) if resource in stopped else doubts
     if any(member in state.statuses for state in group.resources.values() for member in group.old_members):
@@ -110,41 +114,47 @@ def held_parts_of(group: Group, own: OwnKeys | None) -> Iterator[tuple[str, Held
             yield resource, part
 
 
-def _has_arrived(group: Group, rollout: Progress, stored: StoredKeys, own: OwnKeys) -> bool:
-    """Whether the keys are on all hosts, and only other writes are stopped."""
+def _has_passed(group: Group, rollout: Progress, stored: StoredKeys, own: OwnKeys | None) -> bool:
+    """Whether all hosts have the awaited writes, so that the open rollout does not matter.
+
+    It may be running with later writes. If only the ``own`` keys are awaited, others may have stopped it.
+    """
     state, statuses = group.resources[rollout.resource], group.living(rollout.resource)
-    if not rollout.blamed or not rollout.has_all_keys or any_overlap(rollout.keys, own):
+    is_of_others = bool(own and rollout.blamed) and not any_overlap(rollout.keys, own or ())
+    is_later = rollout.is_running and not (rollout.is_undone or state.undo or stored.unreadable)
+    if not (is_of_others or is_later) or rollout.reason_code == Reason.UNREPORTED or state.log.error:
         return False
+    held = keys_of(state.held.parts)  # These have doubts of their own.
     for member, status in statuses.items():
-        has_missed_rollout = state.is_off_last_good(member) and member not in state.exposures
-        if stored.is_behind(status) or has_missed_rollout or not _runs(state, status, own):
+        running = status.running or 0
+        lacking = [write for write in stored.awaited_by(state, member) if not write.stable]
+        if is_of_others:
+            lacking = [
+                each
+                for each in lacking
+                if any_overlap(each.keys, own or ()) and not 0 < each.bundle <= running
+            ]
+        elif status.error or state.log.stable < running < state.log.withdrawn:
             return False
-    return bool(statuses)
-
-
-def _runs(state: ResourceState, status: HostStatus, own: OwnKeys) -> bool:
-    """Whether a member that has read the keys is well with them, as last good keys or as urgent keys."""
-    is_unwell = not _own_parts(status, own).isdisjoint(status.unhealthy_parts)
-    if is_unwell or not status.applied or any_overlap(status.left_out, own):
-        return False
-    if status.has_urgent_keys and status.has_all_keys and not any_overlap(status.keys, own):
-        return True
-    return all(
-        max(within(own, [root]).values(), default=0) <= state.good_version(root).revision
-        for root in map(root_of, status.subtrees)
-    )
+        else:
+            lacking = [each for each in lacking if held.isdisjoint(each.keys)]
+        if lacking or stored.is_behind(status) or not has_stable_bundle(state, member):
+            return False
+    return bool(statuses) and not stored.unlogged_keys(state)
 
 
 def _own_parts(status: HostStatus, own: OwnKeys | None) -> set[str]:
     """Return the parts of these keys. A key outside of all parts may affect each failing part."""
     names = set(keys_by_part(own or (), status.patterns))
-    return set(status.unhealthy_parts) if own is None or OTHER_KEYS in names else names
+    return set(status.health.unrelated) if own is None or OTHER_KEYS in names else names
 
 
 def _doubts_about_health(group: Group, resource: str, own: OwnKeys | None) -> Iterator[Doubt]:
     """Yield the parts that have the keys, but fail their health checks, and keys that a host lacks."""
     for member, status in group.living(resource).items():
-        if status.unhealthy_parts and (names := _own_parts(status, own).intersection(status.unhealthy_parts)):
+        if status.health.unrelated and (
+            names := _own_parts(status, own).intersection(status.health.unrelated)
+        ):
             yield Doubt(f"{group.members[member].host}: {resource}: {', '.join(sorted(names))} is unhealthy")
         if status.left_out and (own is None or any_overlap(status.left_out, own)):
             keys = ", ".join(status.left_out)
@@ -195,24 +205,6 @@ def _doubts_about_writes(
         yield Doubt(f"{resource}: {part.name} is held")
 
 
-def _has_stored_keys(state: ResourceState, member: str, status: HostStatus, stored: StoredKeys) -> bool:
-    """Whether a member runs the stored keys, as the last good state or as a later change."""
-    good = {name: state.good_version(root_of(name)) for name in status.subtrees}
-    if status.error or status.is_v2 or not status.applied or stored.is_behind(status):
-        return False
-    is_off = state.is_off_last_good(member) and member not in state.exposures
-    return not is_off and not stored.is_newer_than(good, counts_urgent=False)
-
-
-def _carries_only_later_writes(group: Group, rollout: Progress, stored: StoredKeys) -> bool:
-    """Whether all hosts have got the stored keys, and a steady writer has begun the next rollout since."""
-    state, statuses = group.resources[rollout.resource], group.living(rollout.resource)
-    if not rollout.is_running or rollout.is_undone or rollout.templates or state.undo or stored.unreadable:
-        return False
-    have_all = all(_has_stored_keys(state, member, status, stored) for member, status in statuses.items())
-    return bool(statuses) and have_all and stored.is_before(min(rollout.revisions, default=0))
-
-
 def _patience_s(rollout: Progress) -> float:
     """Return how long to wait for a rollout that is not done."""
     if rollout.reason_code == Reason.UNREPORTED:
@@ -225,39 +217,38 @@ def _patience_s(rollout: Progress) -> float:
 
 
 def _has_open_request(group: Group, resource: str) -> bool:
-    """Whether the coordinator or a member has yet to act on a request, or on a change of the holds."""
+    """Whether the coordinator has yet to act on a request, or on a test that has passed."""
     state = group.resources[resource]
     progress = state.progress
     is_undo_open = bool(state.undo) != progress.is_undo_in_force and not (state.undo and progress.is_undone)
     is_resumed = progress.reason_code == Reason.GROUP_HALTED and group.halt is None
-    are_holds_changing = any(
-        status.released
-        or status.corrected
-        or (status.patterns and status.held_revision < state.held_revision)
-        for status in group.living(resource).values()
-    )
-    return any((is_undo_open, is_resumed, are_holds_changing, state.release, state.promotion))
+    is_released = any(status.released for status in group.living(resource).values())
+    return any((is_undo_open, is_resumed, is_released, state.release, state.promotion))
 
 
 def _doubts_from_records(
     group: Group, resource: str, stored: StoredKeys, *, is_stopped: bool
 ) -> Iterator[Doubt]:
     """Yield the doubts about a resource's open requests, and about each living member that has it."""
+    state = group.resources[resource]
     if _has_open_request(group, resource):
-        # A host names a correction throughout its attempt, so the moment begins when the rollout ends.
-        patience_s = _DEADLINE_S if group.resources[resource].progress.is_running else MOMENT_S
+        patience_s = _DEADLINE_S if state.progress.is_running else MOMENT_S
         yield Doubt(f"a request for {resource} has not been carried out yet", patience_s)
-    for member, status in group.living(resource).items():
-        if doubt := _doubt_about_member(status, stored, is_stopped=is_stopped):
+    if group.living(resource) and stored.unlogged_keys(state):
+        yield Doubt(f"{resource}: the coordinator has not read the newest keys yet", MOMENT_S)
+    for member in group.living(resource):
+        if doubt := _doubt_about_member(state, member, stored, is_stopped=is_stopped):
             yield replace(doubt, reason=f"{group.members[member].host}: {resource}: {doubt.reason}")
 
 
-def _doubt_about_member(status: HostStatus, stored: StoredKeys, *, is_stopped: bool) -> Doubt | None:
+def _doubt_about_member(
+    state: ResourceState, member: str, stored: StoredKeys, *, is_stopped: bool
+) -> Doubt | None:
     """Return why a member may lack the stored keys. ``is_stopped``: the group is not going on now."""
+    status = state.statuses[member]
     if status.is_ahead_of_store:
         return Doubt(status.error)
-    is_behind = status.is_stale or stored.is_behind(status)
-    if is_behind and status.state != HostState.STARTING:
+    if stored.is_late(state, member) and status.state != HostState.STARTING:
         # A host that has just died holds up a correction until its lease expires.
         patience_s = MOMENT_S + status.policy.lease_ttl_s if is_stopped else _DEADLINE_S
         return Doubt("it has not looked at the newest keys yet", patience_s)
@@ -265,7 +256,13 @@ def _doubt_about_member(status: HostStatus, stored: StoredKeys, *, is_stopped: b
         return Doubt(status.error)
     if status.state == HostState.READY:
         return Doubt("it waits for its turn", 0.0 if is_stopped else _DEADLINE_S)
-    if status.state != HostState.DONE:
+    is_uncarried = any(
+        not each.bundle and each in state.log.free for each in stored.awaited_by(state, member)
+    )
+    is_unlogged = status.templates[1:] and all(
+        status.template not in each.templates for each in state.log.writes
+    )
+    if status.state != HostState.DONE or is_uncarried or is_unlogged:
         return Doubt("it has not applied the keys yet", MOMENT_S)
     if status.subtrees and stored.unreadable >= status.subtrees.keys():
         return Doubt("this user may read none of its keys, and so cannot know whether it has the newest")
@@ -279,11 +276,16 @@ def _doubts_from_reports(
     member_hosts, skipped = set(), set()
     for member, status in group.living(resource).items():
         member_hosts.add(group.members[member].host)
-        if status.error or status.unhealthy_parts:  # Its report would only repeat its status.
+        if status.error or status.health.unrelated:  # Its report would only repeat its status.
             skipped.add(group.members[member].host)
     skipped |= group.living_hosts() - member_hosts  # They have the resource outside of the group.
     skipped |= group.old_hosts
-    last_change = max((version.since for version in group.latest_versions(resource).values()), default=0)
+    state = group.resources[resource]
+    changes = (
+        *state.progress.changes,
+        *(write for write in state.log.writes if write.rollout and write.keys),
+    )
+    last_change = max((change.revision for change in changes), default=0)
     for host, resources in reports.items():
         if host in skipped or resource not in resources:
             continue

@@ -235,8 +235,8 @@ class ChangeFollower:
         """Yield the hosts whose last word is older than the write, such as those that cannot log in."""
         for group in (view.group for view in views):
             for resource in group.resources:
-                for member, status in group.living(resource).items():
-                    if status.is_stale or self._stored[group.paths].is_behind(status):
+                for member in group.living(resource):
+                    if self._stored[group.paths].is_late(group.resources[resource], member):
                         yield group.members[member].host
         yield from (host for host, doubt in self._lone_readers(views, hosts) if doubt)
 

@@ -6,23 +6,17 @@ Functions with a client raise EtcdError.
 from __future__ import annotations
 
 import shlex
-from functools import cache, partial
 
 from etcd_client import Client, ops
 from etcd_client.changeset import KeyChange
 from etcd_fleet.operator.errors import needing
-from etcd_fleet.operator.queries import read_revision
-from etcd_fleet.operator.restore_keys import read_good_entries, write_back
+from etcd_fleet.operator.restore_keys import logged, way_back
 from etcd_fleet.operator.status import rollout_behind_halt
 from etcd_fleet.protocol.advice import DEPLOY_TEMPLATES, retry_alone, revert, write_anew
 from etcd_fleet.protocol.codec import dump
-from etcd_fleet.protocol.entries import is_setting, keys_with_other_values
-from etcd_fleet.protocol.holds import HeldValues, keys_of
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Force, HeldPart, RolloutRequest
-from etcd_fleet.protocol.subtrees import within
 from etcd_fleet.state.group import Group
-from etcd_fleet.state.last_good import LastGoodStore
 
 
 def held_by(group: Group, resource: str, number: int) -> list[HeldPart]:
@@ -52,7 +46,7 @@ def advice_about_halt(group: Group) -> str:
     resume, failed = f"etcd-py-agent rollout resume {shlex.quote(name)}", rollout_behind_halt(group)
     if failed is None:
         return resume if group.halt else ""
-    if not group.resources[failed.resource].last_good:  # No undo could go back.
+    if not group.resources[failed.resource].log.stable:  # No undo could go back.
         return f"{resume} --retry  # after removing the cause"
     return f"etcd-py-agent {command_for('undo', name, failed.resource, failed.number)} --keys && {resume}"
 
@@ -68,8 +62,7 @@ def advice_about(group: Group, resource: str, part: HeldPart) -> str:
     if not has_other_changes and (retry := retry_alone(part)):
         return retry
     others = [each for each in held_by(group, resource, part.rollout) if each.changes != part.changes]
-    can_revert = all(revisions) and set(revisions).isdisjoint(group.resources[resource].progress.corrections)
-    if has_other_changes or (others and can_revert):
+    if has_other_changes or (others and all(revisions)):
         return revert(part.suspects or revisions)
     return f"etcd-py-agent {command_for('undo', group.paths.group, resource, part.rollout)} --keys"
 
@@ -79,17 +72,8 @@ def plan_held_restore(client: Client, group: Group, resource: str, number: int) 
 
     A key that has got another value since belongs to that later change.
     """
-    state, held = group.resources[resource], held_by(group, resource, number)
-    keys = dict.fromkeys(keys_of(held))
-    versions = {root: each[0] for root, each in state.last_good.items() if within(keys, [root])}
-    store = LastGoodStore(client, group.paths, resource, state.progress.copies)
-    with needing(f"read and write {', '.join(f'{root}/' for root in versions)}"):
-        read = cache(partial(store.history, versions.keys()))
-        present = read(read_revision(client, group.paths)) or {}
-        good = read_good_entries(store, versions, present)
-        corrected = {key for part in held for key in HeldValues({}).corrected_keys(part, present, good, read)}
-    restored = (keys.keys() - corrected).intersection(keys_with_other_values(good, present))
-    return [write_back(key, good, present) for key in sorted(restored) if is_setting(key, good, present)]
+    changes = (change for part in held_by(group, resource, number) for change in part.changes)
+    return way_back(client, group, resource, logged(group.resources[resource], changes)).changes
 
 
 def release(
@@ -100,7 +84,7 @@ def release(
     puts = [ops.put(paths.release(resource), dump(RolloutRequest(rollout=number, by=by)))]
     if is_forced:
         targets = {target for part in held_by(group, resource, number) for target in part.waits_for}
-        force = Force(by=by, targets=tuple(sorted(targets)), is_of_held_parts=True)
+        force = Force(by=by, targets=tuple(sorted(targets)))
         puts.append(ops.put(paths.force(resource), dump(force)))
     with needing(f"write {paths.folder('promote')}", "--group", paths.group):
         client.txn(success=puts)

@@ -10,7 +10,8 @@ from itertools import chain
 from etcd_client import Client, PermissionDenied, ops
 from etcd_fleet.operator.errors import NotApplicable, needing
 from etcd_fleet.protocol.paths import Paths
-from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.progress import Progress, merge_changes
+from etcd_fleet.protocol.records import Change
 from etcd_fleet.protocol.reports import HostReports, hosts_of
 from etcd_fleet.state.authors import find_writes
 from etcd_fleet.state.batches import read_all
@@ -67,14 +68,18 @@ def read_history(client: Client, paths: Paths) -> list[Progress]:
 
 
 def with_authors(client: Client, rollout: Progress) -> Progress:
-    """Fill in authors and notes from the log. The coordinator lacks those of layers that it may not read."""
+    """Fill in authors and notes from the store's history, where the coordinator has recorded none."""
     wanted = [
         (change.keys[0], change.revision)
         for change in rollout.changes
         if change.keys and not change.author and not change.note
     ]
-    found = find_writes(client, wanted)
-    return rollout.with_changes(replace(write, revision=revision) for (_, revision), write in found.items())
+    found = (replace(write, revision=at) for (_, at), write in find_writes(client, wanted).items())
+    changes = merge_changes((*found, *rollout.changes))
+    own = next((change for change in changes if change.revision == rollout.revision), Change())
+    return replace(
+        rollout, changes=changes, author=own.author or rollout.author, note=own.note or rollout.note
+    )
 
 
 def read_revision(client: Client, paths: Paths) -> int:
@@ -85,7 +90,7 @@ def read_revision(client: Client, paths: Paths) -> int:
 
 def has_records(client: Client, paths: Paths) -> bool:
     """Whether the records show that a host has ever joined the group."""
-    prefixes = map(paths.folder, ("member", "state", "good"))
+    prefixes = map(paths.folder, ("member", "state", "log"))
     return any(client.get_prefix(prefix, count_only=True).count for prefix in prefixes)
 
 

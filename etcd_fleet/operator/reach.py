@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from etcd_fleet.protocol.codes import HostState, State
 from etcd_fleet.protocol.entries import in_subtree
+from etcd_fleet.protocol.group_log import GroupLog
 from etcd_fleet.protocol.records import HostStatus
 from etcd_fleet.protocol.reports import (
     HostReports,
@@ -56,11 +57,11 @@ def reach_of(
     The ``lagging`` hosts have not seen the write, whatever state they have last reported.
     """
     changed, behind, living, absent = set[str](), set(lagging), set[str](), set[str]()
-    for host, resource, status in _statuses(groups, is_in_scope):
+    for host, resource, status, log in _statuses(groups, is_in_scope):
         living.add(host)
         if status.state != HostState.DONE or status.error:
             behind.add(host)
-        elif _has_changed(status, keys, revision, has_report=(host, resource) in before):
+        elif _has_changed(status, log, keys, revision, has_report=(host, resource) in before):
             changed.add(host)
     members = set(living)
     for reports in hosts:
@@ -102,26 +103,25 @@ def hosts_by_warning(
 
 def _statuses(
     groups: Iterable[Group], is_in_scope: Callable[[Iterable[str]], bool]
-) -> Iterator[tuple[str, str, HostStatus]]:
-    """Yield the host, the resource and the status of each living member that reads keys in the scope."""
+) -> Iterator[tuple[str, str, HostStatus, GroupLog]]:
+    """Yield the host, the resource, the status and the log of each living member that reads such keys."""
     for group in groups:
         for resource in group.resources:
             for member, status in group.living(resource).items():
                 if is_in_scope(subtree_of(subtree_id).root for subtree_id in status.subtrees):
-                    yield group.members[member].host, resource, status
+                    yield group.members[member].host, resource, status, group.resources[resource].log
 
 
-def _has_changed(status: HostStatus, keys: Collection[str], revision: int, *, has_report: bool) -> bool:
+def _has_changed(
+    status: HostStatus, log: GroupLog, keys: Collection[str], revision: int, *, has_report: bool
+) -> bool:
     """Whether a write from this revision on has changed a member's files.
 
     Its status does not show the effect of urgent keys. Without a report's hash they count as a change.
     """
-    for subtree_id, version in status.subtrees.items():
-        subtree = subtree_of(subtree_id)
-        if 0 < revision <= version.since:
-            return True
-        if not has_report and any(
-            in_subtree(key, subtree.root) and is_urgent(key, subtree.urgent) for key in keys
-        ):
-            return True
-    return False
+    if any(0 < revision <= write.revision and 1 < write.bundle <= status.since for write in log.writes):
+        return True
+    subtrees = () if has_report else map(subtree_of, status.subtrees)
+    return any(
+        in_subtree(key, each.root) and is_urgent(key, each.urgent) for each in subtrees for key in keys
+    )

@@ -2,53 +2,85 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import cache, partial
+from collections.abc import Callable, Collection, Iterable, Sequence
 from shlex import quote
+from typing import NamedTuple
 
 from etcd_client import Client, changelog, changeset
 from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client.changeset import KeyChange
 from etcd_client.types import to_bytes
 from etcd_fleet.operator.errors import KeysNotRestored, needing
-from etcd_fleet.operator.queries import read_history, read_revision
 from etcd_fleet.operator.stored_keys import read_entries
 from etcd_fleet.protocol.entries import (
     Entries,
     Entry,
     Revisions,
+    in_subtree,
     is_setting,
     keys_with_other_values,
-    revisions_of,
 )
-from etcd_fleet.protocol.holds import keys_of
+from etcd_fleet.protocol.group_log import Write
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES, Version
-from etcd_fleet.protocol.subtrees import root_of, subtree_of, within
+from etcd_fleet.protocol.records import MOST_NAMES, Change
 from etcd_fleet.state.group import Group, ResourceState
-from etcd_fleet.state.last_good import LastGoodStore
-from etcd_fleet.state.undo_scope import (
-    UndoTargets,
-    is_undoable,
-    keys_changed_by,
-    keys_of_other_changes,
-    rollouts_after,
-    undoable_rollouts,
-)
-from etcd_fleet.state.urgent import KeysAt, ReadHistory, with_urgent_changes
+from etcd_fleet.state.undo_scope import UndoTargets, is_undoable, rollouts_after, undoable_rollouts
+from etcd_fleet.state.values import ValueStore
 
 _SHOWN_COMMANDS = 3
 
 
+class WayBack(NamedTuple):
+    """What takes some logged writes back in the store."""
+
+    changes: list[KeyChange]
+    overwritten: list[str]
+    """The keys that ``changes`` leaves out, because later writes have given them other values."""
+
+
 def plan_restore(client: Client, group: Group, targets: UndoTargets) -> list[KeyChange]:
     """Return the writes for all resources of an undo, one for each key. Raises KeysNotRestored."""
-    changes = {}
-    for resource, to in targets.items():
-        folders = ", ".join(f"{root}/" for root in _versions_to_restore(group, resource, to))
-        with needing(f"read and write {folders}"):
-            for change in keys_to_put_back(client, group, resource, to):
-                changes[change.key] = change
-    return list(changes.values())
+    planned = (change for pair in targets.items() for change in keys_to_put_back(client, group, *pair))
+    return list({change.key: change for change in planned}.values())
+
+
+def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> list[KeyChange]:
+    """Return the writes that take back a resource's rollouts after ``to``. Raises KeysNotRestored.
+
+    A key with a later write keeps that value if the write waits for the next rollout, or if newer writes
+    keep replacing the candidate. Any other later write is a reason to refuse.
+    """
+    state = group.resources[resource]
+    undone = writes_after(state, resource, to)
+    changes, overwritten = way_back(client, group, resource, undone)
+    waiting = {key for write in state.log.free if write not in undone for key in write.keys}
+    if (refused := [key for key in overwritten if key not in waiting]) and not state.log.replacements:
+        names = ", ".join(refused[:MOST_NAMES])
+        raise KeysNotRestored(
+            f"{names}: written after the rollout. The hosts go back, but no key was put back"
+        )
+    return changes
+
+
+def writes_after(state: ResourceState, resource: str, to: int) -> list[Write]:
+    """Return the writes that the rollouts after ``to`` list, with those that they have overwritten."""
+    rollouts = [each for each in rollouts_after(state.rollouts(), resource, to) if each.is_open_or_completed]
+    stopped = [change for part in state.log.holds if part.rollout > to for change in part.changes]
+    listed = [change for each in rollouts for change in each.changes] + stopped
+    last = {key: write.revision for write in logged(state, listed) for key in write.keys}
+    is_cut = any(each.is_cut for each in rollouts)
+    return [
+        write
+        for write in state.log.writes
+        if (write.rollout > to or not write.stable)
+        and ((is_cut and write.bundle) or any(write.revision <= last.get(key, 0) for key in write.keys))
+    ]
+
+
+def logged(state: ResourceState, changes: Iterable[Change]) -> list[Write]:
+    """Return the log's records of these changes, oldest first."""
+    revisions = {change.revision for change in changes}
+    return [write for write in state.log.writes if write.keys and write.revision in revisions]
 
 
 def plan_earlier_restore(client: Client, group: Group, rollout: Progress) -> list[KeyChange]:
@@ -57,47 +89,110 @@ def plan_earlier_restore(client: Client, group: Group, rollout: Progress) -> lis
     If its transactions also changed keys of other resources, those go back too. Raises KeysNotRestored if a
     key was written again later, or if the rollout's records are not sufficient.
     """
-    name, revisions = f"{rollout.resource} #{rollout.number}", {each.revision for each in rollout.changes}
+    name = f"{rollout.resource} #{rollout.number}"
     if rollout.templates or not rollout.has_all_keys or not is_undoable(group, rollout):
         raise KeysNotRestored(
             f"{name} has new templates or too many keys, or it is too old, so nothing was done. "
             "`etcd-pyctl revert PREFIX --change REVISION` takes back a write"
         )
-    changes: dict[bytes, KeyChange] = {}
+    revisions, changes = {change.revision for change in rollout.changes}, dict[bytes, KeyChange]()
     for each in undoable_rollouts(group):
-        written = {key for write in each.changes if write.revision in revisions for key in write.keys}
-        if each == rollout or each.resource != rollout.resource:
-            keys = set(each.keys) if each == rollout else written.intersection(each.keys)
-            changes |= {change.key: change for change in _put_back_alone(client, group, each, keys)}
+        shared = (change for change in each.changes if change.revision in revisions)
+        writes = logged(group.resources[each.resource], shared)
+        planned, overwritten = way_back(client, group, each.resource, writes, keeps_trigger=True)
+        if overwritten:
+            raise KeysNotRestored(
+                f"{', '.join(overwritten[:MOST_NAMES])}: written after rollout {each.resource} "
+                f"#{each.number}, so nothing was done. Undo the later change first, or write the right values"
+            )
+        changes |= {change.key: change for change in planned}
     return list(changes.values())
 
 
-def _put_back_alone(client: Client, group: Group, rollout: Progress, keys: set[str]) -> list[KeyChange]:
-    """Return the writes that give these keys their values from before a rollout. Raises KeysNotRestored."""
-    state = group.resources[rollout.resource]
-    roots = [root for root in state.last_good if within(dict.fromkeys(keys), [root])]
-    store = LastGoodStore(client, group.paths, rollout.resource, state.progress.copies)
-    with needing(f"read and write {', '.join(f'{root}/' for root in roots)}"):
-        present = store.history(roots, read_revision(client, group.paths)) or {}
-        before, after = (
-            read_good_entries(
-                store, {root: state.versions_after_undo(root, to)[0] for root in roots}, present
-            )
-            for to in (rollout.number - 1, rollout.number)
-        )
-    restored = {
-        key for key in keys_with_other_values(before, present) if is_setting(key, before, present)
-    } & keys
-    later = restored.intersection(keys_with_other_values(after, present))
-    if later and not rollout.is_open:
+def way_back(
+    client: Client, group: Group, resource: str, writes: Sequence[Write], *, keeps_trigger: bool = False
+) -> WayBack:
+    """Plan to give the keys of these writes their earlier values. Raises KeysNotRestored if those are gone.
+
+    Keys with a lease belong to their owners, and are left out. So are urgent keys that were written again.
+    A trigger is put too, because the hosts would not follow otherwise.
+    """
+    state = group.resources[resource]
+    before, after = revisions_before(writes), revisions_after(writes)
+    keys = {key for write in writes for key in write.keys}
+    with needing(f"read and write {', '.join(f'{root}/' for root in _roots_with(state, keys))}"):
+        present = read_entries(client, after)
+        good = find_puts(client, group, resource, before, writes)
+        written = find_puts(client, group, resource, after, present=present)
+    require_values(state, {key: before[key] for key in keys}, good)
+    changed = {key for key in keys_with_other_values(good, present) if is_setting(key, good, present)} & keys
+    later = changed.intersection(keys_with_other_values(written, present))
+    later -= {key for key in later if _is_resealed(state, key, written.get(key), present.get(key))}
+    if not later >= changed:
+        triggers = (after.keys() - keys) & present.keys()
+        good |= {key: present[key] for key in triggers if keeps_trigger or key not in good}
+        changed |= triggers
+    urgent = {key for write in writes for key in write.urgent}
+    return WayBack(
+        [write_back(key, good, present) for key in sorted(changed - later)], sorted(later - urgent)
+    )
+
+
+def revisions_before(writes: Sequence[Write]) -> dict[str, int]:
+    """Return the revision of each key's put before these writes; 0 for a key that they have created."""
+    return {key: write.before.get(key, 0) for write in reversed(writes) for key in write.values}
+
+
+def revisions_after(writes: Sequence[Write]) -> dict[str, int]:
+    """Return the revision of each key's last put among these writes; 0 for a key that they have deleted."""
+    return {key: revision for write in writes for key, revision in write.values.items()}
+
+
+def find_puts(
+    client: Client,
+    group: Group,
+    resource: str,
+    wanted: Revisions,
+    writes: Sequence[Write] = (),
+    present: Entries | None = None,
+) -> dict[str, Entry]:
+    """Return the puts of these revisions, as far as the user can find them.
+
+    A put from before a compaction is still there just before the ``writes`` or ``present`` keys replaced it.
+    """
+    state, puts = group.resources[resource], {key: at for key, at in wanted.items() if at}
+    replaced_at = {write.revision for write in writes}
+    replaced_at |= {
+        each.mod_revision for key, each in (present or {}).items() if each.mod_revision != wanted[key]
+    }
+    store = ValueStore(client, group.paths, resource, state.progress.copies)
+    return store.find(puts, _roots_with(state, puts), at=[at - 1 for at in sorted(replaced_at)])
+
+
+def require_values(state: ResourceState, wanted: Revisions, found: Entries) -> None:
+    """Raise KeysNotRestored unless each of the wanted puts was found."""
+    if missing := [key for key, revision in wanted.items() if revision and key not in found]:
+        root = min(_roots_with(state, missing) or missing)
         raise KeysNotRestored(
-            f"{', '.join(sorted(later)[:MOST_NAMES])}: written after rollout {rollout.resource} "
-            f"#{rollout.number}, so nothing was done. Undo the later change first, or write the right values"
+            f"{root}: the history is compacted, and this user finds no copy of the keys. "
+            "Run the command as an administrator, who may read the copies, or write the right values"
         )
-    changes = [write_back(key, before, present) for key in sorted(restored)]
-    triggers = {subtree_of(state.good_version(root).subtree).trigger for root in roots} - {"", *restored}
-    stored = read_entries(client, triggers) if changes else {}  # Hosts follow only after a put of these.
-    return [*changes, *(write_back(key, stored, stored) for key in stored)]
+
+
+def _roots_with(state: ResourceState, keys: Collection[str]) -> list[str]:
+    """Return the roots of the resource's subtrees that have any of these keys."""
+    return [root for root in sorted(state.bases) if any(in_subtree(key, root) for key in keys)]
+
+
+def _is_resealed(state: ResourceState, key: str, before: Entry | None, after: Entry | None) -> bool:
+    """Whether a later put is a sealed secret of the same length, and has changed no file."""
+    if before is None or after is None:
+        return False
+    lines = (before.value.strip(), after.value.strip())
+    is_accepted = any(
+        write.values.get(key) == after.mod_revision and write.bundle for write in state.log.writes
+    )
+    return is_accepted and len(lines[0]) == len(lines[1]) and all(map(has_sealed_text, lines))
 
 
 def restore_keys(
@@ -133,167 +228,11 @@ def _revert_commands(group: Group, targets: UndoTargets) -> list[str]:
     """Return the commands with which an operator can restore the keys subtree by subtree."""
     commands = set()
     for resource, to in targets.items():
-        for root, version in _versions_to_restore(group, resource, to).items():
-            commands.add(f"etcd-pyctl revert {quote(root + '/')} --to {version.revision}")
+        state = group.resources[resource]
+        writes = writes_after(state, resource, to)
+        for root in _roots_with(state, revisions_after(writes)):
+            commands.add(f"etcd-pyctl revert {quote(root + '/')} --to {writes[0].revision - 1}")
     return sorted(commands)
-
-
-def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> list[KeyChange]:
-    """Return the writes that make a resource's keys those after rollout ``to``.
-
-    Keys with a lease belong to their owners, and are left out. So are urgent keys that changed by themselves,
-    what was written after the rollouts without changing a file, and the changes of other resources.
-
-    Raises KeysNotRestored if the values are gone, or if one of the keys was written after the rollouts.
-    """
-    versions = _versions_to_restore(group, resource, to)
-    store = LastGoodStore(client, group.paths, resource, group.resources[resource].progress.copies)
-    read = cache(partial(store.history, versions.keys()))
-    revision = read_revision(client, group.paths)
-    present = read(revision) or {}
-    good = _good_entries(store, versions, KeysAt(revision, present))
-    history = read_history(client, group.paths)
-    undone = rollouts_after(history, resource, to)
-
-    changed = {key for key in keys_with_other_values(good, present) if is_setting(key, good, present)}
-    if (rolled_out := _rolled_out_keys(undone, good, read, revision)) is not None:
-        changed &= rolled_out - keys_of_other_changes(history, undone)
-    if keys_changed_by(undone) is None:
-        changed -= keys_of(part for part in group.resources[resource].held.parts if part.rollout <= to)
-    keys = sorted(changed)
-    if undone and undone[-1].ended_revision:
-        covered_revision = undone[-1].ended_revision
-    else:
-        covered_revision = _newest_revision_seen(group, resource, versions.keys(), default=revision)
-    steady = _steady_keys(keys, undone, [each for each in history if each.resource == resource])
-    keys = sorted(set(keys) - _overwritten_after(steady, present, covered_revision, read))
-    _refuse_later_writes(keys, present, covered_revision, read, group.resources[resource])
-
-    if keys:  # Without a put of its trigger the hosts would not follow.
-        triggers = {subtree_of(version.subtree).trigger for version in versions.values()}
-        keys += (triggers & good.keys()) - set(keys)
-    return [write_back(key, good, present) for key in keys]
-
-
-def _versions_to_restore(group: Group, resource: str, to: int) -> dict[str, Version]:
-    """Return the version after rollout ``to`` for each root whose keys have changed since."""
-    state = group.resources[resource]
-    versions = {}
-    for subtree_id, latest in group.latest_versions(resource).items():
-        root = root_of(subtree_id)
-        if root in state.last_good:
-            good = state.versions_after_undo(root, to)[0]
-            if not good.has_same_keys(latest):
-                versions[root] = good
-    return versions
-
-
-def read_good_entries(store: LastGoodStore, versions: Mapping[str, Version], present: Entries) -> Entries:
-    """Read the keys of these versions, given by root. Raises KeysNotRestored."""
-    entries: dict[str, Entry] = {}
-    for root in sorted(versions):
-        values = store.read_entries(versions[root], present)
-        if values is None:
-            raise KeysNotRestored(
-                f"{root}: the history is compacted, and this user finds no copy of the keys. "
-                "Run the command as an administrator, who may read the copies, or write the right values"
-            )
-        entries.update(values)
-    return entries
-
-
-def _good_entries(store: LastGoodStore, versions: Mapping[str, Version], present: KeysAt) -> Entries:
-    """Read the keys of these versions, with the urgent changes since then. Raises KeysNotRestored."""
-    entries = read_good_entries(store, versions, present.entries)
-    patterns = [pattern for version in versions.values() for pattern in subtree_of(version.subtree).urgent]
-    old = KeysAt(min((version.revision for version in versions.values()), default=0), entries)
-    read = partial(store.history, versions.keys())
-    return with_urgent_changes(old, revisions_of(entries), present, tuple(sorted(patterns)), read)
-
-
-def _rolled_out_keys(
-    undone: Sequence[Progress], good: Entries, read: ReadHistory, present_revision: int
-) -> set[str] | None:
-    """Return the keys that the undone rollouts have changed; None if neither records nor history tell."""
-    listed = keys_changed_by(undone)
-    if listed is not None:
-        return set(listed)
-    if not undone or undone[-1].is_open:
-        return None
-    at_end = read(undone[-1].ended_revision or present_revision)
-    return set(keys_with_other_values(good, at_end)) if at_end else None
-
-
-def _newest_revision_seen(group: Group, resource: str, roots: Collection[str], *, default: int) -> int:
-    """Return the latest revision at which hosts have read these roots. An open rollout covers up to there."""
-    latest = group.latest_versions(resource)
-    return max(
-        (version.revision for subtree_id, version in latest.items() if root_of(subtree_id) in roots),
-        default=default,
-    )
-
-
-def _steady_keys(keys: Sequence[str], undone: Sequence[Progress], history: Sequence[Progress]) -> list[str]:
-    """Return the keys that a program may keep writing. It goes on, and would win any race."""
-    is_pinned = any(rollout.is_pinned for rollout in (*undone, *history[-2:]))
-    rewritten = undone[-1].rewritten_keys if undone else ()
-    return [key for key in keys if is_pinned or key in rewritten]
-
-
-def _overwritten_after(keys: Sequence[str], present: Entries, revision: int, read: ReadHistory) -> set[str]:
-    """Return those of the keys for which the history shows a put of another value after the revision."""
-    put_again = list(_puts_after(present, revision, keys))
-    if not put_again:
-        return set()
-    earlier = _entries_before_puts(put_again, present, revision, read)
-    return set(put_again).intersection(keys_with_other_values(earlier, present))
-
-
-def _refuse_later_writes(
-    keys: Sequence[str], present: Entries, revision: int, read: ReadHistory, state: ResourceState
-) -> None:
-    """Raise KeysNotRestored if any of the keys was changed after the revision.
-
-    A put of the same value does not count, as far as the history still shows that. Nor does a secret that
-    was sealed again, and has become last good without a rollout.
-    """
-    earlier = _entries_before_puts(keys, present, revision, read)
-    changed = {*keys_with_other_values(earlier, present), *_puts_after(earlier, revision, keys)}
-    for root in state.last_good:
-        good_revision = state.good_version(root).revision
-        accepted = (
-            key for key, entry in within(present, [root]).items() if entry.mod_revision <= good_revision
-        )
-        changed -= {
-            key for key in accepted if key in earlier and _may_be_resealed(earlier[key], present[key])
-        }
-    if names := ", ".join(sorted(changed.intersection(keys))[:MOST_NAMES]):
-        raise KeysNotRestored(
-            f"{names}: written after the rollout. The hosts go back, but no key was put back"
-        )
-
-
-def _may_be_resealed(before: Entry, after: Entry) -> bool:
-    """Whether two values are sealed, with secrets of the same length."""
-    lines = (before.value.strip(), after.value.strip())
-    return len(lines[0]) == len(lines[1]) and all(map(has_sealed_text, lines))
-
-
-def _entries_before_puts(keys: Sequence[str], present: Entries, revision: int, read: ReadHistory) -> Entries:
-    """Read the entries at the revision, or else before the keys' later puts; ``present`` if both are gone."""
-    earlier = read(revision)
-    if not earlier and (later_puts := _puts_after(present, revision, keys)):
-        earlier = read(min(later_puts.values()) - 1)
-    return earlier or present
-
-
-def _puts_after(entries: Entries, revision: int, keys: Sequence[str]) -> Revisions:
-    """Return those of the keys that were last put after the revision, each with the revision of that put."""
-    return {
-        key: entries[key].mod_revision
-        for key in keys
-        if key in entries and entries[key].mod_revision > revision
-    }
 
 
 def write_back(key: str, good: Entries, present: Entries) -> KeyChange:

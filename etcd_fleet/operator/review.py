@@ -9,22 +9,20 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from etcd_client import Client, PermissionDenied
-from etcd_fleet.operator.queries import read_revision, with_authors
-from etcd_fleet.protocol.entries import Entries, keys_with_other_values
-from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES, REVERT_NOTE, Change, Version
-from etcd_fleet.protocol.subtrees import split_urgent, subtree_of
-from etcd_fleet.protocol.template_names import is_templates_root
+from etcd_fleet.operator.queries import with_authors
+from etcd_fleet.operator.restore_keys import find_puts, revisions_before, writes_after
+from etcd_fleet.operator.stored_keys import read_entries
+from etcd_fleet.protocol.codes import RolloutResult
+from etcd_fleet.protocol.entries import keys_with_other_values
+from etcd_fleet.protocol.progress import Progress, merge_changes
+from etcd_fleet.protocol.records import MOST_NAMES, REVERT_NOTE, Change
 from etcd_fleet.state.group import Group
-from etcd_fleet.state.last_good import LastGoodStore
 from etcd_fleet.state.undo_scope import UndoTargets, undoable_rollouts
 
 
 def changes_of(client: Client, rollouts: Iterable[Progress]) -> list[Change]:
     """Return the writes that these rollouts carry, oldest first, with the authors that the user may see."""
-    merged = Progress()
-    for rollout in rollouts:
-        merged = merged.with_changes(rollout.changes)
+    merged = Progress(changes=merge_changes(change for each in rollouts for change in each.changes))
     return list(with_authors(client, merged).changes)
 
 
@@ -91,7 +89,7 @@ def _is_only_write(group: Group, undone: Sequence[Progress], changes: Sequence[C
 
 def _stands_still(group: Group, rollout: Progress) -> bool:
     """Whether an open rollout is stopped, or waits for a person or a probe."""
-    waits_for_probe = any(status.waits_for for status in group.living(rollout.resource).values())
+    waits_for_probe = any(status.refusal.waits_for for status in group.living(rollout.resource).values())
     return not rollout.is_running or rollout.is_undone or waits_for_probe or group.halt is not None
 
 
@@ -104,12 +102,13 @@ def objection_to_undo(client: Client, group: Group, targets: UndoTargets, *, may
         state = group.resources[resource]
         if state.progress.is_undo_in_force:
             continue  # The hosts are there already.
-        kept = [state.versions_after_undo(root, to) for root in state.last_good]
-        number = max((versions[0].rollout for versions in kept), default=0)
-        for rollout in state.rollouts():
-            if rollout.number == number and has_failed_everywhere(rollout):
-                return f"rollout {resource} #{number}, which has failed on {', '.join(rollout.failed)}"
-        if may_be_revert and (keys := _reverted_keys(client, group, resource, kept)):
+        kept = [
+            each for each in state.rollouts() if each.number <= to and each.result == RolloutResult.COMPLETED
+        ]
+        number = kept[-1].number if kept else 0
+        if kept and has_failed_everywhere(kept[-1]):
+            return f"rollout {resource} #{number}, which has failed on {', '.join(kept[-1].failed)}"
+        if may_be_revert and (keys := _reverted_keys(client, group, resource, to)):
             return f"values of {', '.join(keys[:3])} that were reverted after rollout {resource} #{number}"
     return ""
 
@@ -119,38 +118,22 @@ def has_failed_everywhere(rollout: Progress) -> bool:
     return len(rollout.failed) >= max(1, min(rollout.known_hosts, MOST_NAMES))
 
 
-def _reverted_keys(
-    client: Client, group: Group, resource: str, kept: Iterable[Sequence[Version]]
-) -> list[str]:
-    """Return the keys of a subtree whose present values are those from before the state after the undo.
-
-    ``kept`` has the versions of each root from that state on, newest first.
-    """
+def _reverted_keys(client: Client, group: Group, resource: str, to: int) -> list[str]:
+    """Return the keys that an undo would change, if they all have values from before rollout ``to`` again."""
     state = group.resources[resource]
-    store = LastGoodStore(client, group.paths, resource, state.progress.copies)
-    latest, revision = group.latest_versions(resource), read_revision(client, group.paths)
-    for target, *earlier in kept:
-        subtree = subtree_of(target.subtree)
-        if (
-            not earlier
-            or is_templates_root(subtree.root)
-            or latest.get(subtree.id, target).name == target.name
-        ):
-            continue
-        with suppress(PermissionDenied):  # Then the listed changes are all that this user can go by.
-            present = store.history([subtree.root], revision) or {}
-            keys = _staged_differences(store, target, present)
-            for version in earlier if keys else ():
-                differing = _staged_differences(store, version, present)
-                if keys and differing is not None and set(differing).isdisjoint(keys):
-                    return keys
+    undone = writes_after(state, resource, to)
+    kept = [write for write in state.log.writes if write.stable and 0 < write.rollout <= to]
+    keys = {key for write in undone for key in write.keys}
+
+    def differing_before(number: int) -> list[str]:
+        """Return the keys whose present values are not known to be those from before this rollout."""
+        writes = [*(write for write in kept if write.rollout >= number), *undone]
+        wanted = {key: revision for key, revision in revisions_before(writes).items() if key in keys}
+        return keys_with_other_values(find_puts(client, group, resource, wanted, writes), present)
+
+    with suppress(PermissionDenied):  # Then the listed changes are all that this user can go by.
+        present = read_entries(client, keys)
+        changed = differing_before(to + 1)
+        if any(set(changed).isdisjoint(differing_before(each)) for each in {write.rollout for write in kept}):
+            return changed
     return []
-
-
-def _staged_differences(store: LastGoodStore, version: Version, present: Entries) -> list[str] | None:
-    """Return the staged keys that have other values in a last good version; None if its values are gone."""
-    entries = store.read_entries(version, present)
-    if entries is None:
-        return None
-    urgent = subtree_of(version.subtree).urgent
-    return keys_with_other_values(split_urgent(entries, urgent).staged, split_urgent(present, urgent).staged)

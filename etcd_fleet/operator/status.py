@@ -12,15 +12,11 @@ from typing import NamedTuple
 
 from etcd_fleet.operator.stored_keys import StoredKeys
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, State
+from etcd_fleet.protocol.group_log import Write, merged
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import MOST_NAMES, HeldPart, HostFailure
 from etcd_fleet.protocol.reports import HostReports, ResourceReport
-from etcd_fleet.protocol.template_names import (
-    host_of_templates_root,
-    is_templates_root,
-    templates_root,
-    text_hash,
-)
+from etcd_fleet.protocol.template_names import text_hash
 from etcd_fleet.protocol.wording import Wording
 from etcd_fleet.state.group import Group, ResourceState
 
@@ -48,7 +44,7 @@ class GroupView:
     """The living hosts that report to be in the group."""
     now: float
     stopped: Sequence[str] = ()
-    """The hosts of any group that have reports but no running agent."""
+    """The hosts that have reports of the group's resources, but no running agent."""
     program: str = "etcd-py-agent"
     """The program that advice names."""
     substitutes: Mapping[str, str] = field(default_factory=dict)
@@ -160,26 +156,29 @@ def view_of(
         rollouts=rollouts_of(group, stored),
         hosts=[host for host in hosts if host.group == group.paths.group],
         now=now,
-        stopped=[host.name for host in hosts if not host.is_alive],
+        stopped=sorted({host for host, _ in former_reports(group, hosts)}),
     )
 
 
 def rollouts_of(group: Group, stored: StoredKeys | None = None) -> list[Progress]:
-    """Return the latest rollout of each resource, corrected by two things that its record cannot know.
+    """Return the latest rollout of each resource, corrected by what its record cannot know.
 
-    Keys that no host has reported yet are shown as the next rollout. Without a coordinator, a rollout that
-    was in progress is blocked.
+    Keys that the log lacks are shown as the next rollout. A rollout is blocked if the log has an error, and
+    if it was in progress and the group has no coordinator.
     """
     rollouts = []
     for resource, state in sorted(group.resources.items()):
         rollout = state.progress
-        if not rollout.is_running and _has_unreported_change(group, resource, stored):
-            rollout = Progress(
-                resource=resource,
-                number=rollout.number + 1,
-                reason="the keys have changed, and no host has reported that yet",
-                reason_code=Reason.UNREPORTED,
+        following = Progress(resource=resource, number=rollout.number + 1, reason_code=Reason.UNREPORTED)
+        if state.log.error:
+            rollout = replace(
+                rollout if rollout.is_open else following,
+                state=RolloutPhase.BLOCKED,
+                reason=state.log.error,
+                reason_code=Reason.NONE,
             )
+        elif not rollout.is_running and _has_unreported_change(group, resource, stored):
+            rollout = replace(following, reason="the keys have changed, and no host has reported that yet")
         if rollout.is_running and not group.has_coordinator:
             rollout = replace(
                 rollout,
@@ -194,15 +193,47 @@ def rollouts_of(group: Group, stored: StoredKeys | None = None) -> list[Progress
 
 
 def _has_unreported_change(group: Group, resource: str, stored: StoredKeys | None) -> bool:
-    """Whether the resource has living hosts, and staged keys that are newer than any of them has read."""
-    if stored is None or not group.living(resource):
+    """Whether the resource has staged keys that the log lacks. With quiet hosts, that is no news."""
+    statuses = group.living(resource).values()
+    if stored is None or not statuses or any(status.is_quiet for status in statuses):
         return False
-    if group.has_quiet_member(resource) or group.resources[resource].progress.defers_writes:
-        return False  # Then a status may rightly be older than the keys.
-    # The first leased key changes a subtree's id. By the former id it would be a staged key.
-    followed = {name for status in group.living(resource).values() for name in status.subtrees}
-    latest = {name: each for name, each in group.latest_versions(resource).items() if name in followed}
-    return stored.is_newer_than(latest, counts_urgent=False)
+    return bool(stored.unlogged_keys(group.resources[resource]))
+
+
+def has_stable_bundle(state: ResourceState, member: str) -> bool:
+    """Whether a member's files have all stable writes, perhaps with those of a candidate."""
+    log, status, roots = state.log, state.statuses[member], state.roots_of(member)
+    if status.state == HostState.DONE and status.bundle >= state.due_for(member):
+        return bool(log.stable)
+    own = (each for each in log.writes if each.is_read_with(roots) or status.template in each.templates)
+    last = max((write.bundle for write in own if write.stable and write.bundle), default=log.stable)
+    return 0 < min(log.stable, max(log.withdrawn, last)) <= (status.running or 0)
+
+
+def runs_stable_bundle(state: ResourceState, member: str) -> bool:
+    """Whether a member has the files of the stable bundle. A candidate may give it the same files."""
+    is_testing = member in state.exposures and (state.statuses[member].running or 0) > state.log.stable
+    return has_stable_bundle(state, member) and not is_testing
+
+
+def writes_run_by(state: ResourceState, member: str) -> list[Write]:
+    """Return the logged writes that a member's files have, also those that it has yet to take back."""
+    running, rollout = state.statuses[member].running or 0, state.progress
+    has_stable = has_stable_bundle(state, member)
+    has_rollout = rollout.is_open and running >= rollout.bundle and not runs_stable_bundle(state, member)
+    withdrawn = {change.revision for change in rollout.changes if has_rollout}
+    return [
+        write
+        for write in state.log.writes
+        if (write.stable and has_stable)
+        or (write.bundle <= running if write.bundle else write.revision in withdrawn)
+    ]
+
+
+def revision_run_by(state: ResourceState, member: str) -> int:
+    """Return the revision of the newest staged write that a member's files have."""
+    written = (write.revision for write in writes_run_by(state, member) if write.keys)
+    return max((*merged(state.bases).values(), *written), default=0)
 
 
 def hosts_by_version(group: Group, resource: str) -> dict[str, list[str]]:
@@ -216,24 +247,24 @@ def hosts_by_version(group: Group, resource: str) -> dict[str, list[str]]:
 def _describe_version(state: ResourceState, member: str) -> str:
     """Return a few words for the version that a member runs."""
     status = state.statuses[member]
-    template = status.applied.get(templates_root(member), "")
     if member in state.exposures and state.exposures[member].is_baking:
         return "changing"
-    if not status.applied:
+    if status.running is None:
         return "no files yet"
     if status.left_out:
         return f"rolled back, without {', '.join(status.left_out)}"
-    if state.is_off_last_good(member) or not state.has_last_good_for(member):
-        keys = f"revision {status.applied_revision}"
-        return f"{keys}, templates {text_hash(template)}" if template else keys
-    if not state.good_template(member) and state.progress.carries_template(template):
+    if not runs_stable_bundle(state, member):
+        has_deployed = any(status.template in write.templates for write in writes_run_by(state, member))
+        names = status.templates[:1] if has_deployed else status.templates[-1:]
+        return ", templates ".join([f"revision {revision_run_by(state, member)}", *map(text_hash, names)])
+    if len(status.templates) == 1 and any(status.template in write.templates for write in state.log.pending):
         return "last good keys with the newer templates"  # A new host has no others.
     return "last good"
 
 
 def warnings_of(group: Group, reports: Reports, stopped: Collection[str] = ()) -> Iterator[str]:
     """Yield lines about hosts that the guarantees do not hold for. ``stopped`` is as in ``GroupView``."""
-    if names := _listed(former_hosts(group).intersection(stopped)):
+    if names := _listed(stopped):
         yield f"these hosts have no running agent, and may have an older version: {names}"
     for host in sorted(_hosts_with_two_agents(group)):
         yield f"two agents have the same id {host}; give each its own [host] id"
@@ -273,14 +304,13 @@ def lacks_canary(group: Group) -> bool:
     return len(group.members) > 1 and not all(settings.has_several_stages for settings in in_force)
 
 
-def former_hosts(group: Group) -> set[str]:
-    """Return the hosts that the group's last good state records, but that have no running agent in the group
-    now.
-    """
-    hosts: set[str] = set()
-    for state in group.resources.values():
-        hosts.update(host_of_templates_root(root) for root in state.last_good if is_templates_root(root))
-    return hosts - group.living_hosts()
+def former_reports(group: Group, hosts: Iterable[HostReports]) -> Iterator[tuple[str, ResourceReport]]:
+    """Yield the last reports of the group's resources, each with its host, whose agent no longer runs."""
+    living, name = group.living_hosts(), group.paths.group
+    for host in (host for host in hosts if not host.is_alive and host.name not in living):
+        for resource, report in host.resources.items():
+            if resource in group.resources and report.get("group") == name:
+                yield host.name, report
 
 
 def _hosts_with_two_agents(group: Group) -> set[str]:

@@ -11,10 +11,9 @@ from etcd_client import Client, PermissionDenied
 from etcd_fleet.operator.doubts import MOMENT_S, Doubt
 from etcd_fleet.operator.reach import without_other_holds
 from etcd_fleet.protocol.entries import Entries, in_subtree, keys_with_other_values
-from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.records import MOST_NAMES
 from etcd_fleet.protocol.reports import HostReports, ResourceReport, has_applied, is_of_v2, roots_read
-from etcd_fleet.state.last_good import LastGoodStore
+from etcd_fleet.state.values import read_subtrees
 
 
 def stopped_reports(hosts: Iterable[HostReports]) -> Iterator[tuple[str, str, ResourceReport]]:
@@ -49,7 +48,7 @@ class StoppedHosts:
     """
 
     def __init__(self, client: Client, revision: int, scope: Collection[str] | None = None) -> None:
-        self._store = LastGoodStore(client, Paths("", ""), "", "")
+        self._client = client
         self._revision = revision
         self._scope = scope
         self._known: dict[tuple[frozenset[str], int], Entries | None] = {}
@@ -96,7 +95,7 @@ class StoppedHosts:
         """Read subtrees at a revision, once; None if it is compacted, or this user may not read them."""
         if (roots, revision) not in self._known:
             try:
-                self._known[roots, revision] = self._store.history(roots, revision)
+                self._known[roots, revision] = read_subtrees(self._client, roots, revision)
             except PermissionDenied:
                 self._known[roots, revision] = None
         return self._known[roots, revision]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import replace
 from itertools import islice
 
 from etcd_client import Client, Compacted, PermissionDenied, ops
@@ -14,13 +13,14 @@ from etcd_fleet.protocol.entries import (
     differing_keys,
     entries_of,
     in_subtree,
-    is_leased,
+    revisions_of,
 )
+from etcd_fleet.protocol.group_log import Base, Write, merged
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.records import HostStatus, Version
-from etcd_fleet.protocol.subtrees import is_urgent, subtree_of
+from etcd_fleet.protocol.subtrees import split_urgent, subtree_of
 from etcd_fleet.state.batches import read_all, subtree_reads
-from etcd_fleet.state.group import Group
+from etcd_fleet.state.group import Group, ResourceState
 
 Values = Mapping[str, bytes | None]
 """The values of some keys; None for one that does not exist."""
@@ -61,6 +61,7 @@ class StoredKeys:
         self._may_ask = True
         self._versions: dict[str, Version] = {}
         self._entries: dict[str, Entries] = {}
+        self._put_at: dict[str, int] = {}
 
     def read(self, group: Group) -> None:
         """Read each subtree that a living host follows in v3, unless it has been read before."""
@@ -93,26 +94,61 @@ class StoredKeys:
         for subtree_id in subtree_ids:
             subtree = subtree_of(subtree_id)
             self._entries[subtree_id] = entries_of(islice(answers, answers_per_subtree))
+            self._put_at |= revisions_of(self._entries[subtree_id])
             if subtree.trigger and subtree.trigger not in self._entries[subtree_id]:
                 self._versions[subtree_id] = Version()  # Without the trigger, hosts rightly stay as they are.
             else:
                 self._versions[subtree_id] = subtree.version(self._entries[subtree_id])
 
+    def unlogged_keys(self, state: ResourceState) -> set[str]:
+        """Return the staged keys and the triggers with a write that matters, and that the log lacks."""
+        log, keys = state.log, set[str]()
+        if log.revision >= self._revision:
+            return keys
+        known = log.staged(merged(state.bases))
+        for subtree_id in self._entries.keys() & {
+            name for each in state.statuses.values() for name in each.subtrees
+        }:
+            subtree, entries = subtree_of(subtree_id), self._entries[subtree_id]
+            newer = {key: entry for key, entry in entries.items() if entry.mod_revision > log.revision}
+            if subtree.trigger:
+                keys |= newer.keys() & {subtree.trigger}
+                continue
+            urgent = state.bases.get(subtree.root, Base(subtree.urgent)).urgent
+            keys.update(split_urgent(newer, urgent).staged, newer.keys() & known.keys())
+            keys |= subtree.select(known).keys() - entries.keys()
+        return keys
+
+    def awaits(self, write: Write) -> bool:
+        """Whether a logged write matters: it is old enough, or has taken the place of one that is."""
+        replaced = (
+            write.before.get(key, 0) < self._put_at.get(key, 0) <= self._revision for key in write.keys
+        )
+        return (
+            write.revision <= self._revision or bool(write.templates) or (not write.stable and any(replaced))
+        )
+
+    def awaited_by(self, state: ResourceState, member: str) -> list[Write]:
+        """Return the logged writes that matter, and that can change a member's files."""
+        roots, template = state.roots_of(member), state.statuses[member].template
+        read = (each for each in state.log.writes if each.is_read_with(roots) or template in each.templates)
+        return list(filter(self.awaits, read))
+
+    def is_late(self, state: ResourceState, member: str) -> bool:
+        """Whether a member's status is older than the keys, or than a bundle with a write that matters."""
+        status = state.statuses[member]
+        due = max(1, state.log.withdrawn, *(write.bundle for write in self.awaited_by(state, member)))
+        return self.is_behind(status) or (status.bundle < due and not status.is_v2)
+
     def values_on_their_way(self, group: Group) -> Values:
-        """Read the values that the staged keys had at the start, as far as they were not last good yet."""
+        """Read the values that the staged keys had at the start, as far as they were not stable yet."""
         keys: set[str] = set()
-        for resource, state in group.resources.items():
-            listed = state.progress.keys if state.progress.is_open else ()  # With the deleted ones.
-            for subtree_id in self._entries.keys() & group.latest_versions(resource).keys():
-                subtree, entries = subtree_of(subtree_id), self._entries[subtree_id]
-                good_revision = state.good_version(subtree.root).revision
-                newer = [key for key, entry in entries.items() if entry.mod_revision > good_revision]
-                for key in (*newer, *listed):
-                    is_staged = in_subtree(key, subtree.trigger or subtree.root) and not is_urgent(
-                        key, subtree.urgent
-                    )
-                    if is_staged and not is_leased(key, entries):
-                        keys.add(key)
+        for state in group.resources.values():
+            keys.update(
+                self.unlogged_keys(state), *(each.keys for each in state.log.pending if self.awaits(each))
+            )
+        readable = [subtree_of(subtree_id).root for subtree_id in self._entries]
+        keys = {key for key in keys if any(in_subtree(key, root) for root in readable)}
         try:
             return read_values(self._client, keys, self._revision)
         except Compacted:
@@ -120,7 +156,7 @@ class StoredKeys:
 
     def is_put_back(self, key: str) -> bool:
         """Whether a key has the value again that it had before its last put, as of the start."""
-        written = max((each[key].mod_revision for each in self._entries.values() if key in each), default=0)
+        written = self._put_at.get(key, 0)
         with suppress(Compacted):
             return bool(written) and read_values(self._client, [key], written - 1) == read_values(
                 self._client, [key]
@@ -130,15 +166,15 @@ class StoredKeys:
     def ask_quiet_hosts(self, group: Group) -> bool:
         """Ask for new statuses if a quiet host seems to be behind. Returns False if the user may not ask.
 
-        A running rollout brings new statuses anyway, and a request without any answer is not repeated.
+        A request is not repeated without any answer, or while a rollout runs and brings new statuses anyway.
         """
         paths = group.paths
         is_needed = any(
             status.is_quiet
-            and self.is_behind(status)
+            and (self.is_late(state, member) or self.unlogged_keys(state))
             and group.revision_of(paths.status(resource, member)) > group.revision_of(paths.refresh)
             for resource, state in group.resources.items()
-            if not state.progress.is_running and not state.progress.defers_writes
+            if not state.progress.is_running or group.revision_of(paths.refresh) <= self._revision
             for member, status in group.living(resource).items()
         )
         if is_needed and self._may_ask:
@@ -160,27 +196,11 @@ class StoredKeys:
     def is_behind(self, status: HostStatus) -> bool:
         """Whether a member's status lacks a change that matters, be it staged or urgent."""
         counts_leases = self.counts_leases or not status.is_quiet
-        return self.is_newer_than(status.subtrees, counts_urgent=True, counts_leases=counts_leases)
-
-    def is_newer_than(
-        self, versions: Mapping[str, Version], *, counts_urgent: bool, counts_leases: bool = True
-    ) -> bool:
-        """Whether the store is known to have had a change that these versions, by subtree id, lack."""
-        for subtree_id, version in versions.items():
+        for subtree_id, version in status.subtrees.items():
             stored = self._versions.get(subtree_id, Version())
-            if not stored.name or version.revision >= self._revision:
-                continue
-            if (version.in_store or version.name) != stored.name:
-                return True
-            if counts_urgent and self._lacks_urgent_keys(subtree_id, version, counts_leases=counts_leases):
+            is_same = (
+                version.has_same_keys(stored) if counts_leases else version.has_same_lasting_keys(stored)
+            )
+            if stored.name and version.revision < self._revision and not is_same:
                 return True
         return False
-
-    def _lacks_urgent_keys(self, subtree_id: str, version: Version, *, counts_leases: bool) -> bool:
-        """Whether the hash of a version's urgent keys is outdated. With held keys it never is the store's."""
-        patterns, entries = subtree_of(subtree_id).urgent, self._entries[subtree_id]
-        if any(is_urgent(key, patterns) or is_leased(key, entries) for key in version.earlier_keys or ()):
-            return False
-        stored = replace(self._versions[subtree_id], name=version.name)
-        is_same = version.has_same_keys(stored) if counts_leases else version.has_same_lasting_keys(stored)
-        return bool(version.urgent) and not is_same

@@ -35,7 +35,7 @@ def plan_undo(group: Group, to: int | None = None, resource: str | None = None) 
     It begins with the open rollouts, or else the latest completed one, or those after ``to``; of ``resource``
     if that is given. ``undo_targets`` adds what goes with them.
     """
-    resources = [name for name, state in group.resources.items() if state.last_good]
+    resources = [name for name, state in group.resources.items() if state.log.stable]
     history = [
         rollout
         for name in resources
@@ -127,7 +127,7 @@ def await_first_host(
     def is_over(group: Group) -> bool:
         states = (group.resources[resource] for resource in resources)
         return not any(
-            each.progress.dropped or (each.undo and each.progress.undo_revision < requested)
+            each.progress.may_be_cancelled or (each.undo and each.progress.undo_revision < requested)
             for each in states
         )
 

@@ -32,13 +32,20 @@ _MOST_REPORTS = 1000
 def undos_in_force(client: Client, paths: Paths) -> list[Progress]:
     """Return the undone rollouts that a retry begins again, as far as the user may read them."""
     with suppress(EtcdError):
-        return [each for each in _stopped_rollouts(client, paths, 0) if each.is_undo_in_force]
+        return [each for each in _stopped_rollouts(client, paths) if each.is_undo_in_force]
     return []
 
 
 def resume_warning(paths: Paths, undone: Progress) -> str:
     """Return the line that says what a retry sends out."""
-    return _warning(paths, undone, undone.keys, "sends its values")
+    names = [*undone.keys, *["perhaps further keys"] * (not undone.has_all_keys)]
+    names += ["the templates"] * bool(undone.templates)
+    return (
+        f"Warning: rollout {undone.resource} #{undone.number} was undone, and this sends its values out "
+        f"again: {', '.join(names)}. "
+        f"`rollout undo {quote(paths.group)} --resource {quote(undone.resource)} --keys` "
+        "restores the old ones"
+    )
 
 
 def value_warnings(
@@ -74,59 +81,33 @@ def _failed_values(
     """
     from etcd_fleet.operator.queries import read_history  # Slow to import, and seldom needed.
 
-    for rollout in _stopped_rollouts(client, paths, 0):
-        yield from ((rollout, kv) for kv in _stored_changes(client, user, rollout))
-    for rollout in read_history(client, paths):
-        if rollout.is_open_or_completed or not (rollout.has_failed or rollout.is_undone):
-            continue
+    stopped = _stopped_rollouts(client, paths)
+    ended = (each for each in read_history(client, paths) if not each.is_open_or_completed)
+    for rollout in (*stopped, *(each for each in ended if each.has_failed or each.is_undone)):
         for change in rollout.changes:
             at_fault = set(change.keys).intersection(rollout.overtaken or change.keys)
             keys = sorted(to_bytes(key) for key in at_fault if _last_part(key) in names)
             for span in _permitted(client, user, Span(keys[0], keys[-1] + b"\0")) if keys else ():
-                yield from ((rollout, kv) for kv in _replaced_puts(client, span, change.revision))
+                puts = _puts(client, span, change.revision, is_stored=rollout in stopped)
+                yield from ((rollout, kv) for kv in puts)
 
 
-def _replaced_puts(client: Client, span: Span, revision: int) -> list[KeyValue]:
-    """Return the puts of one revision whose keys have other values now; none after a compaction."""
+def _puts(client: Client, span: Span, revision: int, *, is_stored: bool) -> list[KeyValue]:
+    """Return the puts of one revision that are still stored, or else those whose keys have other values."""
     end = span.range_end or None
+    present = client.range(span.key, end).kvs
+    if is_stored:
+        return [kv for kv in present if kv.mod_revision == revision]
     with suppress(OutOfRange):
+        values = {kv.key: kv.value for kv in present}
         written = client.range(span.key, end, revision=revision, min_mod_revision=revision).kvs
-        present = {kv.key: kv.value for kv in client.range(span.key, end).kvs}
-        return [kv for kv in written if present.get(kv.key) != kv.value]
+        return [kv for kv in written if values.get(kv.key) != kv.value]
     return []
-
-
-def _stored_changes(client: Client, user: str | None, rollout: Progress) -> Iterator[KeyValue]:
-    """Yield the keys that a rollout has put, as far as the user may read them."""
-    from etcd_fleet.protocol.subtrees import root_of
-
-    revisions = {rollout.revision, *(change.revision for change in rollout.changes)}
-    for root in map(root_of, rollout.targets):
-        for wanted in (Span(*prefix_of(f"{root}/")), Span(to_bytes(root or "/"))):
-            for span in _permitted(client, user, wanted):
-                found = client.range(span.key, span.range_end or None, min_mod_revision=min(revisions))
-                yield from (kv for kv in found.kvs if kv.mod_revision in revisions)
 
 
 def _last_part(key: str) -> str:
     """Return a key's name without its folder."""
     return key.rpartition("/")[2]
-
-
-def write_warnings(
-    client: Client, prefix: str, user: str | None, keys: Collection[str], revision: int = 0
-) -> Iterator[str]:
-    """Yield a line for each stopped rollout whose writes are not held. ``revision``: the one before it."""
-    with suppress(EtcdError):
-        for paths in _groups(client, prefix, user):
-            for rollout in _stopped_rollouts(client, paths, revision):
-                remaining = [key for key in rollout.keys if key not in keys]
-                is_held = rollout.blamed or rollout.overtaken
-                if (remaining or not rollout.has_all_keys) and rollout.is_touched_by(keys) and not is_held:
-                    effect = (
-                        "waits with its values, or sends them" if rollout.is_undone else "sends its values"
-                    )
-                    yield _warning(paths, rollout, remaining, effect)
 
 
 def held_warnings(
@@ -168,10 +149,10 @@ def _held_in_groups(
     """Yield the problems of the parts that these keys belong to, each with its group."""
     with suppress(EtcdError):
         for paths in _groups(client, prefix, user):
-            folders = map(paths.folder, ("held", "state"))
+            folders = map(paths.folder, ("log", "state"))
             found = [kv for folder in folders for kv in client.get_prefix(folder, revision=revision).kvs]
-            if not any(b'"pattern"' in kv.value for kv in found):
-                continue
+            if not any(b'"holds"' in kv.value or not kv.value.startswith(b"{") for kv in found):
+                continue  # No log has a hold, and none is compressed.
             from etcd_fleet.operator.problems import problems_of  # Slow to import, and seldom needed.
             from etcd_fleet.state.group import Group
 
@@ -179,8 +160,7 @@ def _held_in_groups(
             for problem in problems_of(group, [state.progress for state in group.resources.values()]):
                 state = group.resources[problem.resource]
                 followed = [key for key in keys if state.progress.is_touched_by([key])]
-                patterns = (*state.held.patterns, *state.progress.patterns)
-                if _shares_part(problem.part, patterns, keys, followed):
+                if _shares_part(problem.part, state.log.patterns, keys, followed):
                     yield paths.group, problem
 
 
@@ -235,39 +215,23 @@ def _permitted(client: Client, user: str | None, wanted: Span) -> list[Span]:
     return [wanted]
 
 
-def _stopped_rollouts(client: Client, paths: Paths, revision: int) -> list[Progress]:
+def _stopped_rollouts(client: Client, paths: Paths) -> list[Progress]:
     """Read the rollouts of a group whose undo is in force, or whose change a host has rolled back."""
     folders = (paths.folder("undo"), paths.folder("failed"))
-    if not any(client.get_prefix(folder, count_only=True, revision=revision).count for folder in folders):
+    if not any(client.get_prefix(folder, count_only=True).count for folder in folders):
         return []
     from etcd_fleet.state.group import Group  # Slow to import, and seldom needed.
 
-    found = [client.get_prefix(paths.folder(kind), revision=revision).kvs for kind in ("keys", "state")]
+    found = [client.get_prefix(paths.folder(kind)).kvs for kind in ("keys", "log", "state")]
     group = Group(paths, chain(*found))
     rollouts = (state.progress for state in group.resources.values())
 
     def has_failure(rollout: Progress) -> bool:  # ``failed`` also has hosts that refuse, or hold it by hand.
         prefix = paths.failure(rollout.resource, "")
-        return bool(rollout.failed and client.get_prefix(prefix, count_only=True, revision=revision).count)
+        return bool(rollout.failed and client.get_prefix(prefix, count_only=True).count)
 
     return [
         each
         for each in rollouts
         if each.is_undo_in_force or (each.is_open_or_completed and has_failure(each))
     ]
-
-
-def _warning(paths: Paths, rollout: Progress, keys: Collection[str], effect: str) -> str:
-    """Return the line about one undone or failed rollout."""
-    fate = "was undone" if rollout.is_undo_in_force else "has failed"
-    names = list(keys)
-    if not rollout.has_all_keys:
-        names.append("perhaps further keys")
-    if rollout.templates:
-        names.append("the templates")
-    return (
-        f"Warning: rollout {rollout.resource} #{rollout.number} {fate}, and this {effect} out "
-        f"again: {', '.join(names)}. "
-        f"`rollout undo {quote(paths.group)} --resource {quote(rollout.resource)} --keys` "
-        "restores the old ones"
-    )

@@ -11,10 +11,10 @@ from etcd_fleet.operator.compacted import substitutes
 from etcd_fleet.operator.doubts import Doubt, doubt_about_twin, find_doubts
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.queries import read_group, read_hosts
-from etcd_fleet.operator.status import GroupView, former_hosts, view_of
-from etcd_fleet.operator.stopped_hosts import StoppedHosts, doubt_about_stopped, stopped_reports
+from etcd_fleet.operator.status import GroupView, former_reports, view_of
+from etcd_fleet.operator.stopped_hosts import StoppedHosts, doubt_about_stopped
 from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys
-from etcd_fleet.protocol.codes import RolloutResult
+from etcd_fleet.protocol.codes import HostState
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.reports import HostReports
 from etcd_fleet.protocol.subtrees import root_of
@@ -82,19 +82,14 @@ class GroupObserver:
     def is_rollout_coming(self, group: Group) -> bool:
         """Whether the stored keys are neither last good nor in a rollout yet."""
         for resource, state in group.resources.items():
-            followed = {name for status in group.living(resource).values() for name in status.subtrees}
-            carried = state.progress.targets if state.progress.is_open else {}
-            known = {name: carried.get(name, state.good_version(root_of(name))) for name in followed}
-            # Only the hosts' versions show that a subtree differs from the store by a held part alone.
-            latest = group.latest_versions(resource)
-            known |= {
-                name: each for name, each in latest.items() if name in known and each.name == known[name].name
-            }
-            if state.progress.overtaken and state.progress.is_open:
-                return True
-            if self._stored.is_newer_than(known, counts_urgent=False):
-                return True
-        return False
+            listed = {change.revision for change in state.progress.changes if state.progress.is_open}
+            for member, status in group.living(resource).items():
+                awaited = self._stored.awaited_by(state, member)
+                writes = [each for each in awaited if each in state.log.free and each.revision not in listed]
+                is_unchanged = status.state == HostState.DONE and not self._stored.is_late(state, member)
+                if any(not write.bundle or not is_unchanged for write in writes if write.keys):
+                    return True
+        return any(map(self._stored.unlogged_keys, group.resources.values()))
 
     def wait(self, limit_s: float, *, allows_stopped: bool = False) -> tuple[GroupView, list[Doubt]]:
         """Poll until no doubt is left that can pass by itself, or until the time is up.
@@ -104,57 +99,29 @@ class GroupObserver:
         """
         ends_at, patience = time.monotonic() + limit_s, Patience()
         awaited: Values | None = None
-        steady: set[str] = set()
-        reported: set[str] = set()
         while True:
             view = self.look()
             if not view.group.resources:
                 raise NotApplicable(f"no agent has joined group {self._paths.group}: nothing to wait for")
             if awaited is None:
-                awaited, steady = self._stored.values_on_their_way(view.group), _steady_keys(view.group)
-                reported = _reported_steady_keys(view.group)
+                awaited = self._stored.values_on_their_way(view.group)
             self._stored.counts_leases = self._stored.ask_quiet_hosts(view.group)
             doubts = list(find_doubts(view.group, self._stored, view.reports))
             doubts += (doubt_about_twin(host.name) for host in view.hosts if host.has_twin)
             if not doubts and not allows_stopped and (stopped := self._stopped_behind(view.group)):
                 doubts.append(doubt_about_stopped(stopped))
             if patience.is_settled(doubts) or (doubts and time.monotonic() >= ends_at):
-                steady |= reported & _steady_keys(view.group)  # A new writer had no rollouts to show yet.
-                lost = self._lost_keys(view.group, awaited, steady)
+                lost = self._lost_keys(view.group, awaited)
                 return view, [*(Doubt(f"{key} was undone or replaced meanwhile") for key in lost), *doubts]
             patience.sleep()
 
     def _stopped_behind(self, group: Group) -> set[str]:
         """Return the group's hosts whose agents are stopped, and which lack the stored keys."""
-        absent, living = former_hosts(group), group.living_hosts()
-        return {
-            host
-            for host, resource, report in stopped_reports(self._hosts)
-            if resource in group.resources
-            and host not in living
-            and (report["group"] == self._paths.group if "group" in report else host in absent)
-            and self._stopped.lacks(report)
-        }
+        return {host for host, report in former_reports(group, self._hosts) if self._stopped.lacks(report)}
 
-    def _lost_keys(self, group: Group, awaited: Values, steady: set[str]) -> list[str]:
-        """Return the keys that lack their awaited values. A program's later value is no loss, an undo is."""
+    def _lost_keys(self, group: Group, awaited: Values) -> list[str]:
+        """Return the keys whose awaited values were undone or put back. Any other later value is no loss."""
         rollouts = (rollout for state in group.resources.values() for rollout in state.rollouts())
         undone = {key for each in rollouts if self._stored.is_before(each.undo_revision) for key in each.keys}
         overwritten = overwritten_keys(self._client, awaited)
-        return [key for key in overwritten if key not in steady - undone or self._stored.is_put_back(key)]
-
-
-def _steady_keys(group: Group) -> set[str]:
-    """Return the keys that a program changes in each rollout. None of their values stays for long."""
-    keys: set[str] = set()
-    for state in group.resources.values():
-        completed = [each for each in state.rollouts() if each.result == RolloutResult.COMPLETED][-2:]
-        if len(completed) == 2 and any(each.is_pinned for each in completed):
-            keys |= set(completed[0].keys) & set(completed[1].keys)
-    return keys
-
-
-def _reported_steady_keys(group: Group) -> set[str]:
-    """Return the keys that hosts have seen written several times in a row, perhaps by a person."""
-    statuses = (status for resource in group.resources for status in group.living(resource).values())
-    return {key for status in statuses for key in status.steady_keys}
+        return [key for key in overwritten if key in undone or self._stored.is_put_back(key)]

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from etcd_fleet.protocol.codes import RolloutResult
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import UNDO_DEPTH, RolloutRequest
+from etcd_fleet.protocol.records import RolloutRequest
 from etcd_fleet.state.group import Group
 
 UndoTargets = Mapping[str, int]
@@ -14,22 +14,16 @@ UndoTargets = Mapping[str, int]
 
 
 def is_undoable(group: Group, rollout: Progress) -> bool:
-    """Whether the rollout is open, or the last good state has a version of it and one from before it."""
-    if rollout.is_open:
-        return True
-    for versions in group.resources[rollout.resource].last_good.values():
-        if any(version.rollout == rollout.number for version in versions[:-1]):
-            return True
-    return False
+    """Whether the rollout is open, or the log still has stable writes of it."""
+    writes = group.resources[rollout.resource].log.writes
+    return rollout.is_open or any(write.stable and write.rollout == rollout.number for write in writes)
 
 
 def can_return_to(group: Group, rollout: Progress) -> bool:
-    """Whether the rollout was completed, and the records still have the whole state after it."""
-    for versions in group.resources[rollout.resource].last_good.values():
-        may_have_dropped_versions = len(versions) > UNDO_DEPTH
-        if may_have_dropped_versions and versions[-1].rollout > rollout.number:
-            return False
-    return rollout.result == RolloutResult.COMPLETED
+    """Whether the rollout was completed, and the log still has the writes of the next completed one."""
+    later = rollouts_after(group.resources[rollout.resource].rollouts(), rollout.resource, rollout.number)
+    completed = [each for each in later if each.result == RolloutResult.COMPLETED]
+    return rollout.result == RolloutResult.COMPLETED and (not completed or is_undoable(group, completed[0]))
 
 
 def is_followed(group: Group, resource: str, number: int) -> bool:
@@ -44,7 +38,7 @@ def undoable_rollouts(group: Group) -> list[Progress]:
     return [
         rollout
         for state in group.resources.values()
-        if state.last_good
+        if state.log.stable
         for rollout in state.rollouts()
         if is_undoable(group, rollout)
     ]
@@ -69,11 +63,7 @@ def undo_targets(group: Group, chosen: Sequence[Progress]) -> UndoTargets:
 
 def undo_request(group: Group, resource: str, to: int, *, by: str, is_whole: bool) -> RolloutRequest:
     """Return the request that takes a resource back to the state after rollout ``to``."""
-    state = group.resources[resource]
-    # The keys of other rollouts are in their successors, unless they are held or were put back.
-    in_force = (rollout for rollout in state.rollouts() if rollout.is_open_or_completed)
-    keys = keys_changed_by(rollouts_after(in_force, resource, to)) or ()
-    return RolloutRequest(rollout=state.progress.number, by=by, to=to, keys=keys, is_whole=is_whole)
+    return RolloutRequest(rollout=group.resources[resource].progress.number, by=by, to=to, is_whole=is_whole)
 
 
 def _goes_with(rollout: Progress, undone: Progress) -> bool:
@@ -87,7 +77,7 @@ def _goes_with(rollout: Progress, undone: Progress) -> bool:
 
 def _revisions_of(rollout: Progress) -> set[int]:
     """Return the revisions of all writes that a rollout carries."""
-    return {rollout.revision, *rollout.revisions, *(change.revision for change in rollout.changes)} - {0}
+    return {rollout.revision, *(change.revision for change in rollout.changes)} - {0}
 
 
 def _were_open_together(one: Progress, other: Progress) -> bool:
@@ -104,23 +94,3 @@ def rollouts_after(history: Iterable[Progress], resource: str, number: int) -> l
     """Return the resource's rollouts after the one of this number, in order."""
     later = [rollout for rollout in history if rollout.resource == resource and rollout.number > number]
     return sorted(later, key=lambda rollout: rollout.number)
-
-
-def keys_of_other_changes(history: Iterable[Progress], undone: Sequence[Progress]) -> set[str]:
-    """Return the keys of later writes that changed no file in the undone rollouts, but did in other ones."""
-    own = [change for rollout in undone for change in rollout.changes]
-    if not own:  # Coordinators before 0.4.0 list none.
-        return set()
-    last_revision = max(change.revision for change in own)
-    keys: set[str] = set()
-    for rollout in history:
-        if rollout.is_open_or_completed and not rollout.is_undone:
-            keys.update(*(change.keys for change in rollout.changes if change.revision > last_revision))
-    return keys.difference(*(change.keys for change in own))
-
-
-def keys_changed_by(rollouts: Sequence[Progress]) -> tuple[str, ...] | None:
-    """Return all keys that the rollouts have changed; None without rollouts, or if a list is incomplete."""
-    if not rollouts or not all(rollout.has_all_keys for rollout in rollouts):
-        return None
-    return tuple(sorted({key for rollout in rollouts for key in rollout.keys}))

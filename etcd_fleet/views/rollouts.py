@@ -34,7 +34,7 @@ _PUBLIC_FIELDS = (
     "stage stages hosts done waiting failed exposed dead is_undone templates"
 )
 """The fields of ``Progress`` that ``--json`` shows, and on which scripts rely."""
-_FAILURE_FIELDS = "host resource revision change error at retries rollout template"
+_FAILURE_FIELDS = "host resource revision error at retries rollout template"
 
 
 def group_lines(view: GroupView) -> Iterator[str | Styled]:
@@ -250,7 +250,7 @@ def group_document(view: GroupView) -> dict[str, Any]:
         "group": group.paths.group,
         "state": view.state,
         "halted": group.halt is not None,
-        "halt": asdict(group.halt) | {"next": ends_halt} if group.halt else None,
+        "halt": asdict(group.halt) | {"change": "", "next": ends_halt} if group.halt else None,
         "slots": {
             str(index): {
                 "host": slot.host,
@@ -260,7 +260,9 @@ def group_document(view: GroupView) -> dict[str, Any]:
             }
             for index, slot in sorted(group.slots.items())
         },
-        "failures": [_fields_of(failure, _FAILURE_FIELDS) for failure in view.failures],
+        "failures": [
+            _fields_of(each, _FAILURE_FIELDS) | {"change": str(each.bundle)} for each in view.failures
+        ],
         "rollouts": [
             rollout_document(rollout) | {"versions": hosts_by_version(group, rollout.resource)}
             for rollout in view.rollouts

@@ -109,8 +109,8 @@ def test_a_group() -> None:
         "state    running",
         "slots    none is taken",
     ]
-    halt = Halt(HaltedBy.AGENT, "web1", "nginx", 7, "c", ("/n",), "unhealthy: 502", NOW - 60)
-    failure = HostFailure("web1", "nginx", 7, "c", "unhealthy: 502", NOW - 60)
+    halt = Halt(HaltedBy.AGENT, "web1", "nginx", 7, ("/n",), "unhealthy: 502", NOW - 60)
+    failure = HostFailure("web1", "nginx", 7, 3, "unhealthy: 502", NOW - 60)
     entries = {
         paths.halt: dump(halt),
         paths.slot(1): dump(Slot("web2", "nginx", 6, NOW - 5)),
