@@ -190,7 +190,8 @@ def _is_resealed(state: ResourceState, key: str, before: Entry | None, after: En
         return False
     lines = (before.value.strip(), after.value.strip())
     is_accepted = any(
-        write.values.get(key) == after.mod_revision and write.bundle for write in state.log.writes
+        write.values.get(key) == after.mod_revision and (write.bundle or write.undone)
+        for write in state.log.writes
     )
     return is_accepted and len(lines[0]) == len(lines[1]) and all(map(has_sealed_text, lines))
 

@@ -18,7 +18,7 @@ from etcd_fleet.protocol.entries import (
 from etcd_fleet.protocol.group_log import Base, Write, merged
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.records import HostStatus, Version
-from etcd_fleet.protocol.subtrees import split_urgent, subtree_of
+from etcd_fleet.protocol.subtrees import is_urgent, subtree_of
 from etcd_fleet.state.batches import read_all, subtree_reads
 from etcd_fleet.state.group import Group, ResourceState
 
@@ -106,17 +106,18 @@ class StoredKeys:
         if log.revision >= self._revision:
             return keys
         known = log.staged(merged(state.bases))
-        for subtree_id in self._entries.keys() & {
-            name for each in state.statuses.values() for name in each.subtrees
-        }:
+        are_leases_urgent = all(status.policy.auto_urgent for status in state.statuses.values())
+        followed = {subtree_id for status in state.statuses.values() for subtree_id in status.subtrees}
+        for subtree_id in followed & self._entries.keys():
             subtree, entries = subtree_of(subtree_id), self._entries[subtree_id]
-            newer = {key: entry for key, entry in entries.items() if entry.mod_revision > log.revision}
-            if subtree.trigger:
-                keys |= newer.keys() & {subtree.trigger}
-                continue
             urgent = state.bases.get(subtree.root, Base(subtree.urgent)).urgent
-            keys.update(split_urgent(newer, urgent).staged, newer.keys() & known.keys())
-            keys |= subtree.select(known).keys() - entries.keys()
+            for key, entry in entries.items():
+                if entry.mod_revision > max(log.revision, known.get(key, 0)):
+                    is_setting = not (entry.leased and are_leases_urgent) and not is_urgent(key, urgent)
+                    if key == subtree.trigger if subtree.trigger else is_setting or key in known:
+                        keys.add(key)
+            if not subtree.trigger:
+                keys |= subtree.select(known).keys() - entries.keys()
         return keys
 
     def awaits(self, write: Write) -> bool:
@@ -168,15 +169,16 @@ class StoredKeys:
 
         A request is not repeated without any answer, or while a rollout runs and brings new statuses anyway.
         """
-        paths = group.paths
-        is_needed = any(
-            status.is_quiet
-            and (self.is_late(state, member) or self.unlogged_keys(state))
-            and group.revision_of(paths.status(resource, member)) > group.revision_of(paths.refresh)
-            for resource, state in group.resources.items()
-            if not state.progress.is_running or group.revision_of(paths.refresh) <= self._revision
-            for member, status in group.living(resource).items()
-        )
+        paths, is_needed = group.paths, False
+        asked_at = group.revision_of(paths.refresh)
+        for resource, state in group.resources.items():
+            if not state.progress.is_running or asked_at <= self._revision:
+                is_unlogged = bool(self.unlogged_keys(state))
+                is_needed |= any(
+                    (is_unlogged or self.is_late(state, member))
+                    for member, status in group.living(resource).items()
+                    if status.is_quiet and group.revision_of(paths.status(resource, member)) > asked_at
+                )
         if is_needed and self._may_ask:
             try:
                 self._client.put(paths.refresh, "{}")

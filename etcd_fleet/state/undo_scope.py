@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from etcd_fleet.protocol.codes import RolloutResult
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import RolloutRequest
+from etcd_fleet.protocol.records import UNDO_DEPTH, RolloutRequest
 from etcd_fleet.state.group import Group
 
 UndoTargets = Mapping[str, int]
@@ -20,10 +20,13 @@ def is_undoable(group: Group, rollout: Progress) -> bool:
 
 
 def can_return_to(group: Group, rollout: Progress) -> bool:
-    """Whether the rollout was completed, and the log still has the writes of the next completed one."""
-    later = rollouts_after(group.resources[rollout.resource].rollouts(), rollout.resource, rollout.number)
-    completed = [each for each in later if each.result == RolloutResult.COMPLETED]
-    return rollout.result == RolloutResult.COMPLETED and (not completed or is_undoable(group, completed[0]))
+    """Whether the rollout was completed, and the log still has the writes since then, or has undone them."""
+    state = group.resources[rollout.resource]
+    later = rollouts_after(state.rollouts(), rollout.resource, rollout.number)
+    completed = [each.number for each in later if each.result == RolloutResult.COMPLETED]
+    is_logged = not completed or any(0 < write.rollout <= completed[0] for write in state.log.writes)
+    is_undone = len(completed) <= UNDO_DEPTH and any(each.is_undone for each in later)
+    return rollout.result == RolloutResult.COMPLETED and (is_logged or is_undone)
 
 
 def is_followed(group: Group, resource: str, number: int) -> bool:

@@ -72,7 +72,7 @@ def test_a_held_part_whose_old_value_fails_too_is_edited(site: Site, client: Cli
     part = {"name": "upstream wiki", "cause": REFUSED, "rollout": 2, "old_value_fails": True}
     records = {
         "state/nginx": COMPLETED,
-        "held/nginx": {"parts": [{**part, "changes": [change(client, "bob", WIKI, "10.0.0.9:80")]}]},
+        "log/nginx": {"holds": [{**part, "changes": [change(client, "bob", WIKI, "10.0.0.9:80")]}]},
         "history/nginx/3": {**COMPLETED, "number": 3, "rushed_by": "ann"},
     }
     write(client, "rollout/web", records)

@@ -112,7 +112,7 @@ def test_a_process_has_nothing_of_the_member_and_serves_each_refresh(member: Mem
 
 def test_halt_and_undo_work_while_the_other_questions_are_stuck(member: Member) -> None:
     records = {
-        "good/app/%2Fapp": {"version": {"name": "v"}},
+        "log/app": {"number": 1, "stable": 1},
         "state/app": {"resource": "app", "number": 2, "keys": ["/app/db"], "has_all_keys": True},
     }
     for key, record in records.items():
@@ -148,11 +148,11 @@ def test_wrong_questions_and_large_files_are_refused(member: Member) -> None:
 
 
 def test_the_scope_of_an_undo(member: Member) -> None:
-    before, *older = ({"name": "v", "rollout": number} for number in (8, 7, 6, 5, 3))
+    writes = [{"revision": 10 * each, "stable": each, "rollout": each} for each in (5, 6, 7, 8, 9)]
     records = {
-        "good/app/%2Fapp": {"version": {"name": "v"}, "rollout": 9, "before": before, "older": older},
+        "log/app": {"number": 9, "stable": 9, "writes": writes},
         "state/app": {"resource": "app", "number": 9, "revision": 90, "result": "completed"},
-        "good/db/%2Fapp": {"version": {"name": "v"}, "rollout": 1},
+        "log/db": {"number": 1, "stable": 1},
         "state/db": {"resource": "db", "number": 2, "revision": 80},
         "history/app/broken": [],
     }

@@ -19,7 +19,7 @@ from tests.markdown import read
 
 PATHS = Paths("/fleet", "web")
 PATTERNS = [{"pattern": "/nginx/*", "name": "upstream *"}]
-UNDONE = {"resource": "nginx", "number": 3, "state": "halted", "is_undone": True, "targets": {"/nginx": {}}}
+UNDONE = {"resource": "nginx", "number": 3, "state": "halted", "is_undone": True, "roots": ["/nginx"]}
 
 
 def group_of(records):
@@ -63,15 +63,15 @@ def test_a_reason_loses_the_error_that_it_quotes(text, error, rest):
 
 
 def test_only_a_waiting_value_goes_out_with_a_write_to_its_part():
-    state = {**UNDONE, "blamed": [held("blog", "FAILED")], "patterns": PATTERNS}
-    parts = {"parts": [held("wiki", "WAITING_PROBE"), held("docs")], "patterns": PATTERNS}
-    group = group_of({"state/nginx": state, "held/nginx": parts})
+    holds = [held("blog", "FAILED") | {"rollout": 3}, held("wiki", "WAITING_PROBE"), held("docs")]
+    log = {"number": 1, "holds": holds, "patterns": PATTERNS}
+    group = group_of({"state/nginx": UNDONE, "log/nginx": log, "base/nginx/%2Fnginx": {}})
     for name, keys in (("shop", []), ("docs", []), ("blog", ["/nginx/blog/1"]), ("wiki", ["/nginx/wiki/1"])):
         assert list(_returning(group, [f"/nginx/{name}/2"])) == keys
 
 
 def test_separate_writes_of_one_rollout_are_restored_separately():
-    found = situations_of([group_of({"held/nginx": {"parts": [held("wiki"), held("blog")]}})], [])
+    found = situations_of([group_of({"log/nginx": {"holds": [held("wiki"), held("blog")]}})], [])
     assert [each.remedy["only"] for each in found] == [["/nginx/wiki/1"], ["/nginx/blog/1"]]
 
 
