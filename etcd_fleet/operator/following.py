@@ -232,11 +232,12 @@ class ChangeFollower:
         return outcome._replace(reach=reach, other_changes=others, warnings=warnings)
 
     def _lagging(self, views: Sequence[GroupView], hosts: Sequence[HostReports]) -> Iterator[str]:
-        """Yield the hosts whose last word is older than the write, such as those that cannot log in."""
+        """Yield the hosts from which the write is held back, or whose last word is older than the write."""
         for group in (view.group for view in views):
-            for resource in group.resources:
+            for resource, state in group.resources.items():
+                is_held = not keys_of(state.progress.blamed).isdisjoint(self._values)
                 for member in group.living(resource):
-                    if self._stored[group.paths].is_late(group.resources[resource], member):
+                    if is_held or self._stored[group.paths].is_late(state, member):
                         yield group.members[member].host
         yield from (host for host, doubt in self._lone_readers(views, hosts) if doubt)
 

@@ -10,8 +10,7 @@ from itertools import chain
 from etcd_client import Client, PermissionDenied, ops
 from etcd_fleet.operator.errors import NotApplicable, needing
 from etcd_fleet.protocol.paths import Paths
-from etcd_fleet.protocol.progress import Progress, merge_changes
-from etcd_fleet.protocol.records import Change
+from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.reports import HostReports, hosts_of
 from etcd_fleet.state.authors import find_writes
 from etcd_fleet.state.batches import read_all
@@ -74,12 +73,10 @@ def with_authors(client: Client, rollout: Progress) -> Progress:
         for change in rollout.changes
         if change.keys and not change.author and not change.note
     ]
-    found = (replace(write, revision=at) for (_, at), write in find_writes(client, wanted).items())
-    changes = merge_changes((*found, *rollout.changes))
-    own = next((change for change in changes if change.revision == rollout.revision), Change())
-    return replace(
-        rollout, changes=changes, author=own.author or rollout.author, note=own.note or rollout.note
-    )
+    found = [
+        replace(write, revision=revision) for (_, revision), write in find_writes(client, wanted).items()
+    ]
+    return rollout.with_changes(found) if found else rollout
 
 
 def read_revision(client: Client, paths: Paths) -> int:

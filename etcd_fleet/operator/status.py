@@ -220,7 +220,8 @@ def writes_run_by(state: ResourceState, member: str) -> list[Write]:
     """Return the logged writes that a member's files have, also those that it has yet to take back."""
     running, rollout = state.statuses[member].running or 0, state.progress
     has_stable = has_stable_bundle(state, member)
-    has_rollout = rollout.is_open and running >= rollout.bundle and not runs_stable_bundle(state, member)
+    may_have_rollout = running >= rollout.bundle or (rollout.is_undone and not running)
+    has_rollout = rollout.is_open and may_have_rollout and not runs_stable_bundle(state, member)
     withdrawn = {change.revision for change in rollout.changes if has_rollout}
     return [
         write

@@ -132,7 +132,7 @@ def test_halt_and_undo_work_while_the_other_questions_are_stuck(member: Member) 
         finally:
             for process in stuck:
                 os.kill(process, signal.SIGCONT)
-    assert json.loads(member.root.get("/_agents/rollout/web/undo/app").value)["keys"] == ["/app/db"]
+    assert json.loads(member.root.get("/_agents/rollout/web/undo/app").value)["to"] == 1
 
 
 def test_wrong_questions_and_large_files_are_refused(member: Member) -> None:
